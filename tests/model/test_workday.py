@@ -20,6 +20,7 @@ from tests.model.workday.office import Office
 from tests.support.daemon import Daemon
 from tests.support.engine import FAST_FOLDER
 from tests.support.s3_api import s3_settings
+from tests.support.sftp import sftp_settings
 from tests.tiers import sized
 
 
@@ -36,6 +37,7 @@ def daemons():
                     "metadata_store": {"initial_keep": "7d"},
                     "limits": {**ROOMY_LIMITS, **({"protect_fresh_history": True} if is_current else {})},
                     "log": {"level": "warn"},
+                    **sftp_settings(),
                 }
                 (own := Path(folder, str(len(started)))).mkdir()
                 launcher = (sys.executable, "-m", "tests.model.workday.server")

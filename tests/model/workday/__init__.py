@@ -5,7 +5,7 @@ The model test of a team's working day. It runs seeded days of ordinary work aga
 - ``office``: the users of one day, and the front ends through which they act
 - ``oracle``: the expected tree, readers and history, computed without the product's code
 - ``checks``: compares the server with the oracle
-- ``work``, ``sharing``, ``publishing`` and ``recovery``: the steps of a day
+- ``work``, ``sessions``, ``sharing``, ``publishing`` and ``recovery``: the steps of a day
 - ``second_site``: keeps a copy of the share during the day
 - ``day``: chooses the steps
 """

@@ -14,6 +14,8 @@ from __future__ import annotations
 
 import json
 import re
+import stat
+from contextlib import suppress
 
 from tests.model.workday.office import ADMIN
 from tests.model.workday.oracle import WRITE
@@ -28,6 +30,11 @@ def listing(office, area):
 
 def sizes(items):
     return {path: item["size"] if item["type"] == "file" else None for path, item in items.items()}
+
+
+def _markers(files):
+    """Return the markers in the content of files. A file that was appended to has several."""
+    return {marker for file in files if file.content for marker in CONTENT.findall(file.content.data)}
 
 
 def check_tree(office, everywhere=False):
@@ -63,10 +70,13 @@ def check_readers(office, expected):
 def check_file(office, file, user):
     """Check that a user can read a file through a front end exactly if the oracle and the access report say so."""
     path, may_read = file.path, user in office.oracle.readers(file)
-    route = office.random.choice(
-        ["/v1/files", "/dav", "S3"] if file.area is office.share else ["/v1/files", "/dav"]
-    )
-    answer = office.s3_client(user)("GET", path) if route == "S3" else office.get(user, route + path)
+    match route := office.pick(["/v1/files", "/dav", "SFTP", *["S3"] * (file.area is office.share)]):
+        case "S3":
+            answer = office.s3_client(user)("GET", path)
+        case "SFTP":
+            answer = office.clients[user].try_sftp(lambda session: session.read_file(path))
+        case _:
+            answer = office.get(user, route + path)
     is_served = answer.status == 200
     if route == "S3" and not may_read:  # a signature does not keep a user from what visitors get
         is_served = is_served != (office.get(None, f"/public{path}").status == 200)
@@ -92,12 +102,21 @@ def check_links(office):
             reachable += [file] * is_served
         if target.content is None:
             archive = office.get(None, f"/download/{token}/?archive=zip").body
-            extra = {int(size) for size in CONTENT.findall(archive)} - {file.content.size for file in reachable}
+            extra = set(CONTENT.findall(archive)) - _markers(reachable)
             assert not extra, f"rule 1: the archive of {creator}'s link to {target.path} exposes {extra}"
         if reachable:
             file = office.pick(reachable)
             report = office.cli(ADMIN, "access", file.path).stdout
             assert "link" in report, f"rule 1: the report omits {creator}'s link to {target.path}:\n{report}"
+
+
+def _walk(session, directory):
+    """Yield the paths that an SFTP session finds below a directory."""
+    with suppress(PermissionError, FileNotFoundError):
+        for entry in session.listdir_attr(directory):
+            yield (path := f"{directory}/{entry.filename}")
+            if stat.S_ISDIR(entry.st_mode):
+                yield from _walk(session, path)
 
 
 def check_names(office, user):
@@ -116,12 +135,15 @@ def check_names(office, user):
         for target in (listed, by_name)
     )
     assert found == in_listing, f"rule 5: {user} finds {found} instead of {in_listing}"
+    walked = sorted(_walk(office.clients[user].sftp, path))
+    answers["an SFTP listing"] = " ".join(each.removeprefix(path) for each in walked).encode()
+    assert set(walked) >= set(in_listing), f"rule 5: SFTP lists {walked} to {user} instead of {in_listing}"
     if area is office.share and not office.published.is_listed:
         answers["an S3 listing"] = office.s3_client(user)("GET", f"{path}?list-type=2").body
     visible = {entry.name for entry in oracle.below(area) if entry.parent in readable}
     for route, body in answers.items():
         names = set(NAME.findall(body.decode("latin-1"))) - visible
-        contents = {int(size) for size in CONTENT.findall(body)} - {e.content.size for e in readable if e.content}
+        contents = set(CONTENT.findall(body)) - _markers(readable)
         assert not names | contents, f"rule 1: {route} shows {names or contents} to {user}"
     for area in office.areas:
         feed = office.get(user, f"/v1/changes{area.path}?cursor={office.cursors[user]}")

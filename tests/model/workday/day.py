@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from tests.model.workday import checks, publishing, recovery, second_site, sharing, work
+from tests.model.workday import checks, publishing, recovery, second_site, sessions, sharing, work
 from tests.model.workday.office import NotPossible
 
-STEPS = {**work.STEPS, **sharing.STEPS, **recovery.STEPS, **publishing.STEPS}
+STEPS = {**work.STEPS, **sessions.STEPS, **sharing.STEPS, **recovery.STEPS, **publishing.STEPS}
 """The steps, with their weights."""
 
 MORNING = (work.make_directory, work.create, work.create)

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from callfs.cli import main
 from tests.model.workday.oracle import WRITE, Oracle
-from tests.support.http import Client
+from tests.support.caller import Caller, register_ssh_key
 from tests.support.s3_api import RawS3
 from tests.support.waiting import eventually
 
@@ -46,9 +46,11 @@ class Office:
         self.unrestricted = [] if self.is_current else [eve, *self.random.sample([ben, cat], 1)]
         for user in self.users:
             flags = [] if self.is_current or user in self.unrestricted else ["--restricted"]
-            self.clients[user] = Client(
-                self.daemon.address, self.cli(ADMIN, "user", "add", user, *flags).stdout.strip()
+            self.clients[user] = Caller(
+                self.daemon, user, self.cli(ADMIN, "user", "add", user, *flags).stdout.strip()
             )
+        client = self.clients[self.pick(self.users)]  # the others sign in to SFTP with their API keys
+        client.ssh_key, _ = register_ssh_key(client)
         self.cli(ADMIN, "group", "add", self.group, ann, ben)
         self.oracle.team = {ann, ben}
         path, keeps = f"/{self.group}-share", KEEP_ALL
@@ -109,6 +111,14 @@ class Office:
         answer = self.s3_client(user)(method, target, body, headers)
         shown = f"({len(body)} bytes)" if body else ""
         return self._record(f"{user}: S3 {method} {target} {shown} {headers or ''}", answer, check)
+
+    def sftp(self, user, action, *arguments, check=True, **options):
+        """Call a method of the user's SFTP session by name, or a function that takes the session first."""
+        client = self.clients[user]
+        function = getattr(type(client.sftp), action) if isinstance(action, str) else action
+        answer = client.try_sftp(lambda session: function(session, *arguments, **options))
+        shown = " ".join(f"({len(each)} bytes)" if isinstance(each, bytes) else str(each) for each in arguments)
+        return self._record(f"{user}: SFTP {function.__name__} {shown} {options or ''}", answer, check)
 
     def s3_client(self, user):
         if user not in self._s3_keys:

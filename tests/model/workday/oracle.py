@@ -80,6 +80,7 @@ class Content:
     :param copies: the other files that briefly had these bytes, each with its own past.
     :param stays_at: the path of its file, if that was deleted or moved over another before a rollback restored an
         earlier version. That version is a new file, because the other can still be restored beside it.
+    :param prefix: the earlier content to which it was appended.
     """
 
     size: int
@@ -89,10 +90,11 @@ class Content:
     is_promised: bool = False
     stays_at: str | None = None
     copies: list[Content] = field(default_factory=list)
+    prefix: bytes = b""
 
     @property
     def data(self):
-        return f"content {self.size}".ljust(self.size).encode()
+        return (self.prefix + b"content %d" % self.size).ljust(self.size)
 
     @property
     def is_live(self):
@@ -155,6 +157,13 @@ class Oracle:
         self.contents[content.size] = content
         self.replace(file, content)
         return content
+
+    def append(self, file, user):
+        """Make a file longer, and return the added bytes."""
+        old = file.content
+        content = self.write(file, user, base_size=(old.size // 1000 + 1) * 1000 + 100)
+        content.prefix = old.data
+        return content.data[old.size :]
 
     def replace(self, file, content):
         if file.content is not None:

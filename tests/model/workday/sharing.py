@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 from contextlib import closing
+from operator import methodcaller
 
 from tests.model.workday import checks, work
 from tests.model.workday.office import ADMIN, NotPossible
 from tests.model.workday.oracle import READ, WRITE
-from tests.support.http import Client
+from tests.support.caller import Caller
 
 
 def toggle_private(office):
     oracle = office.oracle
     entry, _ = office.pick_entry(lambda entry: entry.parent is not None and entry.owner in oracle.writers(entry))
-    office.cli(entry.owner, "chmod", "o+r" if entry.is_private else "o-r", entry.path)
+    if office.pick(["cli", "cli", "sftp"]) == "cli":
+        office.cli(entry.owner, "chmod", "o+r" if entry.is_private else "o-r", entry.path)
+    else:
+        mode = 0o755 if entry.content is None else 0o644
+        office.sftp(entry.owner, "chmod", entry.path, mode if entry.is_private else mode & 0o700)
     entry.is_private = not entry.is_private
     oracle.note("obstacle")
     return {each: oracle.readers(each) for each in oracle.below(entry)}
@@ -29,17 +34,17 @@ def grant_or_revoke(office):
         level = office.pick(["read", "write"])
         office.cli(manager, "grant", area.path, user, level)
         oracle.grants[area][user] = READ if level == "read" else WRITE
-    return _look_around(office, user)
+    return look_around(office, user)
 
 
 def join_or_leave_the_team(office):
     user, team = office.pick(office.users[1:3]), office.oracle.team
     office.cli(ADMIN, "group", "remove" if user in team else "add", office.group, user)
     team ^= {user}
-    return _look_around(office, user)
+    return look_around(office, user)
 
 
-def _look_around(office, user):
+def look_around(office, user):
     office.oracle.learn_names()
     checks.check_names(office, user)
     checks.check_history(office, [user])
@@ -108,10 +113,14 @@ def use_a_limited_key(office):
     oracle = office.oracle
     directory, user = office.pick_directory()
     key = office.cli(user, "key", "create", "--path", directory.path, "--level", "read").stdout.strip()
-    with closing(Client(office.daemon.address, key)) as client:
+    with closing(Caller(office.daemon, user, key)) as client:
         for file in (entry for entry in oracle.tree.values() if entry.content is not None):
             may_read = directory in file.chain and user in oracle.readers(file)
             assert (client.get(file.path).status == 200) == may_read, f"rule 1: the key is wrong about {file.path}"
+            answer = client.try_sftp(methodcaller("read_file", file.path))
+            assert (answer.status == 200) == may_read, f"rule 1: in SFTP, the key is wrong about {file.path}"
+        answer = client.try_sftp(methodcaller("write_file", f"{directory.path}/new", b"x"))
+        assert answer.status == 403, "rule 10: a key for reading can write through SFTP"
         assert client.put(f"{directory.path}/new").status == 403, "rule 10: a key for reading can write"
         names = checks.NAME.findall(
             client.request("GET", f"/v1/history{directory.path}?recursive=true").body.decode()

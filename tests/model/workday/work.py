@@ -9,22 +9,33 @@ from __future__ import annotations
 
 import os
 import shutil
+from functools import partial
 
 from tests.model.workday import checks
 from tests.model.workday.office import NotPossible
 from tests.model.workday.oracle import Content, Entry
+from tests.support.caller import write_file
+
+UMASKS = (0o022, 0o077)
+"""The umasks of SFTP clients. They must not decide who can read."""
+
+
+def _put_by_sftp(office, user, path, data):
+    office.sftp(user, write_file, path, data, st_mode=0o666 & ~office.pick(UMASKS))
 
 
 def upload(office, user, file, base_size=100):
     """Write new content to a file through any front end."""
     data = office.oracle.write(file, user, base_size).data
-    match office.pick(["cli", "rest", "dav", *["s3"] * (file.area is office.share)]):
+    match office.pick(["cli", "rest", "dav", "sftp", *["s3"] * (file.area is office.share)]):
         case "cli":
             office.cli(user, "put", "-", file.path, input=data)
         case "rest":
             office.http(user, "PUT", f"/v1/files{file.path}", data)
         case "dav":
             office.dav(user, "PUT", file.path, data)
+        case "sftp":
+            _put_by_sftp(office, user, file.path, data)
         case "s3":
             office.s3(user, "PUT", file.path, data)
 
@@ -39,7 +50,10 @@ def create(office):
 def make_directory(office):
     parent, user = office.pick_directory()
     directory = office.oracle.add(parent, office.new_name())
-    office.cli(user, "mkdir", directory.path)
+    if office.pick(["cli", "cli", "sftp"]) == "cli":
+        office.cli(user, "mkdir", directory.path)
+    else:
+        office.sftp(user, "mkdir", directory.path, 0o777 & ~office.pick(UMASKS))
     file = office.oracle.add(directory, office.new_name(".txt"))
     upload(office, user, file)
     return dict.fromkeys((directory, file), office.oracle.readers(parent))
@@ -53,10 +67,16 @@ def overwrite(office):
 def edit_a_download(office):
     file, user = office.pick_file()
     local = office.folder / office.new_name()
-    office.cli(user, "get", file.path, local)
+    if is_sftp := office.pick([False, False, True]):
+        office.sftp(user, "get", file.path, local)
+    else:
+        office.cli(user, "get", file.path, local)
     assert local.read_bytes() == file.content.data, "rule 5: the download has other content"
     local.write_bytes(office.oracle.write(file, user).data)
-    office.cli(user, "put", local, file.path)
+    if is_sftp:
+        office.sftp(user, "put", local, file.path)
+    else:
+        office.cli(user, "put", local, file.path)
 
 
 def sync_down_and_up(office):
@@ -77,22 +97,44 @@ def sync_down_and_up(office):
     return {new: oracle.readers(directory)}
 
 
+def _mount(office, user):
+    """Return the functions with which a WebDAV or SFTP mount writes, renames and deletes a file."""
+    if office.pick(["dav", "sftp"]) == "sftp":
+        return (
+            partial(_put_by_sftp, office, user),
+            partial(office.sftp, user, "posix_rename"),
+            partial(office.sftp, user, "remove"),
+        )
+    return (
+        partial(office.dav, user, "PUT"),
+        lambda source, destination: office.dav(user, "MOVE", source, to=destination),
+        partial(office.dav, user, "DELETE"),
+    )
+
+
 def save_in_an_editor(office):
     file, user = office.pick_file()
     path, directory, data = file.path, file.parent.path, office.oracle.write(file, user).data
+    put, rename, delete = _mount(office, user)
     match office.pick(["Word", "Vim", "gedit"]):
         case "Word":
-            office.dav(user, "PUT", f"{directory}/~WRD0000.tmp", data)
-            office.dav(user, "MOVE", path, to=f"{directory}/~WRL0001.tmp")
-            office.dav(user, "MOVE", f"{directory}/~WRD0000.tmp", to=path)
-            office.dav(user, "DELETE", f"{directory}/~WRL0001.tmp")
+            put(f"{directory}/~WRD0000.tmp", data)
+            rename(path, f"{directory}/~WRL0001.tmp")
+            rename(f"{directory}/~WRD0000.tmp", path)
+            delete(f"{directory}/~WRL0001.tmp")
         case "Vim":
-            office.dav(user, "MOVE", path, to=f"{path}~")
-            office.dav(user, "PUT", path, data)
-            office.dav(user, "DELETE", f"{path}~")
+            rename(path, f"{path}~")
+            put(path, data)
+            delete(f"{path}~")
         case "gedit":
-            office.dav(user, "PUT", f"{directory}/.goutputstream-A1B2C3", data)
-            office.dav(user, "MOVE", f"{directory}/.goutputstream-A1B2C3", to=path)
+            put(f"{directory}/.goutputstream-A1B2C3", data)
+            rename(f"{directory}/.goutputstream-A1B2C3", path)
+
+
+def _copy_on_a_mount(session, source, destination):
+    """Copy a file as ``cp`` does through ``sshfs``."""
+    with session.opened(source, "rb") as file:
+        write_file(session, destination, file.read(), st_mode=file.stat().st_mode)
 
 
 def copy(office):
@@ -112,13 +154,15 @@ def copy(office):
     path = copies[source].path
     # The manual gives an S3 copy the permissions of its destination.
     is_for_s3 = is_file and source.area is office.share and not source.is_private
-    match office.pick(["cli", "dav", *["rest"] * is_file, *["s3"] * is_for_s3]):
+    match office.pick(["cli", "dav", *["rest", "sftp"] * is_file, *["s3"] * is_for_s3]):
         case "cli":
             office.cli(user, "cp", "-r", source.path, path)
         case "dav":
             office.dav(user, "COPY", source.path, to=path)
         case "rest":
             office.http(user, "POST", f"/v1/files{path}?copy_from={source.path}", b"")
+        case "sftp":
+            office.sftp(user, _copy_on_a_mount, source.path, path)
         case "s3":
             office.s3(user, "PUT", path, headers={"x-amz-copy-source": source.path})
     expected = {new: oracle.readers(entry) for entry, new in copies.items()}
@@ -150,13 +194,15 @@ def copy_into_the_share(office):
 def move(office, user, entry, parent, name):
     source = entry.path
     office.oracle.move(entry, parent, name)
-    match office.pick(["cli", "rest", "dav"]):
+    match office.pick(["cli", "rest", "dav", "sftp"]):
         case "cli":
             office.cli(user, "mv", source, entry.path)
         case "rest":
             office.http(user, "PATCH", f"/v1/files{source}", {"destination": entry.path})
         case "dav":
             office.dav(user, "MOVE", source, to=entry.path)
+        case "sftp":
+            office.sftp(user, office.pick(["rename", "posix_rename"]), source, entry.path)
 
 
 def rename(office):
@@ -188,10 +234,13 @@ def move_over_another_file(office):
     other.is_tracked, other.content.is_promised = False, is_kept
     oracle.move(file, other.parent, other.name)
     oracle.note("obstacle")
-    if office.pick([True, False]):
-        office.cli(user, "mv", "--force", source, file.path)
-    else:
-        office.dav(user, "MOVE", source, to=file.path)
+    match office.pick(["cli", "dav", "sftp"]):
+        case "cli":
+            office.cli(user, "mv", "--force", source, file.path)
+        case "dav":
+            office.dav(user, "MOVE", source, to=file.path)
+        case "sftp":
+            office.sftp(user, "posix_rename", source, file.path)
     return {file: None}
 
 
@@ -216,9 +265,10 @@ def remove(office, user, entry):
     oracle, path = office.oracle, entry.path
     if any(user not in oracle.readers(each) for each in oracle.below(entry)):
         raise NotPossible
+    is_for_sftp = oracle.below(entry) == [entry]  # SFTP has no request that deletes a tree
     oracle.delete(entry)
     is_for_s3 = entry.content is not None and entry.parent is office.share
-    match office.pick(["cli", "rest", "dav", *["s3"] * is_for_s3]):
+    match office.pick(["cli", "rest", "dav", *["sftp"] * is_for_sftp, *["s3"] * is_for_s3]):
         case "cli":
             is_promised = "Kept until" in office.cli(user, "rm", "-r", path).stderr
             assert is_promised != entry.is_destroyed, "rule 4: rm does not report what the policy keeps"
@@ -226,6 +276,8 @@ def remove(office, user, entry):
             office.http(user, "DELETE", f"/v1/files{path}?recursive=true")
         case "dav":
             office.dav(user, "DELETE", path)
+        case "sftp":
+            office.sftp(user, "rmdir" if entry.content is None else "remove", path)
         case "s3":
             office.s3(user, "DELETE", path)
 

@@ -1,0 +1,139 @@
+"""
+The steps that need an open file, which only SFTP has. See :mod:`tests.model.workday.work` for what a step returns.
+
+Each user's session stays open all day, so it also lasts through the changes of the other steps.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+
+from paramiko import SSHException
+
+from tests.model.workday import checks, sharing
+from tests.model.workday.office import ADMIN
+from tests.model.workday.oracle import READ, WRITE
+from tests.support.caller import Caller, register_ssh_key
+
+BLOCK_BYTES = 64
+STREAMED_BYTES = 300_000
+"""A size at which the server no longer holds an open file in memory."""
+
+
+def edit_in_place(office):
+    """Write only the blocks that differ, from last to first."""
+    file, user = office.pick_file()
+    old, new = file.content.data, office.oracle.write(file, user).data
+    office.events.append(f"{user}: SFTP changes {file.path} in place to {len(new)} bytes")
+    session = office.clients[user].sftp
+    with session.opened(file.path, "r+b") as opened:
+        opened.truncate(len(new))
+        for start in reversed(range(0, len(new), BLOCK_BYTES)):
+            if (block := new[start : start + BLOCK_BYTES]) != old[start : start + BLOCK_BYTES]:
+                opened.seek(start)
+                opened.write(block)
+        assert session.read_file(file.path) == new, "rule 5: a session does not see its own changes"
+    checks.check_file(office, file, user)
+
+
+def append(office):
+    file, user = office.pick_file()
+    office.sftp(user, "write_file", file.path, office.oracle.append(file, user), "ab")
+    checks.check_file(office, file, user)
+
+
+def create_exclusively(office):
+    file, user = office.pick_file()
+    answer = office.sftp(user, "write_file", file.path, b"x", "wxb", check=False)
+    assert answer.status != 200, "rule 10: O_EXCL was ignored"
+    checks.check_file(office, file, user)
+
+
+def _begin_write(office, client, path, data):
+    office.events.append(f"{client.user}: SFTP opens {path} and writes {len(data)} bytes")
+    opened = client.sftp.open(path, "wb", bufsize=0)
+    opened.write(data)
+    return opened
+
+
+def _pick_target(office, file):
+    return office.pick([file.path, f"{file.parent.path}/{office.new_name('.txt')}"])
+
+
+def _check_unchanged(office, file, user):
+    checks.check_file(office, file, user)
+    checks.check_tree(office, everywhere=True)
+
+
+def lose_the_connection(office):
+    file, user = office.pick_file()
+    client = office.clients[user]
+    opened = _begin_write(office, client, _pick_target(office, file), bytes(office.pick([50, STREAMED_BYTES])))
+    checks.check_tree(office, everywhere=True)
+    office.events.append(f"{user}: the SFTP connection drops")
+    client.end_session()
+    del opened  # paramiko closes a file that is no longer referenced
+    assert client.sftp.read_file(file.path) == file.content.data, "rule 5: an unfinished write was published"
+    _check_unchanged(office, file, user)
+
+
+def revoke_a_key_during_a_write(office):
+    file, user = office.pick_file()
+    key = office.http(user, "POST", "/v1/keys", {}).json()
+    with closing(Caller(office.daemon, user, key["key"])) as client:
+        key_id = key["id"]
+        if office.pick([True, False]):
+            client.ssh_key, key_id = register_ssh_key(office.clients[user])
+        opened = _begin_write(office, client, _pick_target(office, file), b"x")
+        office.cli(user, "key", "revoke", key_id)
+        with suppress(OSError, EOFError, SSHException):
+            client.sftp.close_file(opened)
+            raise AssertionError("rule 1: a session outlives its key")
+    _check_unchanged(office, file, user)
+
+
+def change_a_grant_during_a_write(office):
+    """The grant at the time of closing decides whether a file is published."""
+    oracle = office.oracle
+    file = office.pick(entry for entry in oracle.tree.values() if entry.content and not entry.private_to)
+    area = file.area
+    manager = next((user for user, home in office.homes.items() if home is area), ADMIN)
+    user = office.pick(user for user in office.users if oracle.level(user, area) < WRITE)
+    office.cli(manager, "grant", area.path, user, "write")
+    oracle.grants[area][user] = WRITE
+    oracle.learn_names()
+    opened = _begin_write(office, office.clients[user], file.path, oracle.next_content().data)
+    match office.pick(["write", "read", "none"]):
+        case "read":
+            office.cli(manager, "grant", area.path, user, "read")
+            oracle.grants[area][user] = READ
+        case "none":
+            office.cli(manager, "revoke", area.path, user)
+            del oracle.grants[area][user]
+    is_published = office.sftp(user, "close_file", opened, check=False).status == 200
+    assert is_published == (user in oracle.writers(file)), f"rule 1: {user}'s session has its former grant"
+    if is_published:
+        oracle.write(file, user)
+    _check_unchanged(office, file, user)
+    return sharing.look_around(office, user)
+
+
+def lower_a_quota_during_a_write(office):
+    directory, user = office.pick_directory()
+    opened = _begin_write(office, office.clients[user], f"{directory.path}/{office.new_name('.txt')}", bytes(50))
+    office.cli(ADMIN, "user", "set", user, "--quota", "10B")
+    answer = office.sftp(user, "close_file", opened, check=False)
+    office.cli(ADMIN, "user", "set", user, "--quota", "none")
+    assert b"quota" in answer.body, f"rule 10: {user}'s session has its former quota"
+    checks.check_tree(office, everywhere=True)
+
+
+STEPS = {
+    edit_in_place: 2,
+    append: 1.5,
+    create_exclusively: 0.3,
+    lose_the_connection: 0.7,
+    revoke_a_key_during_a_write: 0.4,
+    change_a_grant_during_a_write: 0.7,
+    lower_a_quota_during_a_write: 0.4,
+}
