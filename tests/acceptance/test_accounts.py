@@ -10,6 +10,7 @@ import sys
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, chdir, closing
+from operator import methodcaller
 
 import pytest
 from click.testing import CliRunner
@@ -19,9 +20,11 @@ from callfs.client import BadRequest, Client, Conflict, NotFound, PermissionDeni
 from callfs.client import Client as ApiClient
 from tests.acceptance.conftest import DaemonShare, shown_on_failure
 from tests.support import http, tus
+from tests.support.caller import Caller
 from tests.support.daemon import callfs
 from tests.support.forking import child_environment
 from tests.support.raftcluster import running_raft_cluster
+from tests.support.sftp import sftp_settings
 from tests.support.ssh_keys import private_text, public_line
 from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
@@ -31,7 +34,7 @@ KEY_LINE = r"cfs_[0-9a-f]{16}_[0-9a-f]{40}\n"
 
 @pytest.fixture(scope="module")
 def account_share(tmp_path_factory):
-    settings = {"auth": {"stored_users": True}}
+    settings = {"auth": {"stored_users": True}, **sftp_settings()}
     with closing(DaemonShare(lambda: tmp_path_factory.mktemp("accounts"), settings, workers=2)) as share:
         yield share
 
@@ -293,12 +296,15 @@ def test_every_front_end_applies_the_limits_of_a_key(node, admin, using):
     for path, is_allowed in (("/in/f", True), ("/out/f", False)):
         with WebSocket(client, websocket_target(path, "mode=download")) as socket:
             allowed = [socket.open and socket.receive().payload == b"content"]
+        with closing(Caller(node, "carol", key.key)) as caller:
+            by_sftp = caller.try_sftp(methodcaller("read_file", path))
         responses = (
+            by_sftp,
             client.get(path),
             nobody.get(path, "", cookie),
             nobody.request("GET", f"/dav{path}", None, basic),
         )
-        assert allowed + [each.body == b"content" for each in responses] == [is_allowed] * 4
+        assert allowed + [each.body == b"content" for each in responses] == [is_allowed] * 5
     assert tus.create(client, 1, path="/in/g").status == 403
     eventually(lambda: any(event.get("key_id") == key.id for event in node.access_events()))
 

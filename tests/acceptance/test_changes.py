@@ -12,16 +12,19 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from datetime import datetime
 from functools import partial
+from operator import methodcaller
 
 import pytest
 
 from callfs.client import Client, CursorExpired
 from tests.support import tus
-from tests.support.cluster import at_once, running_cluster
+from tests.support.caller import Caller
+from tests.support.cluster import WITH_SFTP, at_once, running_cluster
 from tests.support.daemon import callfs
 from tests.support.feed import Reader, changes_target, page
 from tests.support.forking import begin, child_environment
 from tests.support.raftcluster import running_raft_cluster
+from tests.support.sftp import sftp_settings
 from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
 from tests.tiers import sized
@@ -323,6 +326,9 @@ def random_operations(client, seed, count):
     def dav(method, make):
         return client.request(method, f"/dav{make()}", None, {"Destination": f"/dav{make()}"})
 
+    def sftp(method, *arguments):
+        return client.try_sftp(methodcaller(method, *arguments))
+
     operations = [
         lambda: client.put(file(), content()),
         lambda: client.put(file(), content()),
@@ -339,6 +345,10 @@ def random_operations(client, seed, count):
         lambda: dav("COPY", chance.choice([path, file])),
         by_tus,
         by_websocket,
+        lambda: sftp("write_file", file(), content(), chance.choice(["wb", "r+b", "ab"])),
+        lambda: sftp(chance.choice(["mkdir", "rmdir"]), path()),
+        lambda: sftp("posix_rename", *chance.choice([(path(), path()), (file(), file())])),
+        lambda: sftp("remove", file()),
     ]
     for _ in range(count):
         answer = chance.choice(operations)()
@@ -375,11 +385,11 @@ def replay(changes):
 def test_replaying_the_feed_reproduces_the_tree(store, start_daemon, tmp_path):
     with ExitStack() as stack:
         if store == "sqlite":
-            nodes = [start_daemon({"server": {"workers": 2}})]
+            nodes = [start_daemon({"server": {"workers": 2}, **sftp_settings()})]
         elif store == "raft":
-            nodes = stack.enter_context(running_raft_cluster(tmp_path)).nodes
+            nodes = stack.enter_context(running_raft_cluster(tmp_path, settings=WITH_SFTP)).nodes
         else:
-            nodes = stack.enter_context(running_cluster(tmp_path, store, nodes=2)).nodes
+            nodes = stack.enter_context(running_cluster(tmp_path, store, nodes=2, settings=WITH_SFTP)).nodes
         admins = [node.client("carol") for node in nodes]
         eventually(
             lambda: all(each.request("GET", "/v1/changes/").status == 200 for each in admins), what="the feed"
@@ -399,7 +409,10 @@ def test_replaying_the_feed_reproduces_the_tree(store, start_daemon, tmp_path):
             following = thread.submit(follow)
             count = sized(50, 1000)
             at_once(
-                [partial(random_operations, nodes[seed % len(nodes)].client(), seed, count) for seed in range(4)]
+                [
+                    partial(random_operations, Caller(nodes[seed % len(nodes)], "alice"), seed, count)
+                    for seed in range(4)
+                ]
             )
             nodes[-1].client().stored("/end")
             changes = following.result(60)

@@ -4,7 +4,8 @@ import hashlib
 import json
 import os
 import secrets
-from contextlib import closing
+from contextlib import closing, suppress
+from pathlib import Path
 
 import pytest
 
@@ -13,14 +14,17 @@ from tests.acceptance.importing.conftest import importing, write_tree
 from tests.support import images, tus
 from tests.support.cluster import running_cluster
 from tests.support.encryption import enable, files_with, holds
+from tests.support.procfs import process_tree
 from tests.support.s3 import shared_server
 from tests.support.s3_api import RawS3, form_request, s3_client, s3_settings
+from tests.support.sftp import connect, sftp_settings
 from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
 
 pytestmark = pytest.mark.slow
 TOP = "secret-directory"
 LARGE = 1_200_000
+STAGED_MARKER = b"a staged copy;"
 
 
 class Writer:
@@ -93,6 +97,23 @@ class Writer:
         url = tus.begun(client, LARGE + 1, path=f"/{TOP}/unfinished")
         assert tus.add(client, url, 0, self.content("unfinished", is_file=False)).status == 204
 
+    def sftp(self, session):
+        """Return two files that are still open: one is streaming, and one has a staged copy."""
+        session.write_file(f"/{TOP}/sftp", self.content("sftp"))
+        session.write_file(f"/{TOP}/small-sftp", self.content("small-sftp", 0))
+        content = self.content("patched-sftp")
+        with session.opened(f"/{TOP}/patched-sftp", "wb") as file:
+            file.write(content)
+            file.seek(0)
+            file.write(content[:10])
+        session.write_file(f"/{TOP}/sftp", appended := self.content("appended-sftp", is_file=False), "ab")
+        self.files[f"/{TOP}/sftp"] += appended
+        streamed, staged = (session.open(f"/{TOP}/{name}", "wb", bufsize=0) for name in ("streamed", "staged"))
+        staged.seek(1)
+        staged.write(STAGED_MARKER * (LARGE // len(STAGED_MARKER)))
+        streamed.write(self.content("streaming-sftp", 8 * LARGE, is_file=False))
+        return streamed, staged
+
     def objects(self):
         s3, bucket = self.s3, {"Bucket": TOP}
         s3.put_object(**bucket, Key="object", Body=self.content("old-version", is_file=False))
@@ -105,6 +126,17 @@ class Writer:
             part = s3.upload_part(**upload, PartNumber=1, Body=self.content(key, is_file=key == "multipart"))
         s3.upload_part_copy(**upload, PartNumber=2, CopySource=f"{TOP}/object")
         s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": part["ETag"]}]})
+
+
+def unnamed_files(node):
+    """Return the content of each file that a node has open, and that is in no directory."""
+    found = []
+    for pid in process_tree(node.pid):
+        for descriptor in Path(f"/proc/{pid}/fd").glob("*"):
+            with suppress(FileNotFoundError):
+                if descriptor.is_file() and not descriptor.stat().st_nlink:
+                    found.append(descriptor.read_bytes())
+    return found
 
 
 def stored_objects(server, prefix):
@@ -136,6 +168,7 @@ def test_markers_from_every_front_end(start_daemon, tmp_path, needs_moto, is_enc
         "server": {"workers": 2},
         "erasure": {"enabled": True, "data_shards": 2, "parity_shards": 1},
         "ha": {"replication_enabled": True, "replica_backend": "s3", "require_replica_success": True},
+        **sftp_settings(),
     }
     node = start_daemon(s3_settings(settings))
     if is_encrypted:
@@ -147,13 +180,22 @@ def test_markers_from_every_front_end(start_daemon, tmp_path, needs_moto, is_enc
     writer.others(tmp_path / "source")
     writer.resumable()
     writer.objects()
-    for path, content in writer.files.items():
-        assert writer.client.content(path) == content, path
-    node.kill()  # the write-ahead logs stay
+    with closing(connect(node)) as session:
+        before = sum(map(len, unnamed_files(node)))
+        _still_open = writer.sftp(session)
+        unnamed = b"".join(unnamed_files(node))
+        for path, content in writer.files.items():
+            assert writer.client.content(path) == content, path
+        node.kill()  # the write-ahead logs stay
+
+    # A staged copy is encrypted even if the stored content is not.
+    assert len(unnamed) - before > LARGE // 2
+    assert not holds(unnamed, STAGED_MARKER)
+    assert not files_with(STAGED_MARKER, node.folder)
 
     objects = stored_objects(server, prefix)
     files = [each for each in node.folder.rglob("*") if each.is_file()]
-    on_disk = b"".join(each.read_bytes() for each in files)
+    on_disk = b"".join(each.read_bytes() for each in files) + unnamed
     in_bucket = b"".join(objects)
     exposed = {route for route, marker in writer.markers.items() if marker in on_disk or marker in in_bucket}
     assert exposed == (set() if is_encrypted else set(writer.markers))

@@ -13,7 +13,8 @@ import pytest
 
 from tests.acceptance.conftest import ROOMY_LIMITS, shown_on_failure
 from tests.support import tus
-from tests.support.cluster import instance_of, running_cluster
+from tests.support.caller import Caller
+from tests.support.cluster import WITH_SFTP, instance_of, running_cluster
 from tests.support.daemon import callfs
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.websocket import WebSocket, websocket_target
@@ -63,7 +64,11 @@ def websocket(client, path, content):
         assert connection.receive_all()[1] == 1000
 
 
-FRONT_ENDS = (put, put_chunked, overwrite, copy, webdav, resumable, websocket)
+def sftp(client, path, content):
+    client.sftp.write_file(path, content)
+
+
+FRONT_ENDS = (put, put_chunked, overwrite, copy, webdav, resumable, websocket, sftp)
 
 
 class Ledger:
@@ -75,9 +80,10 @@ class Ledger:
 
     def write(self, node):
         number = next(self._numbers)
-        front_end, size = FRONT_ENDS[number % 7], SIZES[(number + number // 7) % 7]
-        path, content = f"/{('whole', 'coded')[number % 2]}/{number}", random.Random(number).randbytes(size)
-        client = node.client()
+        front_end, size = FRONT_ENDS[number % len(FRONT_ENDS)], SIZES[number % len(SIZES)]
+        directory = ("whole", "coded")[(number + number // len(FRONT_ENDS)) % 2]
+        path, content = f"/{directory}/{number}", random.Random(number).randbytes(size)
+        client = Caller(node, "alice")
         try:
             front_end(client, path, content)
             assert client.content(path) == content
@@ -141,7 +147,7 @@ def restart_while_writing(ledger, node, others):
 @pytest.mark.parametrize("kind", ["raft", "postgres"])
 def test_one_node_after_another(kind, tmp_path, request):
     with ExitStack() as stack:
-        settings = {"limits": ROOMY_LIMITS}
+        settings = {"limits": ROOMY_LIMITS, **WITH_SFTP}
         cluster = stack.enter_context(
             running_raft_cluster(tmp_path, settings=settings)
             if kind == "raft"
@@ -154,7 +160,7 @@ def test_one_node_after_another(kind, tmp_path, request):
             first.client().made(directory)
         command(first, "policy", "set", "/coded", "--shards", "4+2", "--shards-from", "64KiB")
         ledger = Ledger()
-        for number in range(sized(49, 294)):
+        for number in range(sized(56, 336)):
             ledger.write(nodes[number % 3])
         for node in nodes[: sized(1, 3)]:
             command(node, "redundancy", "status", "--wait", "60")

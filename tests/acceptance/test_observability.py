@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import json
 import signal
+from contextlib import closing
+from operator import methodcaller
 from pathlib import Path
 
 from tests.acceptance.conftest import StartDaemon
 from tests.support import tus
+from tests.support.caller import Caller
 from tests.support.daemon import complete_lines
+from tests.support.sftp import sftp_settings
 from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
 
@@ -50,7 +54,7 @@ def test_unwritable_audit(start_daemon: StartDaemon, tmp_path: Path) -> None:
 def test_audit_names_all_paths(start_daemon, tmp_path):
     """Every front end logs all paths of an attempted change, whether it is refused or not."""
     log = tmp_path / "audit.log"
-    daemon = start_daemon({"log": {"audit_path": str(log)}, "server": {"workers": 2}})
+    daemon = start_daemon({"log": {"audit_path": str(log)}, "server": {"workers": 2}, **sftp_settings()})
     alice, bob, nobody = daemon.client(), daemon.client("bob"), daemon.client(None)
 
     def logged(answer):
@@ -87,6 +91,18 @@ def test_audit_names_all_paths(start_daemon, tmp_path):
     assert logged(nobody.request("PUT", f"/download/{token}/f", b"x")) == {"path": "/d/f", "link_of": "alice"}
     assert logged(alice.patch("/d/f", destination="/other", overwrite=True)) == moved
     assert token not in log.read_text()
+
+    def logged_by_sftp():
+        lines = [json.loads(line) for line in complete_lines(log.read_text())]
+        return [(line["user"], line["path"], line.get("destination")) for line in lines if line["route"] == "sftp"]
+
+    expected = []
+    for user in ("bob", "alice"):
+        with closing(Caller(daemon, user)) as caller:
+            caller.try_sftp(methodcaller("write_file", "/other", b"x"))
+            caller.try_sftp(methodcaller("posix_rename", "/other", "/d/f"))
+        expected += [(user, "/other", None), (user, "/other", "/d/f")]
+        eventually(lambda: logged_by_sftp() == expected, what="the audit lines of SFTP")  # noqa: B023
 
 
 def test_trace_and_slow_request(start_daemon: StartDaemon) -> None:

@@ -3,11 +3,13 @@
 import json
 import re
 import shlex
+import struct
 from urllib.parse import urlsplit
 
 import pytest
 
 from callfs.client import BadRequest, Client, QuotaExceeded
+from tests.acceptance import test_permission_matrix as matrix
 from tests.support.daemon import callfs
 from tests.support.manual import block
 from tests.support.raftcluster import running_raft_cluster
@@ -16,6 +18,8 @@ from tests.support.websocket import WebSocket, websocket_target
 
 MIB = 1 << 20
 _PROPFIND = b'<propfind xmlns="DAV:"><prop><quota-available-bytes/><quota-used-bytes/></prop></propfind>'
+
+daemon_share, worker_share = matrix.daemon_share, matrix.worker_share
 
 
 def run(node, line, status=0, user="carol"):
@@ -78,6 +82,17 @@ def test_every_front_end(daemon, alice, home, tmp_path):
         refusal = alice.request("PUT", f"{link}/second", body=bytes(600 * 1024))
         assert refusal.refused(507, "QUOTA_EXCEEDED")
         assert home not in refusal.json()["message"]
+        for mode, path in (("wb", "second"), ("wb", "sub/first"), ("r+b", "sub/first"), ("ab", "sub/first")):
+            with pytest.raises(OSError, match="quota"):
+                alice.sftp.write_file(f"{home}/q/{path}", bytes(MIB + 1), mode)
+        with pytest.raises(OSError, match="quota"):
+            alice.sftp.truncate(f"{home}/q/sub/first", MIB + 1)
+        with pytest.raises(OSError, match="quota"):
+            alice.sftp.rename(f"{home}/outside", f"{home}/q/second")
+        _, block, total, free = struct.unpack_from(
+            ">4Q", alice.sftp.extended("statvfs", f"{home}/q").get_remainder()
+        )
+        assert (block * total, block * free) == (MIB, MIB - 600 * 1024)
 
         listing = alice.request("PROPFIND", f"/dav{home}/", body=_PROPFIND, headers={"Depth": "infinity"})
         figures = f"{MIB - 600 * 1024}</D:quota-available-bytes><D:quota-used-bytes>{600 * 1024}<"
