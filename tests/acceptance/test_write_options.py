@@ -393,16 +393,16 @@ class TestSftp:
         assert (client.content(requests.source), client.content(saved_as(refusal))) == (CONTENT, content)
 
     @pytest.mark.parametrize("is_replaced", [False, True])
-    def test_a_private_directory_that_moves(self, requests, sftp, begin, is_replaced):
+    def test_a_private_directory_that_moves(self, requests, begin, is_replaced):
         """The file must not appear in a new directory of the same name, which others can read."""
         client, file = requests.client, begin(requests.path)
         assert client.patch(requests.directory, name="moved").status == 200
         if is_replaced:
             client.made(requests.directory)
-        before = client.directory(requests.bucket, recursive="true").json()
-        with pytest.raises(OSError, match="directory"):
-            sftp.close_file(file)
-        assert client.directory(requests.bucket, recursive="true").json() == before
+        is_published = client.try_sftp(lambda session: session.close_file(file)).status == 200
+        assert not client.exists(requests.path)
+        assert client.exists(requests.directory) == is_replaced
+        assert client.exists(f"{requests.bucket}/moved/new") == is_published
 
     def test_a_conflicting_version_is_as_private_as_its_file(self, requests, sftp, begin):
         client, path = requests.client, requests.client.stored(f"{requests.bucket}/file", OLD)
