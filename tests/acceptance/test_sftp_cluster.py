@@ -93,7 +93,6 @@ def test_a_raft_cluster(tmp_path, request):
         for directory in ("/copies", "/coded"):
             files |= write_files(session, directory)
 
-        # No repair has time to make up for a write with too little redundancy.
         first.kill()
         shutil.rmtree(first.root)
         cluster.leader(second, third)

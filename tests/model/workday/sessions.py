@@ -68,11 +68,11 @@ def _check_unchanged(office, file, user):
 def lose_the_connection(office):
     file, user = office.pick_file()
     client = office.clients[user]
-    opened = _begin_write(office, client, _pick_target(office, file), bytes(office.pick([50, STREAMED_BYTES])))
+    # paramiko would close a file that is not referenced.
+    _opened = _begin_write(office, client, _pick_target(office, file), bytes(office.pick([50, STREAMED_BYTES])))
     checks.check_tree(office, everywhere=True)
     office.events.append(f"{user}: the SFTP connection drops")
     client.end_session()
-    del opened  # paramiko closes a file that is no longer referenced
     assert client.sftp.read_file(file.path) == file.content.data, "rule 5: an unfinished write was published"
     _check_unchanged(office, file, user)
 
