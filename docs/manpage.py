@@ -29,7 +29,7 @@ _HEAD = r""".TH CALLFS 1 {date} "CallFS {version}" "User Commands"
 .nh
 .ad l
 .SH NAME
-callfs \- file server with REST, WebDAV and S3 APIs, and its client
+callfs \- file server with REST, WebDAV, SFTP and S3, and its client
 .SH SYNOPSIS
 """
 

@@ -215,6 +215,10 @@ class AccountMethods(BaseClient):
         request = _send("POST", "/v1/keys", False, label=label, user=user, ssh_public_key=ssh_public_key, **limits)
         return _parse(Key, self._json(request))
 
+    def endpoints(self) -> dict[str, Any]:
+        """Return the addresses of the server's protocols and its SSH host keys, as ``GET /v1/endpoints`` does."""
+        return dict(self._json(Request(method="GET", target="/v1/endpoints")))
+
     def keys(self, user: str | None = None) -> Sequence[Key]:
         """Return your stored keys, or as an administrator those of ``user``."""
         query = "" if user is None else f"?user={_quote(user)}"

@@ -96,8 +96,7 @@ class Replacements:
         if request.replaced is not None:
             # A file that replaces its previous backup has its own mode, owner and links to pass on.
             return None if _is_backup_name(path, source.path) else request.replaced
-        is_temporary = _TEMPORARY_NAME.search(paths.name(source.path)) is not None
-        backup = await self.find_backup(principal, path, search_all=is_temporary)
+        backup = await self.find_backup(principal, path, search_all=is_temporary_name(paths.name(source.path)))
         return None if backup is None or backup.id == source.id else backup
 
     def _backup_marker(self, principal: Principal, source: Inode, path: str) -> dict[str, str] | None:
@@ -167,6 +166,11 @@ def restricted(mode: int, other: Inode | None) -> int:
     return mode & OWNER_BITS if is_exposing else mode
 
 
+def is_temporary_name(name: str) -> bool:
+    """Return whether a name is one that editors give their temporary files."""
+    return _TEMPORARY_NAME.search(name) is not None
+
+
 def _stem(path: str) -> str:
     name = paths.name(path)
     return name.rpartition(".")[0] or name
@@ -174,7 +178,7 @@ def _stem(path: str) -> str:
 
 def _is_backup_name(path: str, original: str) -> bool:
     """Return whether ``path`` adds a backup suffix to the original's name, or replaces its extension with one."""
-    has_same_stem = _stem(path) == _stem(original) and _TEMPORARY_NAME.search(paths.name(original)) is None
+    has_same_stem = _stem(path) == _stem(original) and not is_temporary_name(paths.name(original))
     return (path.startswith(original) or has_same_stem) and _BACKUP_NAME.search(path) is not None
 
 

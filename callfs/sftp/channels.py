@@ -113,8 +113,9 @@ class _Session(SSHChannel):
         return True
 
     def dataReceived(self, data: bytes) -> None:
-        self._input += data
-        self._has_input.fire()
+        if not self.localClosed:  # Conch drops excess data and closes the channel, but delivers what follows
+            self._input += data
+            self._has_input.fire()
 
     def extReceived(self, dataType: int, data: bytes) -> None:
         """Ignore extended data, which only a server has reason to send."""

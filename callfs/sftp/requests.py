@@ -21,7 +21,6 @@ from callfs.errors import (
     InternalError,
     PermissionDenied,
     RateLimited,
-    RetryableError,
 )
 from callfs.fs.handles.file import Entry
 from callfs.fs.handles.table import Handle, OpenMode
@@ -39,6 +38,7 @@ _MAX_UPLOADED_DIRECTORIES = 256
 _OUTAGE_SECONDS = 30.0
 """How long transfers continue without checking their key, after the metadata store was unavailable for that."""
 _BLOCK_BYTES = 4096
+_UNCHANGED_ID = 2**32 - 1
 _UNLIMITED = 2**50
 _OPEN_FLAGS = (
     OpenMode.READ,
@@ -154,8 +154,8 @@ class Requests:
             return
         try:
             await self._login.refresh()
-        except RetryableError:
-            if not uses_handle:
+        except Exception as error:
+            if isinstance(error, AuthenticationFailed) or not uses_handle:
                 raise
             self._unchecked_until = seconds() + _OUTAGE_SECONDS
         self._table.state.principal = self._login.principal
@@ -281,7 +281,7 @@ class Requests:
         path, mode = self._path(request), request.attributes().mode
         with self._log.operation("MKDIR", path):
             try:
-                await self._table.create_directory(path)
+                await self._table.create_directory(path, mode)
             except FileAlreadyExists:
                 self._note_upload(path, mode, is_new=False)
                 raise
@@ -360,7 +360,7 @@ class Requests:
         if given.mode is not None and given == Attributes(mode=given.mode) and requested == given.mode | 0o300:
             return OK
         with self._log.operation("SETSTAT", path):
-            if given.owner not in (None, (OWNER_ID, OWNER_ID)):
+            if not {OWNER_ID, _UNCHANGED_ID}.issuperset(given.owner or ()):
                 raise PermissionDenied("SFTP cannot change an owner or group; use 'callfs chown'")
             if given.has_extensions:
                 raise BadRequest("extended attributes are not supported")

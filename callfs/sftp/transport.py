@@ -109,6 +109,8 @@ class Connection(ssh.SSHServerTransport):
     def signed_in(self, login: Login) -> bool:
         """Start serving a user. Return false if the connection was ended instead."""
         server, user = self.server, login.principal.user
+        if self._is_ending:
+            return False
         if not server.connections.acquire(user):
             reason = f"{user} already has {MAX_PER_CLIENT} connections; close some first"
             self.disconnect(ssh.DISCONNECT_TOO_MANY_CONNECTIONS, reason)

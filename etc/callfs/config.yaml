@@ -293,6 +293,12 @@ s3:
   # The length of a day in lifecycle rules. Shorten it only for testing.
   #lifecycle_day: 24h
 
+sftp:
+  # The address of the SFTP server, such as ":2022". Without one, SFTP is off.
+  #listen_addr: ""
+  # Private SSH host keys. By default, all nodes share generated keys.
+  #host_key_files: []
+
 thumbnails:
   # Generate thumbnails of images for the web UI, link galleries and the API
   #enabled: true

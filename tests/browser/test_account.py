@@ -19,6 +19,7 @@ from tests.support.browser import PHONE, button, dialog, entry, sign_in, wait_fo
 from tests.support.daemon import Daemon
 from tests.support.http import Client as HttpClient
 from tests.support.ports import free_port
+from tests.support.sftp import sftp_settings
 from tests.support.ssh_keys import blob_of, private_text, public_line
 
 
@@ -44,6 +45,7 @@ def node(tmp_path_factory):
                 "auth": {"oidc": oidc, "key_secret": "a secret for the S3 keys of this test"},
                 "server": {"external_url": daemon.origin},
                 "s3": {"listen_addr": f"127.0.0.1:{free_port('127.0.0.1')}"},
+                **sftp_settings(),
             }
         )
         yield daemon.start()
@@ -294,6 +296,11 @@ def test_ssh_key(page, node, admin):
     expect(page.get_by_label("Public key")).to_have_value(saved)
     button(dialog(page), "Add").click()
     page.get_by_role("row").filter(has_text="Jörg").wait_for()
+    sftp = admin.endpoints()["sftp"]
+    button(page, "Connect with SFTP").click()
+    expect(page.get_by_label("SFTP address")).to_have_value(sftp["url"].replace("//", "//hana@"))
+    expect(page.get_by_label("Host key fingerprints")).to_have_value("\n".join(sftp["fingerprints"]))
+    assert_accessible(page)
     assert [(each["ssh_public_key"], each["expiry_seconds"]) for each in sent] == [(pasted, 86_400), (saved, None)]
 
 

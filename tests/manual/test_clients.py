@@ -105,6 +105,33 @@ def test_rclone(machine):
     machine.run("diff -r photos /mnt/files/photos; umount /mnt/files")
 
 
+def test_sftp(machine):
+    """A share is mounted and edited, and a partner can read and add files but change none."""
+    machine.configure(block("clients", 'listen_addr: ":2022"'))
+    machine.run("systemctl start callfs; mkdir -p ~/.ssh; rm -rf /root/.ssh; ln -s ~/.ssh /root/.ssh")
+    machine.run('echo "$KEY" | callfs login "$BASE"')
+    machine.run(block("clients", "id_ed25519.pub"))
+    printed = machine.output
+    assert "Connect with: sftp sftp://admin@" in printed
+    machine.run("ssh-keyscan -p 2022 localhost > ~/.ssh/known_hosts")
+    fingerprints = re.findall(r"SHA256:\S+", machine.run("ssh-keygen -lf ~/.ssh/known_hosts"))
+    assert sorted(fingerprints) == sorted(re.findall(r"Host key: (\S+)", printed))
+
+    machine.write("site/index.html", "Draft\n")
+    machine.run("tar -czf site.tar.gz site; callfs group add team; callfs mkdir /project --share-with group:team")
+    machine.run(block("clients", "sshfs -p"))
+    assert machine.client().content("/project/site/index.html") == b"Final\n"
+
+    machine.run("ssh-keygen -q -t ecdsa -N '' -f acme; echo order > order.csv")
+    machine.run(block("clients", "user add acme"))
+    machine.client().stored("/exchange/prices.csv", b"prices")
+    machine.run(block("clients", "put order.csv"))
+    assert (machine.client().content("/exchange/order.csv"), machine.read("prices.csv")) == (b"order\n", "prices")
+    for command in ("put order.csv", "rm order.csv", "rename order.csv other", "ls /project/site"):
+        assert machine.attempt(f"echo {command} | sftp -P 2022 -i acme -b - acme@localhost")
+    assert machine.client().names("/exchange") == ["order.csv", "prices.csv"]
+
+
 def test_changes(node):
     """The recipe handles an upload that arrives while it is stopped, and the receiver verifies its messages."""
     node.run(f"{{ {block('changes', 'callfs watch')} }} > watched 2>&1 &")

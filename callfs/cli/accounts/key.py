@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import asdict
 from datetime import UTC, datetime
+from typing import Any
+from urllib.parse import quote
 
 import click
 
@@ -61,6 +63,15 @@ def _read_public_key(name: str) -> str:
         raise ValueError(f"{'standard input' if name == '-' else name}: {error}") from None
 
 
+def _sftp_advice(sftp: dict[str, Any] | None, user: str) -> list[str]:
+    """Return the lines that say how to connect with a new SSH key."""
+    if sftp is None:
+        return ["This node does not serve SFTP. To use the key here, set sftp.listen_addr and restart the node."]
+    address = [f"Connect with: sftp {sftp['url'].replace('//', f'//{quote(user)}@', 1)}"] if sftp["url"] else []
+    keys = zip(sftp["host_keys"], sftp["fingerprints"], strict=True)
+    return [*address, *(f"Host key: {fingerprint} ({key.split()[0]})" for key, fingerprint in keys)]
+
+
 @key.command(epilog=STATUS_HELP)
 @click.option("--path", default="/", show_default=True, help="Limit the key to this path and everything below it.")
 @click.option(
@@ -108,6 +119,7 @@ def create(
             raise UsageFailure("specify either --s3 or --ssh, not both")
         public_key = None if ssh is None else _read_public_key(ssh)
     with connected("key create", server, _ADVICE) as client:
+        sftp = None if ssh is None or as_json else client.endpoints().get("sftp")
         new = client.create_key(
             level=level,
             path=path,
@@ -122,6 +134,8 @@ def create(
             return
         note = f"Created key {new.id} for {new.user}: {new.level} on {new.path}, expires {_expiry(new)}."
         click.echo(printable(note), err=True)
+        if ssh is not None:
+            click.echo("\n".join(map(printable, _sftp_advice(sftp, new.user))), err=True)
         if s3:
             click.echo(f"AWS_ACCESS_KEY_ID={new.access_key_id}\nAWS_SECRET_ACCESS_KEY={new.key}")
         else:

@@ -11,24 +11,28 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 import msgspec
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError
 
+from callfs import paths
 from callfs.backends.interfaces import IScratchSpace
-from callfs.errors import Conflict, PayloadTooLarge
+from callfs.errors import Conflict, MetadataUnavailable, PayloadTooLarge
+from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.handles.staged import MEMORY_BYTES, StagedCopy, Version
-from callfs.fs.handles.write import HandleWrite, Stream
+from callfs.fs.handles.write import HandleWrite, Stream, despite_outage
+from callfs.fs.namespace import set_attributes
 from callfs.fs.quotas import check_size
 from callfs.fs.replace import Replacements
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import CHECKSUMS_HEADER, Source, WriteSpec
 from callfs.fs.write_locks import check_unlocked
 from callfs.metadata import user_attributes
-from callfs.metadata.commands import Written
+from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.system_attributes import RENAMED_FROM
 from callfs.model import FILE_MODE, MAX_INLINE_BYTES, Inode, Preconditions, Principal
 from callfs.storage.content.new_content import CopiesPlan
@@ -90,6 +94,7 @@ class File:
     :ivar inode: the stored file that this one was opened from or last published as.
     :ivar parent_id: the directory that must contain the file when it is published.
     :ivar mode: the mode that the file gets if publishing creates it.
+    :ivar next_mode: a mode that would expose the old content, and is therefore set after publishing.
     :ivar is_dirty: whether the file has unpublished changes.
     :ivar is_removed: whether the session has removed or replaced the file. It is then never published.
     :ivar is_exclusive: whether publishing must not replace a file that another client has created meanwhile.
@@ -102,6 +107,7 @@ class File:
         self.parent_id = parent_id
         self.inode = None if base is None else base.inode
         self.mode = FILE_MODE if self.inode is None else self.inode.mode
+        self.next_mode: int | None = None
         self.is_dirty = self.is_removed = self.is_exclusive = False
         self.backup: Inode | None = None
         self.error: Exception | None = None
@@ -115,6 +121,8 @@ class File:
         """Whether the content derives from ``inode``, which must then still be current when it is replaced."""
         self._mtime: int | None = None
         self._changed_at = 0
+        self._needs_check = False
+        """Whether publishing has changed what :meth:`check_writable` found. A key may allow only creation."""
         self._allowed_bytes = -1
 
     @property
@@ -128,7 +136,7 @@ class File:
             return replace(Entry.of(self.inode), path=self.path)
         owner = self._state.principal.user if self.inode is None else self.inode.owner
         mtime = self._changed_at if self._mtime is None else self._mtime
-        return Entry(self.path, False, self.size, self.mode, mtime, owner)
+        return Entry(self.path, False, self.size, self.next_mode or self.mode, mtime, owner)
 
     def update(self, inode: Inode) -> None:
         """Adopt the current attributes of the stored file, unless it has other content by now."""
@@ -166,16 +174,20 @@ class File:
 
     async def resize(self, size: int) -> None:
         """Truncate the file, or extend it with zeros."""
+        if self.error is None:
+            await self._check_change(size)  # a refusal leaves the file usable
         await self._guarded(lambda: self._resize(size))
 
-    async def publish(self) -> None:
+    async def publish(self, stays_open: bool = True) -> None:
         """
-        Store the changes atomically and durably. The file stays open.
+        Store the changes atomically and durably.
 
         :raises callfs.errors.Conflict: another client has changed the file. The message names the file that holds
             this session's content instead.
         """
         await self._guarded(self._publish)
+        if stays_open:
+            await self.pin()
 
     async def close(self) -> None:
         """Release the file, and discard its unpublished changes."""
@@ -201,13 +213,16 @@ class File:
     async def _write(self, offset: int, data: bytes) -> None:
         state, end = self._state, offset + len(data)
         size = max(self.size, end)
-        await self._begin_change(size)
+        await self._check_change(size)
+        self._mark_changed()
         is_next = offset == self._sequential_bytes
         self._sequential_bytes = end if is_next else None
         if is_next and self._stream is None and offset <= MEMORY_BYTES < end and self._may_stream():
             data = await self._staged.read(0, offset) + data
             spec = self._spec()
-            self._stream = Stream(state.context, state.principal, self.path, spec, self._staged, state.max_size)
+            self._stream = Stream(
+                state.context, state.principal, self.path, spec, self._staged, state.max_size, self._check_staging
+            )
         if is_next and self._stream is not None and self._stream.is_open:
             self._staged.resize(size)
             await self._stream.send(data)
@@ -218,7 +233,7 @@ class File:
     async def _resize(self, size: int) -> None:
         if size == self.size and self.inode is not None and size:
             return
-        await self._begin_change(size)
+        self._mark_changed()
         if self._stream is not None and size < self._stream.position:
             await self._stop_streaming()
         self._staged.resize(size)
@@ -235,17 +250,38 @@ class File:
             await self._stream.stage()
             self._stream = self._sequential_bytes = None
 
-    async def _begin_change(self, size: int) -> None:
-        """Check that the file may have a size, and mark it as changed."""
-        state = self._state
-        if size > state.max_size:
-            raise PayloadTooLarge(f"{self.path} would exceed the limit of {state.max_size} bytes for a file")
+    def _mark_changed(self) -> None:
+        self.is_dirty, self._mtime, self._changed_at = True, None, self._state.context.now()
+
+    async def _check_change(self, size: int) -> None:
+        """Check that the file may change and have a size. An outage postpones the checks that need the store."""
+        if size > self._state.max_size:
+            raise PayloadTooLarge(f"{self.path} would exceed the limit of {self._state.max_size} bytes for a file")
         on_disk = self._staged.disk_bytes
         needed = max(size, on_disk and on_disk + self._stored_bytes)
-        if needed > self._allowed_bytes:
+        if needed <= self._allowed_bytes:
+            return
+        limit: int | None = needed + _QUOTA_STEP_BYTES
+        with suppress(MetadataUnavailable):
+            if self._needs_check and not self.is_removed:
+                await self._follow_parent()
+                await self.check_writable()
+            self._needs_check = False
             limit = await self._check_quotas(needed)
-            self._allowed_bytes = sys.maxsize if limit is None else min(limit, needed + _QUOTA_STEP_BYTES)
-        self.is_dirty, self._mtime, self._changed_at = True, None, state.context.now()
+        self._allowed_bytes = sys.maxsize if limit is None else min(limit, needed + _QUOTA_STEP_BYTES)
+
+    async def _check_staging(self, size: int) -> None:
+        with suppress(MetadataUnavailable):
+            await self._check_quotas(size + self._stored_bytes)
+
+    async def _follow_parent(self) -> None:
+        """Update the path if another client has moved the file's directory to where the user can see it."""
+        metadata = self._state.context.metadata
+        parent = await metadata.get_by_id(self.parent_id)
+        if parent is not None and parent.path != paths.parent(self.path) and paths.is_reachable(parent.path):
+            access = await access_to(metadata, self._state.principal, parent.path)
+            if access.level_at(parent.path):
+                self.path = paths.canonical(paths.join(parent.path, paths.name(self.path)))
 
     @property
     def _stored_bytes(self) -> int:
@@ -280,7 +316,13 @@ class File:
         if not self.is_dirty or self.is_removed:
             return
         state = self._state
-        write, written = await self._store()
+        await despite_outage(state.context, self._follow_parent)
+        if (stream := self._stream) is not None and stream.is_open:
+            write: HandleWrite = stream
+            written = await stream.finish(self.path, self._spec())
+        else:
+            await self._stop_streaming()
+            write, written = await despite_outage(state.context, self._store_staged)
         state.on_result(write.path, self.size, None)
         if write.conflict is not None:
             raise Conflict(
@@ -288,18 +330,19 @@ class File:
                 f"{write.path}"
             )
         self.is_dirty, self._stream, self._sequential_bytes, self._is_edit = False, None, 0, True
-        self._allowed_bytes = -1
+        self._allowed_bytes, self._needs_check = -1, True
         if self.backup is not None:
             written = await Replacements(state.context).return_to_owner(state.principal, written, self.backup)
-        self.inode, self.mode, self.backup = written.inode, written.inode.mode, None
+        inode = written.inode
+        if self.next_mode is not None:
+            changes, unchanged = AttributeChanges(mode=self.next_mode), Preconditions((inode.etag or "",))
+            inode = await set_attributes(state.context, state.principal, inode.path, changes, unchanged)
+        self.inode, self.mode, self.next_mode, self.backup = inode, inode.mode, None, None
         await self._staged.close()
-        self._staged = StagedCopy(state.scratch, Version(state.context, written.inode))
+        self._staged = StagedCopy(state.scratch, Version(state.context, inode))
 
-    async def _store(self) -> tuple[HandleWrite, Written]:
+    async def _store_staged(self) -> tuple[HandleWrite, Written]:
         state, staged = self._state, self._staged
-        if self._stream is not None and self._stream.is_open:
-            return self._stream, await self._stream.finish(self.path, self._spec())
-        await self._stop_streaming()
         write = HandleWrite(state.context, state.principal, self.path, self._spec(), None)
         body = staged.chunks() if staged.size > MAX_INLINE_BYTES else b"".join([c async for c in staged.chunks()])
         return write, await write.store(Source(body, state.max_size, staged.size))

@@ -33,10 +33,13 @@ class Version:
 
     async def read(self, offset: int, length: int) -> bytes:
         """Return a range that lies within the content."""
-        if self._reader is not None:
-            # The content may have been relocated since it was opened.
-            with suppress(PeerUnavailable, ContentLost):
-                return await self._read(self._reader, offset, length)
+        try:
+            return await self._read(self._reader or await self._reopen(), offset, length)
+        except (PeerUnavailable, ContentLost):
+            # Only a relocation justifies another attempt. It would otherwise hide a failed check of the digest.
+            current = await self._context.metadata.get_by_id(self.inode.id)
+            if current is None or current.blob == self.inode.blob:
+                raise
         return await self._read(await self._reopen(), offset, length)
 
     async def pin(self) -> None:
@@ -58,7 +61,7 @@ class Version:
             opened = await open_by_id(self._context, self.inode.id)
             if opened.inode.content_id == self.inode.content_id:
                 self.close()
-                self._reader = opened.reader
+                self.inode, self._reader = opened.inode, opened.reader
                 return opened.reader
             opened.reader.close()
         raise Conflict(f"{self.inode.path} was replaced or deleted while it was open; open it again")

@@ -18,19 +18,22 @@ from callfs.errors import (
     NotAFile,
     PermissionDenied,
     PreconditionFailed,
+    RateLimited,
 )
 from callfs.fs.context import FileContext
 from callfs.fs.handles.file import Entry, File, OnResult, SessionState
+from callfs.fs.handles.modes import CreationModes
 from callfs.fs.handles.staged import Version
 from callfs.fs.replace import Replacements, restricted
 from callfs.fs.session import Session
 from callfs.fs.types import MoveRequest, Replacement
 from callfs.metadata.commands import AttributeChanges
-from callfs.model import FILE_MODE, Inode, Preconditions, Principal
+from callfs.model import Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ
 
-_OWNER_MAY_EXECUTE = 0o100
-_EXECUTABLE_MODE = 0o755
+MAX_FILES_PER_USER = 1024
+"""Maximum number of open files in all of a user's sessions in one process. A reader can buffer several MiB."""
+
 _MAX_RENAME_ATTEMPTS = 8
 
 
@@ -46,12 +49,17 @@ class OpenMode(enum.Flag):
 
 
 class Handle:
-    """One use of an open file."""
+    """
+    One use of an open file.
+
+    :ivar has_changed: whether the file's content was changed through this handle.
+    """
 
     def __init__(self, file: File, mode: OpenMode) -> None:
         self.file = file
         self.is_readable = OpenMode.READ in mode
         self.is_writable = OpenMode.WRITE in mode
+        self.has_changed = False
         self._appends = OpenMode.APPEND in mode
 
     async def read(self, offset: int, length: int) -> bytes:
@@ -62,17 +70,18 @@ class Handle:
 
     async def write(self, offset: int, data: bytes) -> None:
         """See :meth:`File.write`. A handle that appends ignores the offset."""
-        self._check_writable()
+        self._begin_change()
         await self.file.write(self.file.size if self._appends else offset, data)
 
     async def resize(self, size: int) -> None:
         """See :meth:`File.resize`."""
-        self._check_writable()
+        self._begin_change()
         await self.file.resize(size)
 
-    def _check_writable(self) -> None:
+    def _begin_change(self) -> None:
         if not self.is_writable:
             raise PermissionDenied(f"{self.file.path} was not opened for writing")
+        self.has_changed = True
 
 
 class Handles:
@@ -117,6 +126,7 @@ class HandleTable:
 
     def __init__(self, state: SessionState) -> None:
         self.state = state
+        self._modes = CreationModes(state)
 
     @property
     def _session(self) -> Session:
@@ -153,8 +163,10 @@ class HandleTable:
         """
         Open a file. The caller must pass the handle to :meth:`close`.
 
-        :param permissions: the mode that the client requests for a new file; see :meth:`_mode_of_new_file`.
+        :param permissions: the mode that the client requests for a new file; see :mod:`callfs.fs.handles.modes`.
         """
+        if len(self.state.files_of_user()) >= MAX_FILES_PER_USER:
+            raise RateLimited(f"your sessions have {MAX_FILES_PER_USER} open files; close some first")
         if OpenMode.WRITE in mode:
             file = await self._open_for_writing(path, mode, permissions)
         elif OpenMode.TRUNCATE in mode:
@@ -165,6 +177,9 @@ class HandleTable:
         else:
             file = self._changed_file(path) or await self._open_for_reading(path)
         handle = Handle(file, mode)
+        handle.has_changed = handle.is_writable and OpenMode.TRUNCATE in mode
+        if not handle.is_writable:
+            self._modes.note_read(file)
         file.writers += handle.is_writable
         file.readers += not handle.is_writable
         self.state.files.add(file)
@@ -204,32 +219,20 @@ class HandleTable:
             file = File(state, path, await self._parent_id(path), None)
             file.is_exclusive = OpenMode.EXCLUSIVE in mode or OpenMode.TRUNCATE not in mode
             file.backup = await Replacements(state.context).find_backup(state.principal, path)
-            file.mode = self._mode_of_new_file(permissions) if file.backup is None else file.backup.mode
+            file.mode = self._modes.of_file(path, permissions) if file.backup is None else file.backup.mode
+            await self._modes.protect_copied_directories(self._session, path)
         await file.check_writable()
         if is_new or OpenMode.TRUNCATE in mode:
             await file.resize(0)
         await file.pin()
         return file
 
-    def _mode_of_new_file(self, requested: int | None) -> int:
-        """
-        Return the default mode, or its executable form.
-
-        A requested mode reflects the client's umask, which says nothing about who should read the file here. It
-        counts only while the session reads a private file, of which the new one may be a copy.
-        """
-        if requested is None:
-            return FILE_MODE
-        may_be_copy = any(file.readers and not file.mode & OTHERS_MAY_READ for file in self.state.files)
-        if may_be_copy and not requested & OTHERS_MAY_READ:
-            return requested
-        return _EXECUTABLE_MODE if requested & _OWNER_MAY_EXECUTE else FILE_MODE
-
     async def close(self, handle: Handle) -> None:
-        """Publish the file if the handle is writable, and release the handle in any case."""
+        """Publish the file, unless its changes are only those of other open handles. Release the handle."""
+        file = handle.file
         try:
-            if handle.is_writable:
-                await handle.file.publish()
+            if handle.has_changed or (handle.is_writable and file.writers == 1):
+                await file.publish(stays_open=file.writers + file.readers > 1)
         finally:
             await self._release(handle)
 
@@ -247,7 +250,7 @@ class HandleTable:
         try:
             await handle.resize(size)
             if handle.file.writers == 1:
-                await handle.file.publish()
+                await handle.file.publish(stays_open=handle.file.readers > 0)
         finally:
             await self._release(handle)
 
@@ -278,28 +281,36 @@ class HandleTable:
         path = target if isinstance(target, str) else target.file.path
         if file is not None and file.error is not None:
             raise file.error
-        is_pending = file is not None and (file.is_dirty or file.is_removed)
-        is_stored = file is None or (file.inode is not None and not file.is_removed)
-        changes = AttributeChanges(mode=mode, mtime=None if is_pending else mtime)
-        if is_stored and changes.any():
-            inode = await self._session.set_attributes(path, changes)
+        if file is not None and (file.is_dirty or file.is_removed):
+            if mtime is not None:
+                file.set_mtime(mtime)
+            if mode is None:
+                return
+            mtime, file.next_mode = None, None
+            if file.inode is None or file.is_removed:
+                file.mode = mode
+                return
+            if mode & OTHERS_MAY_READ and not file.mode & OTHERS_MAY_READ:
+                file.next_mode = mode
+                return
+        if (changes := AttributeChanges(mode=mode, mtime=mtime)).any():
+            # Another client may have put a different file at the path of a handle.
+            etags = None if file is None or file.inode is None else (file.inode.etag or "",)
+            inode = await self._session.set_attributes(path, changes, Preconditions(if_match=etags))
             for each in self._files_within(path):
                 if each.path == path:
                     each.update(inode)
-        if file is not None and is_pending:
-            file.mode = file.mode if mode is None else mode
-            if mtime is not None:
-                file.set_mtime(mtime)
 
     # Names.
 
-    async def create_directory(self, path: str) -> None:
-        """Create a directory with the default mode; see :meth:`_mode_of_new_file`."""
+    async def create_directory(self, path: str, permissions: int | None = None) -> None:
+        """Create a directory. For the requested mode, see :mod:`callfs.fs.handles.modes`."""
         if await self._exists(path):
             raise FileAlreadyExists(f"{path} already exists")
         conditions = Preconditions(inside=await self._parent_id(path))
         if not (await self._session.create_directory(path, conditions)).created:
             raise FileAlreadyExists(f"{path} already exists")
+        self._modes.note_directory(path, permissions)
 
     async def remove_directory(self, path: str) -> None:
         """Remove an empty directory."""

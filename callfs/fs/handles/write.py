@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from callfs.errors import CallFSError, FileAlreadyExists, PeerUnavailable, PreconditionFailed, ResourceLocked
+from callfs.errors import (
+    CallFSError,
+    FileAlreadyExists,
+    MetadataUnavailable,
+    PeerUnavailable,
+    PreconditionFailed,
+    ResourceLocked,
+)
 from callfs.fs.context import FileContext
 from callfs.fs.handles.staged import StagedCopy
 from callfs.fs.write.free_name import FreeNameWrite, numbered
@@ -25,6 +34,21 @@ from callfs.storage.discard import discard_all
 
 IDLE_SECONDS = 5.0
 """A stream ends after one to two such periods without data, before a peer or S3 would time out."""
+_RETRY_SECONDS = 30.0
+
+T = TypeVar("T")
+
+
+async def despite_outage(context: FileContext, attempt: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a step of publishing through a short outage, because the client cannot repeat closing a file."""
+    deadline = context.clock.seconds() + _RETRY_SECONDS
+    while True:
+        try:
+            return await attempt()
+        except MetadataUnavailable:
+            if context.clock.seconds() >= deadline:
+                raise
+        await deferLater(context.clock, 1.0)
 
 
 class HandleWrite(FreeNameWrite):
@@ -59,15 +83,24 @@ class Stream(HandleWrite):
     It ends with :meth:`finish`, :meth:`stage` or :meth:`abort`. When it is idle, it stages itself.
 
     :param staged: the copy that receives the content if the stream is staged.
+    :param check_staging: raises an error if the staged copy may not take this many bytes.
     :ivar position: the number of bytes sent.
     """
 
     def __init__(
-        self, context: FileContext, principal: Principal, path: str, spec: WriteSpec, staged: StagedCopy, limit: int
+        self,
+        context: FileContext,
+        principal: Principal,
+        path: str,
+        spec: WriteSpec,
+        staged: StagedCopy,
+        limit: int,
+        check_staging: Callable[[int], Awaitable[object]],
     ) -> None:
         super().__init__(context, principal, path, spec, None)
         self.position = 0
         self._staged = staged
+        self._check_staging = check_staging
         self._chunk: bytes | None = None
         self._is_open = True
         self._is_aborted = False
@@ -146,6 +179,13 @@ class Stream(HandleWrite):
             async for chunk in self._tail:
                 yield chunk
 
+    async def _check_sender(self) -> None:
+        if self._tail is not None:
+            await despite_outage(self.context, super()._check_sender)
+
+    async def _apply(self, blob: BlobRef, content: bytes, goal: Goal | None, is_guess: bool) -> Written:
+        return await despite_outage(self.context, partial(super()._apply, blob, content, goal, is_guess))
+
     async def _publish(
         self, blob: BlobRef, content: bytes = b"", goal: Goal | None = None, **options: Any
     ) -> Written:
@@ -153,6 +193,7 @@ class Stream(HandleWrite):
             return await super()._publish(blob, content, goal, **options)
         # Copies and shards can be read only once they are committed.
         try:
+            await self._check_staging(blob.size)
             with closing(await self._open(NewContent(blob, content))) as reader:
                 offset = 0
                 async for chunk in read_source(reader):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Annotated, Any, Literal
 from urllib.parse import urlsplit
@@ -14,6 +15,7 @@ from callfs.config.addresses import HostPort, tcp_address
 from callfs.config.schema import Config
 from callfs.errors import PermissionDenied
 from callfs.paths import ROOT
+from callfs.ssh_keys import fingerprint
 from callfs.web.messages import Request, Response
 from callfs.web.responses import NO_STORE, json_response, small_response
 from callfs.web.routing import (
@@ -54,6 +56,7 @@ class _S3Endpoint(Struct):
 class _SftpEndpoint(Struct):
     url: str | None
     host_keys: list[str]
+    fingerprints: list[str]
 
 
 class Endpoints(Struct):
@@ -62,7 +65,8 @@ class Endpoints(Struct):
 
     :param url: the base URL of the REST API.
     :param s3: the S3 listener's own address, or null if the S3 API is disabled.
-    :param sftp: the SFTP listener's own address and its public host keys, or null if SFTP is disabled.
+    :param sftp: the SFTP listener's own address, public host keys and their fingerprints, or null if SFTP is
+        disabled.
     """
 
     url: str
@@ -173,7 +177,9 @@ class EndpointResource:
                 _url(config, "https" if config.tls else "http", config.s3.listen_addr), config.s3.region
             )
         if config.sftp.listen_addr is not None and self._host_keys is not None:
-            sftp = _SftpEndpoint(_url(config, "sftp", config.sftp.listen_addr), await self._host_keys())
+            keys = await self._host_keys()
+            fingerprints = [fingerprint(base64.b64decode(key.split()[1])) for key in keys]
+            sftp = _SftpEndpoint(_url(config, "sftp", config.sftp.listen_addr), keys, fingerprints)
         return Endpoints(config.external_url, f"{config.external_url}/dav/", s3, sftp)
 
 

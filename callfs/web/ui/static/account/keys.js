@@ -88,6 +88,15 @@ async function addSshKey(user, onCreated) {
   if (await showForm("Add SSH key", fields, { label: "Add", submit })) onCreated();
 }
 
+function showSftp(user, { url, fingerprints }) {
+  const content = () => html`
+    <p>Sign in with an SSH key that you have added, or with an API key as the password. At the first connection, your client shows one of these fingerprints.</p>
+    ${url && html`<${Copyable} label="SFTP address" text=${url.replace("//", `//${encodeURIComponent(user)}@`)} />`}
+    <${Copyable} label="Host key fingerprints" text=${fingerprints.join("\n")} />
+  `;
+  return showDialog("Connect with SFTP", content, { class: "wide" });
+}
+
 function identityOf({ id, access_key_id: accessKey, ssh_fingerprint: fingerprint }) {
   if (fingerprint) return `SSH key ${fingerprint}`;
   return accessKey ? `S3 key ${accessKey}` : `API key ${id}`;
@@ -115,6 +124,7 @@ export function Keys({ me, user = me.user, heading = "h2" }) {
       <button onClick=${() => createKey(user, false, urls, result.reload)}>New API key</button>
       ${urls.s3 && html`<button onClick=${() => createKey(user, true, urls, result.reload)}>New S3 key</button>`}
       ${urls.sftp && html`<button onClick=${() => addSshKey(user, result.reload)}>Add SSH key</button>`}
+      ${urls.sftp && html`<button onClick=${() => showSftp(user, urls.sftp)}>Connect with SFTP</button>`}
     </div>
   `;
   async function revoke({ id, label }) {

@@ -1,0 +1,78 @@
+"""
+The modes of the entries that a session creates.
+
+A requested mode reflects the client's umask, which says nothing about who should read an entry here. A new entry
+therefore gets the default mode, unless the session appears to be copying or saving something private.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from callfs import paths
+from callfs.fs.handles.file import File, SessionState
+from callfs.fs.replace import is_temporary_name
+from callfs.fs.session import Session
+from callfs.metadata.commands import AttributeChanges
+from callfs.model import FILE_MODE
+from callfs.permissions import OTHERS_MAY_READ
+
+_OWNER_MAY_EXECUTE = 0o100
+_EXECUTABLE_MODE = 0o755
+_MAX_DIRECTORIES = 256
+
+
+class CreationModes:
+    """The evidence of one session from which the modes of its new entries follow."""
+
+    def __init__(self, state: SessionState) -> None:
+        self._state = state
+        self._last_private: str | None = None
+        """The path of the last file that was opened for reading, if it was private."""
+        self._directories: dict[str, int] = {}
+        """The private modes that were requested for the latest new directories."""
+
+    def note_read(self, file: File) -> None:
+        """Record that a file was opened for reading."""
+        self._last_private = None if file.mode & OTHERS_MAY_READ else file.path
+
+    def note_directory(self, path: str, requested: int | None) -> None:
+        """Record that a directory was created with the default mode."""
+        self._directories.pop(path, None)
+        if requested is not None and not requested & OTHERS_MAY_READ:
+            self._directories[path] = requested
+            if len(self._directories) > _MAX_DIRECTORIES:
+                # A copy is finished with every directory but the ancestors of the current one.
+                self._directories = {k: v for k, v in self._directories.items() if paths.is_within(path, k)}
+
+    def of_file(self, path: str, requested: int | None) -> int:
+        """Return the mode of a new file."""
+        if requested is None:
+            return FILE_MODE
+        is_copy = any(not file.mode & OTHERS_MAY_READ for file in self._sources())
+        if not requested & OTHERS_MAY_READ and (is_copy or self._may_replace_private(path)):
+            return requested
+        return _EXECUTABLE_MODE if requested & _OWNER_MAY_EXECUTE else FILE_MODE
+
+    async def protect_copied_directories(self, session: Session, path: str) -> None:
+        """
+        Before a file is created, make its new ancestors private if they are copies of private directories.
+
+        That is so if the session is reading a file at the same relative path in such a directory, like ``cp -r``.
+        """
+        for directory in [each for each in paths.ancestors(path) if each in self._directories]:
+            relative = path[len(directory) :]
+            for source in [file.path for file in self._sources() if file.path.endswith(relative)]:
+                if not (await session.stat(source.removesuffix(relative) or paths.ROOT)).mode & OTHERS_MAY_READ:
+                    await session.set_attributes(directory, AttributeChanges(mode=self._directories[directory]))
+                    del self._directories[directory]
+                    break
+
+    def _sources(self) -> Iterator[File]:
+        return (file for file in self._state.files if file.readers)
+
+    def _may_replace_private(self, path: str) -> bool:
+        original, name = self._last_private, paths.name(path)
+        if original is None or paths.parent(original) != paths.parent(path):
+            return False
+        return is_temporary_name(name) or name.startswith(("tmp", paths.name(original)))
