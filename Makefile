@@ -95,8 +95,9 @@ servers:
 	  openssh-client:sftp sshfs tini zsh fish man-db:man pebble systemd:systemd-analyze
 	@etc/dev/require-promtool
 
-bench: $(VENV)/.dev-installed ## run the benchmarks, which print ratios; installs nginx and wrk if missing
-	@etc/dev/require $(NGINX) $(ISAL) ngtcp2-client:gtlsclient wrk nghttp2-client:h2load rclone
+bench: $(VENV)/.dev-installed ## run the benchmarks, which print ratios; installs nginx, wrk and sshd if missing
+	@etc/dev/require $(NGINX) $(ISAL) ngtcp2-client:gtlsclient wrk nghttp2-client:h2load rclone \
+	  openssh-client:sftp openssh-server:sshd
 	$(BIN)/python -m benchmarks
 
 SEEDS ?= 1000

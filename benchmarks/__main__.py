@@ -35,6 +35,8 @@ from benchmarks import (
     s3_objects,
     search,
     second_site,
+    sftp,
+    sftp_servers,
     small,
     thumbnails,
     tls,
@@ -91,12 +93,18 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "idle": idle.measure,
     "failover": idle.measure_failover,
     "webdav": webdav.measure,
+    "sftp-large": sftp.measure_large,
+    "sftp-memory": sftp.measure_memory,
+    "sftp-latency": sftp.measure_latency,
+    "sftp-small": sftp.measure_small,
     "workers": workers.measure,
     "feed-latency": changes.measure_latency,
     "second-site": second_site.measure,
     "released": released.measure,
     "released-stores": released.measure_stores,
 }
+_GROUPS = {"sftp": [name for name in _BENCHMARKS if name.startswith("sftp-")]}
+"""The names that select several benchmarks."""
 
 
 def main(arguments: Sequence[str]) -> None:
@@ -108,6 +116,8 @@ def main(arguments: Sequence[str]) -> None:
         )
     if "http3" in options.only:
         http3.require_client()
+    if set(_GROUPS["sftp"]) & set(options.only):
+        sftp_servers.find_sshd()
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []
     with tempfile.TemporaryDirectory(prefix="callfs-benchmark-", dir=options.directory) as name:
@@ -133,11 +143,10 @@ def _options(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--quick", action="store_true", help="use smaller sizes and fewer rounds; the results are only rough"
     )
-    parser.add_argument(
-        "--only", action="append", choices=_BENCHMARKS, metavar="NAME", help=f"one of {', '.join(_BENCHMARKS)}"
-    )
+    names = [*_BENCHMARKS, *_GROUPS]
+    parser.add_argument("--only", action="append", choices=names, metavar="NAME", help=f"one of {', '.join(names)}")
     options = parser.parse_args(arguments)
-    options.only = options.only or list(_BENCHMARKS)
+    options.only = [each for name in options.only or _BENCHMARKS for each in _GROUPS.get(name, [name])]
     return options
 
 

@@ -36,6 +36,11 @@ function request()
   return requests[number]
 end
 """
+_PAUSE = """
+function delay()
+  return math.random(0, LONGEST_MS)
+end
+"""
 _RANDOM_GET = """
 local requests = {}
 function init()
@@ -101,13 +106,21 @@ class LoadGenerator:
         self._rounds = 0
         self._has_files = False
 
-    def get(self, seconds: int, connections: int = CONNECTIONS, files: int = _READ_FILES) -> Run:
-        """Send GET requests that cycle through ``files`` files, which the first call creates."""
+    def get(
+        self, seconds: int, connections: int = CONNECTIONS, files: int = _READ_FILES, rate: int | None = None
+    ) -> Run:
+        """
+        Send GET requests that cycle through ``files`` files, which the first call creates.
+
+        :param rate: the approximate requests per second, which then arrive at random times. By default, each
+            connection sends its next request without a pause.
+        """
         if not self._has_files:
             with ThreadPoolExecutor(CONNECTIONS) as threads:
                 list(threads.map(self._store, range(files)))
             self._has_files = True
-        return self._run(_GET.replace("FILES", str(files)), seconds, connections)
+        pause = "" if rate is None else _PAUSE.replace("LONGEST_MS", str(2 * 1000 * connections // rate))
+        return self._run(_GET.replace("FILES", str(files)) + pause, seconds, connections)
 
     def _store(self, number: int) -> None:
         send_request(server_of(self.node), "PUT", f"/v1/files/read/{number:04}", _CONTENT)

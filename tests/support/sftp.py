@@ -94,9 +94,14 @@ def connect(daemon, user="alice", credential=None):
 
 def openssh_options(daemon, directory, identity):
     """Return the options with which ``sftp``, ``scp``, ``ssh`` and ``sshfs`` trust the daemon and use one key."""
-    host, port = sftp_address(daemon)
     with closing(daemon.client()) as client:
         keys = client.request("GET", "/v1/endpoints").json()["sftp"]["host_keys"]
+    return trusting_options(sftp_address(daemon), keys, directory, identity)
+
+
+def trusting_options(address, keys, directory, identity):
+    """Like :func:`openssh_options`, for any server with the given public host keys."""
+    host, port = address
     known_hosts = directory / "known_hosts"
     known_hosts.write_text("".join(f"[{host}]:{port} {key}\n" for key in keys))
     options = {
