@@ -10,11 +10,10 @@ from pathlib import Path
 import click
 
 from callfs.cli.connect import administrator_client
-from callfs.cli.files import servers
 from callfs.cli.files.common import F
 from callfs.cli.files.failures import UsageFailure, hint, report_failures
 from callfs.cli.options import config_option, config_path, load_configuration, server_option
-from callfs.client import AuthenticationFailed, CallFSError, Client, PermissionDenied
+from callfs.client import AuthenticationFailed, CallFSError, Client, PermissionDenied, servers
 from callfs.config.files import find_file
 from callfs.config.schema import Config
 

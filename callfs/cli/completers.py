@@ -17,10 +17,10 @@ import click
 from click.core import ParameterSource
 from click.shell_completion import CompletionItem
 
-from callfs.cli.files import servers
-from callfs.cli.files.failures import EXPECTED_ERRORS, UsageFailure
+from callfs.cli.files.failures import EXPECTED_ERRORS, USAGE_ERRORS
 from callfs.cli.files.grants import LEVELS
 from callfs.cli.files.remote_paths import is_remote, parse
+from callfs.client import servers
 
 TIMEOUT_SECONDS = 2.0
 MAX_ENTRIES = 10_000
@@ -44,7 +44,7 @@ class CompletedText(click.types.StringParamType):
         try:
             with ctx.scope(cleanup=False):
                 return [item for item in self._complete(ctx, incomplete) if not _CONTROL.search(item.value)]
-        except (UsageFailure, OSError):
+        except (*USAGE_ERRORS, OSError):
             return []
 
 
@@ -84,12 +84,15 @@ def _server_paths(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
     directory, _, start = remote.path.rpartition("/")
     try:
         server = servers.find_server(remote.server, os.environ)
-    except UsageFailure:
+    except USAGE_ERRORS:
         return []
     names: list[str] = []
 
     def read() -> None:
-        with suppress(*EXPECTED_ERRORS), server.client(TIMEOUT_SECONDS) as client:
+        with (
+            suppress(*EXPECTED_ERRORS),
+            server.client(timeout_seconds=TIMEOUT_SECONDS, patience_seconds=0) as client,
+        ):
             found = []
             for count, entry in enumerate(islice(client.list(directory or "/"), MAX_ENTRIES + 1)):
                 if entry.name[: len(start)] > start:

@@ -7,10 +7,11 @@ A blocking client for CallFS servers. Its public names remain compatible across 
         files.write("/docs/hello.txt", b"hello")
         print(files.read("/docs/hello.txt"))
 
-The package depends only on the standard library and imports no server code.
+The package imports no server code. Apart from the fsspec adapter, it depends only on the standard library.
 
 =======================  ==================================================================
 ``client.py``            :class:`Client`, which combines the methods of the modules below
+``servers.py``           The logins that ``callfs login`` saves, and :func:`connect`
 ``base.py``              Sends requests, retries them and decodes the responses
 ``files.py``             The methods that list, read, copy, move, change and delete files
 ``writes.py``            The methods that upload content
@@ -28,7 +29,7 @@ The package depends only on the standard library and imports no server code.
 ``shares.py``            The method that sets up a directory for a team
 ``arguments.py``         Validates paths, modes and times
 ``errors.py``            Exceptions: one class for each API error code
-``downloads.py``         :class:`Download`: a file as a stream that survives dropped connections
+``downloads.py``         :class:`Download`: a seekable file that survives dropped connections
 ``local_files.py``       Saves downloads to local files and resumes interrupted ones
 ``resumed_uploads.py``   Uploads large files and resumes interrupted uploads
 ``piped_uploads.py``     Uploads non-seekable streams and resumes after a dropped connection
@@ -54,6 +55,7 @@ from callfs.client.errors import (
     ChecksumMismatch,
     Conflict,
     ConnectionFailed,
+    ConnectionTimedOut,
     ContentChanged,
     ContentDamaged,
     ContentLost,
@@ -65,6 +67,7 @@ from callfs.client.errors import (
     InsufficientShards,
     InsufficientStorage,
     InternalError,
+    InvalidLogin,
     InvalidPath,
     LinkExpired,
     LinkNotFound,
@@ -95,6 +98,7 @@ from callfs.client.errors import (
 from callfs.client.grants import Access, AccessLink, Grant, Owner, PrivateEntry, SharedDirectory
 from callfs.client.history import HistoryItem, Loss, Purged, Restored, Retention, Rollback, RollbackStep
 from callfs.client.policies import Policy, PolicyPreview
+from callfs.client.servers import connect
 from callfs.client.sign_in import Login
 from callfs.client.sync_state import SyncState
 from callfs.client.usage import HistoryUsage, Usage, UsageByUser
@@ -115,6 +119,7 @@ __all__ = [
     "Client",
     "Conflict",
     "ConnectionFailed",
+    "ConnectionTimedOut",
     "ContentChanged",
     "ContentDamaged",
     "ContentLost",
@@ -131,6 +136,7 @@ __all__ = [
     "InsufficientShards",
     "InsufficientStorage",
     "InternalError",
+    "InvalidLogin",
     "InvalidPath",
     "Key",
     "Link",
@@ -184,4 +190,5 @@ __all__ = [
     "Watch",
     "Webhook",
     "WebhookTest",
+    "connect",
 ]

@@ -8,6 +8,7 @@ while idle.
 
 from __future__ import annotations
 
+import os
 import select
 import socket
 import ssl
@@ -18,7 +19,7 @@ from io import BufferedIOBase
 from urllib.parse import urlsplit
 
 from callfs.client.bodies import EMPTY, Body
-from callfs.client.errors import ConnectionFailed
+from callfs.client.errors import ConnectionFailed, ConnectionTimedOut
 from callfs.client.wire import ResponseReader, request_head
 
 MAX_IDLE_SECONDS = 10.0
@@ -133,7 +134,8 @@ class ConnectionPool:
         self._headers = {"Host": _host_header(self._host, parts.port, parts.scheme), **headers}
         self._timeout_seconds = timeout_seconds
         self._mutation_timeout_seconds = mutation_timeout_seconds
-        self._idle: list[tuple[float, socket.socket]] = []
+        self._idle: list[tuple[float, int, socket.socket]] = []
+        """Each idle connection, with the time of its release and the ID of the process that used it."""
         self.has_responded = False
         """Whether the server has responded at least once."""
 
@@ -160,21 +162,21 @@ class ConnectionPool:
 
     def release(self, connection: socket.socket) -> None:
         """Return a connection to the pool after its response has been read completely."""
-        self._idle.append((time.monotonic(), connection))
+        self._idle.append((time.monotonic(), os.getpid(), connection))
 
     def close(self) -> None:
         """Close all idle connections."""
         while self._idle:
-            self._idle.pop()[1].close()
+            self._idle.pop()[-1].close()
 
     def _take_idle(self) -> socket.socket | None:
         while True:
             try:
-                since, connection = self._idle.pop()
+                since, pid, connection = self._idle.pop()
             except IndexError:
                 return None
-            # If an idle connection is readable, the server has closed it.
-            if time.monotonic() - since < MAX_IDLE_SECONDS and not _readable(connection):
+            # If an idle connection is readable, the server has closed it. After a fork, the parent still uses it.
+            if pid == os.getpid() and time.monotonic() - since < MAX_IDLE_SECONDS and not _readable(connection):
                 return connection
             connection.close()
 
@@ -190,7 +192,7 @@ class ConnectionPool:
                 connection if self._tls is None else self._tls.wrap_socket(connection, server_hostname=self._host)
             )
         except OSError as error:
-            raise ConnectionFailed(f"cannot connect to {self.url}: {_reason(error)}", sent=False) from error
+            raise _failure_class(error)(f"cannot connect to {self.url}: {_reason(error)}", sent=False) from error
 
     def _write_request(self, connection: socket.socket, request: Request) -> bool:
         """Send the request. Return whether the whole body was sent, or false if the server stopped it early."""
@@ -275,7 +277,11 @@ def _readable(sock: socket.socket) -> bool:
 
 def _connection_lost(error: Exception) -> ConnectionFailed:
     reason = str(error) or type(error).__name__
-    return ConnectionFailed(f"the connection was lost before the response was complete: {reason}", sent=True)
+    return _failure_class(error)(f"the connection was lost before the response was complete: {reason}", sent=True)
+
+
+def _failure_class(error: Exception) -> type[ConnectionFailed]:
+    return ConnectionTimedOut if isinstance(error, TimeoutError) else ConnectionFailed
 
 
 def _reason(error: OSError) -> str:

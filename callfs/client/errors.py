@@ -5,7 +5,8 @@ An error response raises an :class:`ApiError`. Its ``code`` is the API's stable 
 class::
 
     CallFSError
-        ConnectionFailed, NotCallFS, ContentDamaged, ContentChanged
+        ConnectionFailed: ConnectionTimedOut
+        NotCallFS, ContentDamaged, ContentChanged
         ApiError
             BadRequest: InvalidPath, ChecksumMismatch, NotAFile, NotADirectory
             NotFound: FileNotFound, LinkNotFound, ShardNotFound
@@ -13,30 +14,83 @@ class::
             Unavailable: ResourceLocked, RateLimited, PeerUnavailable, MetadataUnavailable, InsufficientShards,
                 ServiceUnavailable
             all others are direct subclasses of ApiError
+
+An error that a local file system could also report derives from the matching :class:`OSError` too. A handler for
+local errors around a request must therefore check :func:`is_local_error`.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
+from errno import (
+    EACCES,
+    ECONNABORTED,
+    EDQUOT,
+    EEXIST,
+    EFBIG,
+    EIO,
+    EISDIR,
+    ENOENT,
+    ENOSPC,
+    ENOTDIR,
+    ENOTEMPTY,
+    ETIMEDOUT,
+)
 from http import HTTPStatus
-from typing import Any
+from typing import Any, TypeGuard
 
 
 class CallFSError(Exception):
-    """The base class of all exceptions in this package."""
+    """The base class of the exceptions that a request can raise."""
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*args)
+        error: object = self
+        if isinstance(error, OSError):
+            error.strerror = str(self)
+
+    def __str__(self) -> str:
+        return Exception.__str__(self)  # without the "[Errno N]" of OSError
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # The default calls the constructor with self.args, which omits its keyword arguments.
+        return _restore, (type(self), self.args), self.__dict__
 
 
-class ConnectionFailed(CallFSError):
+def _restore(kind: type[CallFSError], args: tuple[object, ...]) -> CallFSError:
+    error = kind.__new__(kind)
+    CallFSError.__init__(error, *args)
+    return error
+
+
+def is_local_error(error: BaseException) -> TypeGuard[OSError]:
+    """Return whether an error is an :class:`OSError` of this machine, rather than of a server or a request."""
+    return isinstance(error, OSError) and not isinstance(error, CallFSError)
+
+
+class ConnectionFailed(CallFSError, ConnectionError):
     """
     The server is unreachable, or the connection was lost before the response was complete.
 
     :ivar sent: whether the server may have received the request. If so, a change may or may not have taken effect.
     """
 
+    errno = ECONNABORTED
+
     def __init__(self, message: str, *, sent: bool) -> None:
         super().__init__(message)
         self.sent = sent
+
+
+class ConnectionTimedOut(ConnectionFailed, TimeoutError):
+    """The connection stalled for longer than the client's timeout."""
+
+    errno = ETIMEDOUT
+
+
+class InvalidLogin(ValueError):
+    """There is no such saved server, or its login is unusable. No request was sent."""
 
 
 class NotCallFS(CallFSError):
@@ -48,7 +102,7 @@ class ContentDamaged(CallFSError):
 
 
 class ContentChanged(CallFSError):
-    """The file's content was replaced during a download, and the connection serving the old content was lost."""
+    """The file's content was replaced or deleted during a download, and the old content is no longer available."""
 
 
 class ApiError(CallFSError):
@@ -100,28 +154,32 @@ class ChecksumMismatch(BadRequest):
     code = "CHECKSUM_MISMATCH"
 
 
-class NotAFile(BadRequest):
+class NotAFile(BadRequest, IsADirectoryError):
     """The operation requires a file, but the path is a directory."""
 
     code = "NOT_A_FILE"
+    errno = EISDIR
 
 
-class NotADirectory(BadRequest):
+class NotADirectory(BadRequest, NotADirectoryError):
     """The operation requires a directory, but the path is a file."""
 
     code = "NOT_A_DIRECTORY"
+    errno = ENOTDIR
 
 
-class AuthenticationFailed(ApiError):
+class AuthenticationFailed(ApiError, PermissionError):
     """The server does not recognize the API key."""
 
     code = "AUTHENTICATION_FAILED"
+    errno = EACCES
 
 
-class PermissionDenied(ApiError):
+class PermissionDenied(ApiError, PermissionError):
     """The API key's user does not have permission for this operation."""
 
     code = "PERMISSION_DENIED"
+    errno = EACCES
 
 
 class NotFound(ApiError):
@@ -130,10 +188,11 @@ class NotFound(ApiError):
     code = "NOT_FOUND"
 
 
-class FileNotFound(NotFound):
+class FileNotFound(NotFound, FileNotFoundError):
     """The path does not exist."""
 
     code = "FILE_NOT_FOUND"
+    errno = ENOENT
 
 
 class LinkNotFound(NotFound):
@@ -154,10 +213,11 @@ class MethodNotAllowed(ApiError):
     code = "METHOD_NOT_ALLOWED"
 
 
-class RequestTimeout(ApiError):
+class RequestTimeout(ApiError, TimeoutError):
     """The server timed out waiting for the rest of the request."""
 
     code = "REQUEST_TIMEOUT"
+    errno = ETIMEDOUT
 
 
 class Conflict(ApiError):
@@ -166,22 +226,25 @@ class Conflict(ApiError):
     code = "CONFLICT"
 
 
-class FileAlreadyExists(Conflict):
+class FileAlreadyExists(Conflict, FileExistsError):
     """The path already exists."""
 
     code = "FILE_ALREADY_EXISTS"
+    errno = EEXIST
 
 
-class DirectoryNotEmpty(Conflict):
+class DirectoryNotEmpty(Conflict, OSError):
     """The directory is not empty."""
 
     code = "DIRECTORY_NOT_EMPTY"
+    errno = ENOTEMPTY
 
 
-class ParentNotADirectory(Conflict):
+class ParentNotADirectory(Conflict, NotADirectoryError):
     """An ancestor of the path is a file instead of a directory."""
 
     code = "PARENT_NOT_A_DIRECTORY"
+    errno = ENOTDIR
 
 
 class LinkExpired(ApiError):
@@ -208,10 +271,11 @@ class PreconditionFailed(ApiError):
     code = "PRECONDITION_FAILED"
 
 
-class PayloadTooLarge(ApiError):
+class PayloadTooLarge(ApiError, OSError):
     """The content exceeds the server's size limit."""
 
     code = "PAYLOAD_TOO_LARGE"
+    errno = EFBIG
 
 
 class UriTooLong(ApiError):
@@ -250,22 +314,25 @@ class OutcomeUnknown(ApiError):
     code = "OUTCOME_UNKNOWN"
 
 
-class InsufficientStorage(ApiError):
+class InsufficientStorage(ApiError, OSError):
     """The server is out of space. Nothing was stored."""
 
     code = "INSUFFICIENT_STORAGE"
+    errno = ENOSPC
 
 
 class QuotaExceeded(InsufficientStorage):
     """The change would exceed the quota of a directory or user. Nothing was changed."""
 
     code = "QUOTA_EXCEEDED"
+    errno = EDQUOT
 
 
-class ContentLost(ApiError):
+class ContentLost(ApiError, OSError):
     """The file's content has been lost."""
 
     code = "CONTENT_LOST"
+    errno = EIO
 
 
 class Unavailable(ApiError):

@@ -16,8 +16,8 @@ from callfs.client.arguments import ServerPath, mode_text, path_text, time_text
 from callfs.client.base import FILES, BaseClient, json_request, path_target
 from callfs.client.bodies import Progress
 from callfs.client.connections import Request, Response
-from callfs.client.downloads import Download
-from callfs.client.errors import ApiError
+from callfs.client.downloads import Download, Fetch
+from callfs.client.errors import ApiError, FileNotFound, NotADirectory
 from callfs.client.history import HISTORY, Retention, parse_retention
 from callfs.client.values import Entry, Stored, from_headers, from_listing
 
@@ -47,6 +47,14 @@ class FileMethods(BaseClient):
             )
         response.close()
         return from_headers(path_text(path), response.headers)
+
+    def exists(self, path: ServerPath) -> bool:
+        """Return whether a file or directory exists. If the server cannot or may not tell, its error is raised."""
+        try:
+            self.stat(path)
+        except (FileNotFound, NotADirectory):
+            return False
+        return True
 
     def list(
         self,
@@ -131,7 +139,7 @@ class FileMethods(BaseClient):
         self, path: ServerPath, *, start: int = 0, end: int | None = None, version: str | None = None
     ) -> Download:
         """
-        Open a file for reading as a non-seekable binary stream.
+        Open a file for reading as a seekable binary file. See :class:`Download`.
 
         :param start: the offset of the first byte to read.
         :param end: the offset at which to stop (exclusive), or ``None`` for the end of the file.
@@ -178,12 +186,15 @@ class FileMethods(BaseClient):
     def _open(
         self, path: ServerPath, version: str | None, start: int, end: int | None, etag: str | None
     ) -> Download:
+        return Download(path_text(path), self._fetcher(path, version), start, end, match_headers(etag))
+
+    def _open_entry(self, entry: Entry) -> Download:
+        """Open the version of a file that :meth:`stat` has returned, without requesting any content yet."""
+        return Download(entry.path, self._fetcher(entry.path, None), entry=entry)
+
+    def _fetcher(self, path: ServerPath, version: str | None) -> Fetch:
         target = _version_target(path, version)
-
-        def request(headers: Mapping[str, str]) -> Response:
-            return self._send(Request(method="GET", target=target, headers=headers, repeatable=True))
-
-        return Download(path_text(path), request, start, end, {} if etag is None else {"If-Match": etag})
+        return lambda headers: self._send(Request(method="GET", target=target, headers=headers, repeatable=True))
 
     def mkdir(self, path: ServerPath, *, private: bool = False, if_private: ServerPath | None = None) -> bool:
         """

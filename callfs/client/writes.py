@@ -19,6 +19,7 @@ from callfs.client.arguments import ServerPath, mode_text, path_text
 from callfs.client.base import json_request, path_target
 from callfs.client.bodies import CHUNK_BYTES, Body, Content, Progress, Rest, body_of, content_type_of, part_of
 from callfs.client.connections import Request
+from callfs.client.downloads import Download
 from callfs.client.errors import (
     ApiError,
     CallFSError,
@@ -80,6 +81,8 @@ class WriteMethods(FileMethods, PolicyMethods):
         :param progress: called with the number of bytes just sent.
         """
         path = path_text(path)
+        if isinstance(content, Download):  # as a seekable file, it would be downloaded twice
+            content = iter(content.read1, b"")
         body, media_type = body_of(content, progress), content_type or content_type_of(path)
         headers = self._attribute_headers(tags, metadata) | private_headers(if_private)
 

@@ -10,8 +10,8 @@ from click.testing import CliRunner
 
 from callfs.cli.accounts.user import user
 from callfs.cli.config import TEMPORARY_PREFIX, init
-from callfs.cli.files import servers
 from callfs.cli.metadata.commands import open_output
+from callfs.client import servers
 from tests.support.disk_calls import DiskCalls
 from tests.support.mounts import SmallDisk
 

@@ -6,12 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from callfs.cli.files import servers
-from callfs.cli.files.failures import UsageFailure
 from callfs.cli.setup.plan import write_file
 from callfs.cli.setup.questions import is_good_self_signed
 from callfs.cli.setup.settings import ACME, FILES, Answers, changed_history, changed_settings
 from callfs.cli.tls import self_signed_pair
+from callfs.client import InvalidLogin, servers
 from callfs.config.schema import AuthConfig, Config, LimitsConfig, ServerConfig
 from callfs.runtime.certificates import CertificateAuthority, certificate_pem, general_name, generate_key, key_pem
 from tests.support.disk_calls import DiskCalls
@@ -82,7 +81,7 @@ def test_a_login_has_the_field_address_only_if_it_needs_it(tmp_path):
     saved = {"a": servers.Server("https://a", "key"), "b": servers.Server("https://b", "key", None, "[::1]:443")}
     servers.save(path := tmp_path / "servers.json", saved)
     assert (servers.load(path), path.read_text().count("address")) == (saved, 1)
-    with pytest.raises(UsageFailure, match="host:port"):
+    with pytest.raises(InvalidLogin, match="host:port"):
         servers.Server("https://a", "key", None, "localhost").client()
 
 

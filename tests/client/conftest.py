@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from callfs.client import Client
+from callfs.client.connections import ConnectionPool
 from tests.acceptance.conftest import alice, daemon, daemon_share, home, secure_share, worker_share
 from tests.support.daemon import Daemon
 from tests.support.tcpswitch import TcpSwitch
@@ -41,3 +42,22 @@ def shaky(daemon: Daemon, line: TcpSwitch) -> Iterator[Client]:
     url = daemon.origin.replace(str(daemon.port), str(line.port))
     with Client(url, daemon.keys["alice"], patience_seconds=10, tls=daemon.trust()) as client:
         yield client
+
+
+@pytest.fixture
+def sent(monkeypatch):
+    """The requests that all clients of this process send."""
+    requests, send = [], ConnectionPool.send
+    monkeypatch.setattr(
+        ConnectionPool, "send", lambda pool, request: requests.append(request) or send(pool, request)
+    )
+    return requests
+
+
+@pytest.fixture
+def no_login(tmp_path, monkeypatch):
+    """An environment without a login. The result is the path at which logins are saved."""
+    for name in ("URL", "KEY", "CA_FILE"):
+        monkeypatch.delenv(f"CALLFS_CLIENT_{name}", raising=False)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    return tmp_path / "config/callfs/servers.json"

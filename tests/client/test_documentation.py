@@ -18,6 +18,8 @@ def test_examples(daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("BASE", daemon.origin)
     monkeypatch.setenv("KEY", daemon.keys["alice"])
+    monkeypatch.setenv("CALLFS_CLIENT_URL", daemon.origin)
+    monkeypatch.setenv("CALLFS_CLIENT_KEY", daemon.keys["alice"])
     names: dict[str, object] = {}
     for each in blocks("python"):
         exec(each, names)

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import click
 
-from callfs.cli.files import servers
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import Failures
 from callfs.cli.files.remote_paths import Servers, is_remote, parse
 from callfs.cli.files.sync import SyncOptions
 from callfs.cli.syncing.start import start_watching
 from callfs.cli.syncing.task import Task
+from callfs.client import servers
 from callfs.client.values import to_microseconds
 
 

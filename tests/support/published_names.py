@@ -120,6 +120,7 @@ def _described(command: click.Command) -> dict[str, list[str]]:
 def classes(package):
     """Describe each class that a package exports: its public bases, attributes and methods."""
     exported = {name: getattr(package, name) for name in package.__all__}
+    exported = {name: value for name, value in exported.items() if inspect.isclass(value)}
     found = {}
     for name, cls in exported.items():
         # Members that come from the standard library differ between versions of Python.

@@ -15,6 +15,7 @@ class TcpSwitch:
 
     :param target_port: where the server is.
     :ivar port: where it listens, the same one all its life.
+    :ivar passed_bytes: how much it has passed on, in both directions.
     """
 
     def __init__(self, target_port: int) -> None:
@@ -23,6 +24,7 @@ class TcpSwitch:
         self._open: set[socket.socket] = set()
         self._listening: socket.socket | None = None
         self.port = 0
+        self.passed_bytes = 0
         self.up()
 
     def up(self) -> None:
@@ -67,6 +69,8 @@ class TcpSwitch:
         try:
             with contextlib.suppress(OSError):
                 while data := source.recv(_BLOCK):
+                    with self._lock:
+                        self.passed_bytes += len(data)
                     sink.sendall(data)
         finally:
             with self._lock:

@@ -13,8 +13,8 @@ from callfs.cli.accounts.user_file import UserChangeError, UserFile
 from callfs.cli.administrator import server_options
 from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, format_error, hint, report_failures
+from callfs.cli.files.prompts import read_secret
 from callfs.cli.files.quotas import parse_quota, quota_options, quota_text
-from callfs.cli.files.servers import read_secret
 from callfs.cli.json_report import is_recording, json_report, record, record_item
 from callfs.cli.options import config_option
 from callfs.cli.output import table

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -137,5 +136,5 @@ def write_to_stdout(servers: Servers, remotes: Iterable[RemotePath], failures: F
     """Write the content of files to standard output."""
     for remote in remotes:
         with failures.continuing(remote.path), servers.client(remote).open(remote.path) as file:
-            shutil.copyfileobj(file, sys.stdout.buffer, 256 * 1024)
+            sys.stdout.buffer.writelines(iter(file.read1, b""))
     sys.stdout.buffer.flush()

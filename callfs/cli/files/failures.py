@@ -20,6 +20,7 @@ from callfs.client import (
     ConnectionFailed,
     ContentChanged,
     InsufficientStorage,
+    InvalidLogin,
     MetadataUnavailable,
     NotFound,
     OutcomeUnknown,
@@ -29,6 +30,7 @@ from callfs.client import (
     Unavailable,
 )
 from callfs.client.downloads import DownloadStalled
+from callfs.client.errors import is_local_error
 from callfs.client.retries import GATEWAY_STATUSES
 
 FAILURE_STATUS = 1
@@ -80,6 +82,8 @@ class ChangedSinceListing(ContentChanged):
         super().__init__("changed after it was listed and was left alone; run the command again")
 
 
+USAGE_ERRORS = (UsageFailure, InvalidLogin)
+
 EXPECTED_ERRORS = (CallFSError, OSError, EOFError, ValueError, UsageFailure, Skipped)
 """The errors that do not indicate a bug."""
 
@@ -88,7 +92,7 @@ FORCE_HINT = "use --force to overwrite a file"
 
 def is_fatal(error: Exception) -> bool:
     """Return whether an error would also affect every other entry, so that a command should stop."""
-    if isinstance(error, OSError):
+    if is_local_error(error):
         return error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EPIPE)
     if isinstance(error, ApiError) and not error.code and error.status in GATEWAY_STATUSES:
         return True
@@ -121,7 +125,7 @@ def continuing(report: Callable[[Exception, str], object], label: str = "") -> I
 
 def exit_status_for(error: Exception) -> int:
     """Return the exit status for an error."""
-    if isinstance(error, UsageFailure):
+    if isinstance(error, USAGE_ERRORS):
         return USAGE_STATUS
     return next((status for kind, status in _STATUSES if isinstance(error, kind)), FAILURE_STATUS)
 
@@ -134,7 +138,7 @@ def format_error(error: Exception) -> str:
 def error_line(error: Exception, label: str) -> str:
     """Format an error with the path that it concerns, unless the message already names it."""
     text = format_error(error)
-    is_named = text.startswith((f"{label}:", f"{label} ")) or isinstance(error, UsageFailure)
+    is_named = text.startswith((f"{label}:", f"{label} ")) or isinstance(error, USAGE_ERRORS)
     return f"{label}: {text}" if label and not is_named else text
 
 
@@ -147,7 +151,7 @@ def _message(error: Exception) -> str:
         return f"{error}. To trust a private CA, run 'callfs login --ca-file FILE URL'"
     if isinstance(error, ApiError) and error.status == 500 and error.request_id:
         return f"{error} ({error.request_id})"
-    if isinstance(error, OSError) and error.strerror:
+    if is_local_error(error) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     if isinstance(error, EXPECTED_ERRORS):
         return str(error)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -229,7 +228,7 @@ def versions(
 def _download(client: Client, remote: RemotePath, version: str, output: str | None) -> None:
     if output is None or output == "-":
         with client.open(remote.path, version=version) as file:
-            shutil.copyfileobj(file, sys.stdout.buffer, 256 * 1024)
+            sys.stdout.buffer.writelines(iter(file.read1, b""))
         sys.stdout.buffer.flush()
         return
     target = Path(output, remote.name) if Path(output).is_dir() else Path(output)

@@ -16,6 +16,7 @@ from pathlib import Path
 from callfs.cli.files.failures import ChangedSinceListing, NameCollision
 from callfs.cli.files.trees import Item, Kind, Tree, join, parent
 from callfs.cli.interrupt import cleanup_on_signal
+from callfs.client.errors import is_local_error
 
 MAX_PATH_BYTES = 4095
 """The longest path that Linux accepts. Most programs could not open an entry with a longer one."""
@@ -50,7 +51,7 @@ class LocalTree(Tree):
         """
         Yield a descriptor of an entry's directory and the entry's name. For the root, yield ``None`` and its path.
 
-        An :class:`OSError` in the block is given the entry's full path.
+        A local :class:`OSError` in the block is given the entry's full path.
         """
         descriptor: int | None = None
         try:
@@ -65,7 +66,7 @@ class LocalTree(Tree):
                     os.close(previous)
             yield descriptor, name
         except OSError as error:
-            if error.errno is not None:
+            if is_local_error(error) and error.errno is not None:
                 error.filename = self.locate(path)
             raise
         finally:

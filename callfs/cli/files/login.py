@@ -8,12 +8,12 @@ from pathlib import Path
 
 import click
 
-from callfs.cli.files import servers
 from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, hint, report_failures
+from callfs.cli.files.prompts import read_secret
 from callfs.cli.files.remote_paths import RemotePath, Servers
 from callfs.cli.options import selected_server, server_option
-from callfs.client import NotFound
+from callfs.client import NotFound, servers
 
 
 @click.command(epilog=STATUS_HELP)
@@ -63,7 +63,7 @@ def login(url: str | None, name: str | None, ca_file: str | None, forget: bool, 
             server = servers.Server(url.rstrip("/"), "placeholder", trusted)
             # Check the URL and the CA file before asking for the key.
             server.client()
-            server = replace(server, key=servers.clean_key(servers.read_secret("API key")))
+            server = replace(server, key=servers.clean_key(read_secret("API key")))
             with server.client() as client:
                 client.stat("/")
             # Reload the file, since other servers may have been saved while this command waited for the key.

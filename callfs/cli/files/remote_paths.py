@@ -13,11 +13,19 @@ from functools import cached_property
 
 import click
 
-from callfs.cli.files import servers
 from callfs.cli.files.failures import Failures, UsageFailure
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.options import selected_server
-from callfs.client import Client, Entry, FileNotFound, InvalidPath, NotADirectory, NotFound, PermissionDenied
+from callfs.client import (
+    Client,
+    Entry,
+    FileNotFound,
+    InvalidPath,
+    NotADirectory,
+    NotFound,
+    PermissionDenied,
+    servers,
+)
 
 
 @dataclass(frozen=True)

@@ -10,8 +10,8 @@ from click.core import ParameterSource
 
 from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
+from callfs.cli.files.prompts import read_secret
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
-from callfs.cli.files.servers import read_secret
 from callfs.cli.files.undo import quoted
 from callfs.cli.quantities import Duration
 from callfs.client import Client, LinkNotFound, OwnLink

@@ -13,7 +13,7 @@ from typing import NoReturn
 
 from callfs.cli.files.copiers import Copier
 from callfs.cli.files.excludes import Excludes
-from callfs.cli.files.failures import ChangedSinceListing, NameCollision, Skipped, UsageFailure, hint, is_fatal
+from callfs.cli.files.failures import ChangedSinceListing, NameCollision, Skipped, UsageFailure, is_fatal
 from callfs.cli.files.local_tree import RENAME_NAME
 from callfs.cli.files.pairing import Pair, pair_entries
 from callfs.cli.files.private_copies import PrivateCopies
@@ -22,6 +22,7 @@ from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item, Kind, Tree, lineage, parent, walk
 from callfs.client import ApiError, FileNotFound
 from callfs.client.bodies import Progress
+from callfs.client.errors import is_local_error
 from callfs.client.local_files import PARTIAL_NAME
 
 Report = Callable[[str, Item], object]
@@ -353,8 +354,9 @@ class Synchronizer:
         if "\\" in path or not path.isprintable():
             try:
                 self._target.stat(path)
-            except (FileNotFound, OSError):
-                return
+            except OSError as error:
+                if not (isinstance(error, FileNotFound) or is_local_error(error)):
+                    raise
 
     def _copy(self, pair: Pair, *, is_new: bool) -> None:
         self._report("copy", pair.source)
@@ -569,8 +571,12 @@ def _attributes_differ(source: Item, target: Item) -> bool:
 
 def _raise_lookup_error(tree: Tree, item: Item) -> NoReturn:
     """Repeat the lookup of an entry that could not be examined, to raise its error."""
-    with hint(FileNotFoundError, "its directory lists it, so check the character set of the mount"):
+    try:
         tree.stat(item.path)
+    except FileNotFoundError as error:
+        if is_local_error(error):
+            error.add_note("its directory lists it, so check the character set of the mount")
+        raise
     raise ChangedSinceListing
 
 

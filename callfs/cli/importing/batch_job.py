@@ -18,6 +18,7 @@ from callfs.cli.importing.node import sha256_of
 from callfs.cli.importing.run import ImportRun, Stopped
 from callfs.cli.importing.source import Attributes, Content, SourceEntry
 from callfs.client import CallFSError, ChecksumMismatch, ContentChanged, ContentLost
+from callfs.client.errors import is_local_error
 from callfs.fs.imports.operations import (
     MOVED,
     Existing,
@@ -345,10 +346,10 @@ class BatchJob:
                     raise result
                 source.remove(copy.entry, copy.stored.sha256)
                 run.count(removed=1)
-            except FileNotFoundError:
-                pass  # another program has removed the source, so the copy may be the only one
             except EXPECTED_ERRORS as error:
-                kept.append((copy, error))
+                # If another program has removed the source, the copy may be the only one.
+                if not (is_local_error(error) and isinstance(error, FileNotFoundError)):
+                    kept.append((copy, error))
         # These are ordinary copies after all, which a later run may update. If this fails, it needs --overwrite.
         run.node.execute(
             [

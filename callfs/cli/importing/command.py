@@ -13,7 +13,7 @@ from callfs import paths
 from callfs.cli.files.common import jobs_option
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
-from callfs.cli.files.servers import clean_key, read_secret, trusting
+from callfs.cli.files.prompts import read_secret
 from callfs.cli.importing import overlap
 from callfs.cli.importing.directory import DirectorySource
 from callfs.cli.importing.importer import import_tree
@@ -22,6 +22,7 @@ from callfs.cli.importing.source import Source, is_local
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import json_report
 from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.client.servers import clean_key, trusting
 from callfs.config.loader import LoadedConfig
 from callfs.config.references import configured_paths
 from callfs.errors import InvalidPath

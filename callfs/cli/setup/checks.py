@@ -23,7 +23,7 @@ from service_identity.cryptography import verify_certificate_hostname, verify_ce
 
 from callfs.auth.passwords import MAX_LENGTH, MIN_LENGTH
 from callfs.cli.files.failures import UsageFailure
-from callfs.cli.files.servers import trusting
+from callfs.client.servers import trusting
 from callfs.config.addresses import HostPort, is_host
 from callfs.config.files import HIDDEN_DIRECTORIES
 from callfs.daemon.tls.server_tls import Credentials, UnusableCertificate

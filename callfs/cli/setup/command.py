@@ -12,8 +12,7 @@ from typing import Any, NoReturn
 
 import click
 
-from callfs.cli.files.failures import EXPECTED_ERRORS, FAILURE_STATUS, USAGE_STATUS, UsageFailure
-from callfs.cli.files.servers import DEFAULT_NAME
+from callfs.cli.files.failures import EXPECTED_ERRORS, FAILURE_STATUS, USAGE_ERRORS, USAGE_STATUS, UsageFailure
 from callfs.cli.options import config_option, config_path, exit_if_invalid
 from callfs.cli.setup.backups import has_backup
 from callfs.cli.setup.checks import fetch_terms
@@ -24,6 +23,7 @@ from callfs.cli.setup.questions import Interview, Options
 from callfs.cli.setup.settings import ACME, FILES, SELF_SIGNED, Answers
 from callfs.cli.setup.systemd import BACKUP, read_unit
 from callfs.cli.store_job import TERMINAL, format_error
+from callfs.client.servers import DEFAULT_NAME
 from callfs.errors import KeysUnusable
 from callfs.offline.reporting import CommandFailed
 
@@ -91,7 +91,7 @@ def setup(**given: Any) -> None:
     except KeysUnusable as error:
         _fail(str(error), error, USAGE_STATUS)
     except (CommandFailed, *EXPECTED_ERRORS) as error:
-        _fail(format_error(error), error, USAGE_STATUS if isinstance(error, UsageFailure) else FAILURE_STATUS)
+        _fail(format_error(error), error, USAGE_STATUS if isinstance(error, USAGE_ERRORS) else FAILURE_STATUS)
 
 
 def _fail(text: str, error: BaseException, status: int) -> NoReturn:

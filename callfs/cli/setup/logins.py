@@ -15,10 +15,9 @@ from itertools import count
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from callfs.cli.files import servers
-from callfs.cli.files.failures import UsageFailure, format_error
+from callfs.cli.files.failures import format_error
 from callfs.cli.setup.listener import local_address, read_certificates
-from callfs.client import CallFSError
+from callfs.client import CallFSError, InvalidLogin, servers
 from callfs.config.addresses import is_secure_url
 from callfs.config.schema import Config
 from callfs.offline.reporting import CommandFailed
@@ -123,8 +122,8 @@ def _login(config: Config, key: str, ca_file: str | None) -> servers.Server:
 
 def _problem_with(server: servers.Server) -> str | None:
     try:
-        with server.client(_TIMEOUT_SECONDS) as client:
+        with server.client(timeout_seconds=_TIMEOUT_SECONDS, patience_seconds=0) as client:
             client.stat("/")
-    except (CallFSError, UsageFailure) as error:
+    except (CallFSError, InvalidLogin) as error:
         return format_error(error)
     return None

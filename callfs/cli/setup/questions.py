@@ -13,7 +13,7 @@ import click
 
 from callfs.cli.files.common import printable
 from callfs.cli.files.failures import UsageFailure
-from callfs.cli.files.servers import read_secret
+from callfs.cli.files.prompts import read_secret
 from callfs.cli.setup import checks, encryption, systemd
 from callfs.cli.setup.checks import WrongAnswer
 from callfs.cli.setup.installation import Installation

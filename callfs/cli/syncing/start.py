@@ -14,7 +14,7 @@ from callfs.cli.syncing.feed import Feed, SourceReplaced, canonical
 from callfs.cli.syncing.follower import Follower
 from callfs.cli.syncing.state import Session, store_of
 from callfs.cli.syncing.task import Task
-from callfs.client import ChangePage, NotFound, PermissionDenied, SyncState
+from callfs.client import AuthenticationFailed, ChangePage, NotFound, PermissionDenied, SyncState
 
 _MAX_NAME = 1000
 
@@ -32,8 +32,12 @@ class SourceCheck:
         self._task, self._feed, self._store = task, _feed_of(task), store_of(task)
         self._saved: SyncState | None = None
         self._start: SyncState | None = None
-        with suppress(NotFound, PermissionDenied, PermissionError):  # an older server, or a key that only appends
+        try:
             self._saved = self._store.load()
+        except AuthenticationFailed:
+            raise
+        except (NotFound, PermissionError):  # an older server, or a key that only appends
+            pass
         if self._saved is not None and (task.options.delete or self._saved.source == self._feed.name[:_MAX_NAME]):
             _check_source(self._feed, self._saved)
             self._start = self._saved

@@ -183,6 +183,14 @@ def test_an_unavailable_copy_is_not_verified(node, source, top):
     assert ("could not be verified" in done.stderr, "unchanged" in done.stdout) == (True, False)
 
 
+def test_a_missing_copy_is_not_taken_for_a_missing_source(node, source, top):
+    write_tree(source, {"f": b"content"})
+    missing = hooked(UNAVAILABLE.replace("PeerUnavailable", "FileNotFound"))
+    done = importing(node, "--move", source, top, status=3, program=missing)
+    assert "the source file was not removed" in done.stderr
+    assert (source / "f").read_bytes() == b"content"
+
+
 def _move_until_killed(daemon, source, target, removals):
     """Kill a move, and wait for the node to finish its last batches, with which a rerun would conflict."""
     killed = hooked(KILLED_AT_REMOVAL.format(number=removals))

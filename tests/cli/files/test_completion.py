@@ -16,7 +16,7 @@ import pytest
 from click.shell_completion import ShellComplete
 
 from callfs.cli import completers, main
-from callfs.cli.files import servers
+from callfs.client import servers
 from tests.cli.files.conftest import create
 from tests.cli.test_conventions import LEAVES
 from tests.support.daemon import callfs

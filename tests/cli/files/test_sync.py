@@ -18,7 +18,7 @@ from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.sync import Synchronizer, SyncOptions
 from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item, Kind
-from callfs.client import Client
+from callfs.client import AuthenticationFailed, Client, ConnectionFailed
 from tests.cli.files.conftest import Run, create
 from tests.cli.files.test_commands import a_tree, contents
 from tests.support.daemon import Daemon, callfs
@@ -434,3 +434,30 @@ def test_listed_name_that_is_not_found(
     if is_listed:
         files.remove(f"{home}/odd")
         assert "cannot delete t/odd" in run("sync", "--delete", f":{home}", "t", status=3).stderr
+
+
+def test_dry_run_reports_an_outage_during_a_name_check(run, folder, home, monkeypatch):
+    """Only local errors of the check are ignored, although this one is an ``OSError`` too."""
+    create(folder / "tree", "a\\b")
+    stat = Client.stat
+
+    def failing(client, path):
+        if "\\" in path:
+            raise ConnectionFailed("the connection was lost", sent=True)
+        return stat(client, path)
+
+    monkeypatch.setattr(Client, "stat", failing)
+    assert "connection was lost" in run("sync", "--dry-run", "tree", f":{home}", status=6).stderr
+
+
+def test_a_refused_key_is_not_taken_for_a_missing_state(run, files, home, monkeypatch):
+    """Without the saved state, a run would delete although its source has been replaced."""
+
+    def refuse(_store):
+        raise AuthenticationFailed("the key is refused")
+
+    files.write(f"{home}/source/a", b"")
+    files.write(f"{home}/target/b", b"")
+    monkeypatch.setattr("callfs.cli.syncing.state.RemoteStore.load", refuse)
+    run("sync", "--delete", f":{home}/source", f":{home}/target", status=4)
+    assert files.exists(f"{home}/target/b")

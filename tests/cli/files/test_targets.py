@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from callfs.cli.files import servers
+from callfs.client import servers
 from tests.cli.files.conftest import create
 
 

@@ -12,8 +12,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from callfs.cli.files import servers
-from callfs.client import Client, FileNotFound, PermissionDenied
+from callfs.client import Client, FileNotFound, PermissionDenied, servers
 from tests.cli.files.conftest import create
 from tests.cli.files.test_privacy import local_private, remote_private, usual_umask
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from callfs.cli.files import servers
 from callfs.cli.files.failures import UsageFailure
-from callfs.client import Client
+from callfs.cli.files.prompts import read_secret
+from callfs.client import Client, servers
 from tests.acceptance.conftest import DaemonShare
 from tests.cli.files.conftest import Run, create
 
@@ -92,9 +92,9 @@ def test_secret_from_a_file(monkeypatch: pytest.MonkeyPatch, encoding: str) -> N
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO("s\xe9cret\r\n".encode(encoding))))
     if encoding == "latin-1":
         with pytest.raises(UsageFailure, match="save the file as UTF-8"):
-            servers.read_secret("API key")
+            read_secret("API key")
     else:
-        assert servers.read_secret("API key") == "s\xe9cret"
+        assert read_secret("API key") == "s\xe9cret"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
@@ -104,10 +104,10 @@ def test_several_secrets_from_an_open_pipe(monkeypatch, encoding):
     with open(reading) as stdin, open(writing, "wb", buffering=0) as pipe:
         monkeypatch.setattr(sys, "stdin", stdin)
         pipe.write("".join(f"{each}\r\n" for each in secrets).encode(encoding))
-        assert [servers.read_secret("Password") for _ in secrets] == secrets
+        assert [read_secret("Password") for _ in secrets] == secrets
         pipe.close()
         with pytest.raises(UsageFailure, match="is empty"):
-            servers.read_secret("Password")
+            read_secret("Password")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

@@ -6,24 +6,18 @@ For scripts, the environment variables ``CALLFS_CLIENT_URL`` and ``CALLFS_CLIENT
 
 from __future__ import annotations
 
-import codecs
 import json
 import os
 import re
 import ssl
-import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass
-from functools import lru_cache
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import BinaryIO
 from urllib.parse import urlsplit
 
-import click
-
-from callfs.cli.files.failures import UsageFailure
-from callfs.client import Client
+from callfs.client.client import Client
+from callfs.client.errors import InvalidLogin
 
 DEFAULT_NAME = "default"
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
@@ -39,29 +33,31 @@ class Server:
     """
 
     url: str
-    key: str
+    key: str = field(repr=False)
     ca_file: str | None = None
     address: str | None = None
 
-    def client(self, timeout_seconds: float | None = None) -> Client:
+    def client(self, *, timeout_seconds: float = 60.0, patience_seconds: float = 60.0) -> Client:
         """
-        Create a client for this server.
+        Create a client for this server. The parameters are those of :class:`~callfs.client.Client`.
 
-        :param timeout_seconds: if given, requests fail after this time and are not retried.
-        :raises UsageFailure: the URL, the key or the CA file is invalid.
+        :raises InvalidLogin: the URL, the key or the CA file is invalid.
         """
         try:
             tls = None
             if self.ca_file is not None:
                 tls = trusting(self.ca_file)
             address = None if self.address is None else _parse_address(self.address)
-            if timeout_seconds is None:
-                return Client(self.url, self.key, tls=tls, address=address)
             return Client(
-                self.url, self.key, timeout_seconds=timeout_seconds, patience_seconds=0, tls=tls, address=address
+                self.url,
+                self.key,
+                timeout_seconds=timeout_seconds,
+                patience_seconds=patience_seconds,
+                tls=tls,
+                address=address,
             )
         except (ValueError, OSError) as error:
-            raise UsageFailure(str(error)) from error
+            raise InvalidLogin(str(error)) from error
 
 
 def _parse_address(text: str) -> tuple[str, int]:
@@ -84,9 +80,9 @@ def trusting(ca_file: str) -> ssl.SSLContext:
             text = data.decode(json.detect_encoding(data), "ignore")
             tls.load_verify_locations(cadata=text.encode("ascii", "ignore").decode())
     except (ssl.SSLError, ValueError) as error:
-        raise UsageFailure(f"the CA file {ca_file} contains no certificate in PEM format") from error
+        raise InvalidLogin(f"the CA file {ca_file} contains no certificate in PEM format") from error
     except OSError as error:
-        raise UsageFailure(f"cannot read the CA file {ca_file}: {error.strerror}") from error
+        raise InvalidLogin(f"cannot read the CA file {ca_file}: {error.strerror}") from error
     return tls
 
 
@@ -101,51 +97,18 @@ def clean_key(text: str) -> str:
     return text.removeprefix("\ufeff").strip()
 
 
-def read_secret(label: str, *, confirm: bool = False) -> str:
-    """
-    Prompt for a secret, or read the next line of standard input if that is not a terminal.
-
-    :raises UsageFailure: the line is empty or its encoding is unknown.
-    """
-    if sys.stdin.isatty():
-        return str(click.prompt(label, hide_input=True, confirmation_prompt=confirm, err=True))
-    try:
-        text = next(_decoded_lines(sys.stdin.buffer), "").removeprefix("\ufeff").rstrip("\r\n")
-    except UnicodeDecodeError:
-        raise UsageFailure(f"{label}: standard input is neither UTF-8 nor UTF-16; save the file as UTF-8") from None
-    if not text:
-        raise UsageFailure(f"{label}: standard input is empty; pipe it in, or run the command in a terminal")
-    return text
-
-
-@lru_cache(maxsize=1)
-def _decoded_lines(stream: BinaryIO) -> Iterator[str]:
-    """Yield the lines of a stream in the encoding of its first line. All calls for a stream share one iterator."""
-    data, line = stream.readline(), ""
-    encoding = json.detect_encoding(data)
-    decoder = codecs.getincrementaldecoder(encoding)()
-    while data:
-        line += decoder.decode(data)
-        if line.endswith("\n"):
-            yield line
-            line = ""
-        data = stream.read(1)  # the writer may keep the pipe open after a line
-    # A tool such as head cuts UTF-16 in the middle of the newline character.
-    yield line + decoder.decode(b"", encoding.startswith("utf-8"))
-
-
 def load(path: Path) -> dict[str, Server]:
     """
     Read all saved servers. A missing file means that there are none.
 
-    :raises UsageFailure: the file cannot be read.
+    :raises InvalidLogin: the file cannot be read.
     """
     try:
         return {name: Server(**fields) for name, fields in json.loads(path.read_bytes()).items()}
     except FileNotFoundError:
         return {}
     except (OSError, ValueError, TypeError, AttributeError) as error:
-        raise UsageFailure(f"cannot read {path}: {error}. Fix the file, or remove it and log in again") from error
+        raise InvalidLogin(f"cannot read {path}: {error}. Fix the file, or remove it and log in again") from error
 
 
 def save(path: Path, servers: Mapping[str, Server]) -> None:
@@ -172,27 +135,38 @@ def find_server(name: str, environ: Mapping[str, str]) -> Server:
 
     :param name: the server's name. If it is empty, use the server from the environment, or else the default server,
         or else the only saved one.
-    :raises UsageFailure: there is no such server.
+    :raises InvalidLogin: there is no such server.
     """
     url = environ.get("CALLFS_CLIENT_URL")
     if not name and url:
         key = clean_key(environ.get("CALLFS_CLIENT_KEY", ""))
         if not key:
-            raise UsageFailure("CALLFS_CLIENT_URL is set but CALLFS_CLIENT_KEY is not; set it to your API key")
+            raise InvalidLogin("CALLFS_CLIENT_URL is set but CALLFS_CLIENT_KEY is not; set it to your API key")
         return Server(url, key, environ.get("CALLFS_CLIENT_CA_FILE") or None)
     servers = load(store_path(environ))
     if not servers and name:
-        raise UsageFailure(f"unknown server {name}; add it with 'callfs login --name {name} URL'")
+        raise InvalidLogin(f"unknown server {name}; add it with 'callfs login --name {name} URL'")
     if not servers:
-        raise UsageFailure("no server is configured; add one with 'callfs login URL'")
+        raise InvalidLogin("no server is configured; add one with 'callfs login URL'")
     found = servers.get(name or DEFAULT_NAME)
     if found is None and not name and len(servers) == 1:
         found = next(iter(servers.values()))
     if found is None:
         known = ", ".join(sorted(servers))
-        raise UsageFailure(
+        raise InvalidLogin(
             f"unknown server {name}; saved servers: {known}"
             if name
-            else f"specify a server as NAME:PATH or with --server; saved servers: {known}"
+            else f"specify a server by name (in a command, as NAME:PATH or with --server); saved servers: {known}"
         )
     return found
+
+
+def connect(name: str = "", *, timeout_seconds: float = 60.0, patience_seconds: float = 60.0) -> Client:
+    """
+    Return a client for a server that ``callfs login`` has saved. The other parameters are those of :class:`Client`.
+
+    :param name: the server's name. Without one, the server is that of ``CALLFS_CLIENT_URL``, ``CALLFS_CLIENT_KEY``
+        and ``CALLFS_CLIENT_CA_FILE``, or else the saved server ``default``, or else the only saved one.
+    :raises InvalidLogin: there is no such server, or its login is unusable.
+    """
+    return find_server(name, os.environ).client(timeout_seconds=timeout_seconds, patience_seconds=patience_seconds)
