@@ -128,6 +128,14 @@ def test_installed_node_serves_a_file(built: Built, tmp_path: Path, launcher: tu
         daemon.close()
 
 
+def test_fsspec_finds_the_installed_adapter(built: Built) -> None:
+    code = "import fsspec, inspect; print(inspect.getfile(type(fsspec.filesystem('callfs'))))"
+    done = subprocess.run([sys.executable, "-c", code], cwd=built.installed, capture_output=True, text=True)
+    assert done.stdout.startswith(str(built.installed)), done.stderr
+    (entry_points,) = built.installed.glob("*.dist-info/entry_points.txt")
+    assert "[fsspec.specs]" in entry_points.read_text()
+
+
 def requirements() -> dict[str, Requirement]:
     configuration = configparser.ConfigParser()
     configuration.read(SOURCE / "setup.cfg")
@@ -145,7 +153,7 @@ def test_every_imported_distribution_is_declared() -> None:
                 modules.add(node.module)
     packages = {name.partition(".")[0] for name in modules} - {"callfs", "_typeshed", *sys.stdlib_module_names}
     assert "twisted" in packages
-    declared, providers = set(requirements()), packages_distributions()
+    declared, providers = {*requirements(), "fsspec"}, packages_distributions()
     assert not {name for name in packages if declared.isdisjoint(map(canonicalize_name, providers.get(name, ())))}
 
 

@@ -1,0 +1,404 @@
+"""
+The fsspec file system for ``callfs://SERVER/PATH``. fsspec finds it through an entry point.
+
+The server's name stays in every path, as a bucket does in S3. One instance therefore serves all servers, contains
+no secret, and cannot apply a path to the wrong server. Listings are not cached.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from glob import has_magic
+from typing import Any
+
+from fsspec import AbstractFileSystem
+from fsspec.callbacks import DEFAULT_CALLBACK
+from fsspec.compression import compr
+from fsspec.core import get_compression
+from fsspec.utils import isfilelike, other_paths, stringify_path
+
+from callfs.client.bodies import Content
+from callfs.client.client import Client
+from callfs.client.errors import (
+    ContentChanged,
+    FileAlreadyExists,
+    FileNotFound,
+    NotADirectory,
+    PreconditionFailed,
+    RangeNotSatisfiable,
+)
+from callfs.client.fsspec_files import CompressingWriter, Reader, Writer
+from callfs.client.servers import DEFAULT_NAME, NAME, Server, find_server
+from callfs.client.values import Entry
+
+Info = dict[str, Any]
+
+_GENERIC_OPTIONS = {"anon", "asynchronous", "listings_expiry_time", "loop", "max_paths", "use_listings_cache"}
+"""Options that libraries pass to any file system, and that mean nothing here. pandas retries with ``anon``."""
+_WRITE_OPTIONS = {"content_type", "metadata", "private", "tags"}
+
+
+class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
+    """
+    The files of all servers that ``callfs login`` has saved. The parameters are those of the client.
+
+    A path has the form ``SERVER/PATH``. The server ``default`` is that of :func:`callfs.client.connect` without a
+    name.
+    """
+
+    protocol = "callfs"
+
+    def __init__(self, *, timeout_seconds: float = 60.0, patience_seconds: float = 60.0, **options: Any) -> None:
+        if unknown := sorted(options.keys() - _GENERIC_OPTIONS):
+            raise TypeError(
+                f"unknown storage option {unknown[0]}; save the server with 'callfs login', or set "
+                "CALLFS_CLIENT_URL and CALLFS_CLIENT_KEY"
+            )
+        super().__init__()
+        self._timeouts = {"timeout_seconds": timeout_seconds, "patience_seconds": patience_seconds}
+        self._clients: dict[Server, Client] = {}
+
+    @classmethod
+    def _strip_protocol(cls, path: Any) -> Any:
+        if isinstance(path, list):
+            return [cls._strip_protocol(each) for each in path]
+        # This is not parsed as a URL, because %, # and ? are ordinary characters in a name.
+        server, *names = stringify_path(path).removeprefix("callfs://").split("/")
+        return "/".join([server, *(name for name in names if name not in ("", "."))]) if server or names else ""
+
+    def _locate(self, path: str) -> tuple[Client, str]:
+        """Return the client for a path's server, and the path on that server."""
+        name, _, rest = self._strip_protocol(path).partition("/")
+        if NAME.fullmatch(name) is None:
+            raise ValueError(
+                "a CallFS path must start with the name of a saved server, as in callfs://default/data"
+            )
+        # fsspec keeps an instance for the life of the process, during which the login can change.
+        server = find_server("" if name == DEFAULT_NAME else name, os.environ)
+        if server not in self._clients:
+            self._clients.setdefault(server, server.client(**self._timeouts))
+        return self._clients[server], f"/{rest}"
+
+    def _stat(self, path: str) -> Entry:
+        client, remote = self._locate(path)
+        return client.stat(remote)
+
+    def _describe(self, path: str, entry: Entry) -> Info:
+        """Return the description of an entry that is on the same server as a path."""
+        if ".." in entry.path.split("/"):  # get() derives local paths from these names
+            raise ValueError(f"the path {entry.path} must not contain '..'")
+        return {
+            "name": self._strip_protocol(path).partition("/")[0] + entry.path.rstrip("/"),
+            "type": "directory" if entry.is_directory else "file",
+            "size": entry.size,
+            "mtime": entry.mtime.timestamp(),
+            "mode": entry.mode,
+            "owner": entry.owner,
+            "etag": entry.etag,
+        }
+
+    def info(self, path: str, **_: Any) -> Info:
+        """Describe a file or directory."""
+        return self._describe(path, self._stat(path))
+
+    def _type(self, path: str) -> str | None:
+        # The inherited checks would take an outage or a refused key for a missing file.
+        try:
+            return str(self.info(path)["type"])
+        except FileNotFound:
+            return None
+
+    def exists(self, path: str, **_: Any) -> bool:
+        """Return whether a path exists."""
+        return self._type(path) is not None
+
+    def isdir(self, path: str) -> bool:
+        """Return whether a path is a directory."""
+        return self._type(path) == "directory"
+
+    def isfile(self, path: str) -> bool:
+        """Return whether a path is a file."""
+        return self._type(path) == "file"
+
+    def modified(self, path: str) -> datetime:
+        """Return the modification time."""
+        return self._stat(path).mtime
+
+    def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
+        """List a directory, or a file by itself."""
+        client, remote = self._locate(path)
+        try:
+            found = [self._describe(path, entry) for entry in client.list(remote)]
+        except NotADirectory:
+            found = [self.info(path)]
+        return found if detail else [each["name"] for each in found]
+
+    def walk(self, path: str, maxdepth: int | None = None, topdown: bool = True, **options: Any) -> Any:
+        """Walk a tree. By default only a missing directory is omitted, so that no result is silently incomplete."""
+        return super().walk(path, maxdepth, topdown, **{"on_error": _raise_unless_missing, **options})
+
+    def mkdir(self, path: str, create_parents: bool = True, *, private: bool = False) -> None:
+        """Create a directory that does not exist yet."""
+        client, remote = self._locate(path)
+        if not create_parents:
+            client.stat(remote.rpartition("/")[0])
+        if remote == "/" or not client.mkdir(remote, private=private):
+            raise FileAlreadyExists(f"{remote} already exists")
+
+    def makedirs(self, path: str, exist_ok: bool = False) -> None:
+        """Create a directory and its parents."""
+        try:
+            self.mkdir(path)
+        except FileAlreadyExists:
+            if not (exist_ok and self.isdir(path)):
+                raise
+
+    def rmdir(self, path: str) -> None:
+        """Delete an empty directory."""
+        client, remote = self._locate(path)
+        if not client.stat(remote).is_directory:
+            raise NotADirectory(f"{remote} is not a directory")
+        client.remove(remote)
+
+    def _rm(self, path: str) -> None:
+        client, remote = self._locate(path)
+        client.remove(remote)
+
+    def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
+        """Delete files or trees. The server deletes a tree in one step, so that it can be restored in one."""
+        if not recursive or maxdepth is not None:
+            super().rm(path, recursive, maxdepth)
+            return
+        for client, remote in map(self._locate, _outermost(self.expand_path(path))):
+            client.remove(remote, recursive=True)
+
+    def touch(self, path: str, truncate: bool = True, **options: Any) -> None:
+        """Create an empty file, or set the modification time of an existing one."""
+        client, remote = self._locate(path)
+        if not truncate and client.exists(remote):
+            client.change(remote, mtime=datetime.now(UTC))
+        else:
+            self.pipe_file(path, b"", "overwrite" if truncate else "create", **options)
+
+    def _is_pattern(self, path: str) -> bool:
+        """Return whether a path is a glob pattern. The name of an existing entry never is."""
+        return has_magic(path) and not self.exists(path)
+
+    def expand_path(self, path: Any, recursive: bool = False, maxdepth: int | None = None, **_: Any) -> list[str]:
+        """Return the paths that names and patterns stand for, with their descendants if ``recursive`` is set."""
+        found: set[str] = set()
+        for each in self._strip_protocol([path] if isinstance(path, str | os.PathLike) else list(path)):
+            is_pattern = self._is_pattern(each)
+            depth = maxdepth - 1 if is_pattern and maxdepth is not None else maxdepth
+            for match in self.glob(each, maxdepth=maxdepth) if is_pattern else [each]:
+                found.update(self.find(match, depth, withdirs=True) if recursive and depth != 0 else [match])
+        if not found:
+            raise FileNotFound(f"nothing matches {path}")
+        return sorted(found)
+
+    def _pair_up(
+        self, source: Any, target: Any, isdir: Callable[[str], bool], recursive: bool, maxdepth: int | None
+    ) -> tuple[Any, Any]:
+        """Expand a source that only looks like a pattern. fsspec would take its target for a directory."""
+        if not (isinstance(source, str) and isinstance(target, str) and has_magic(source) and self.exists(source)):
+            return source, target
+        sources = self.expand_path(source, recursive, maxdepth)
+        if not recursive or maxdepth is not None:
+            sources = [each for each in sources if not self.isdir(each)]
+        into = (target.endswith("/") or isdir(target)) and not source.endswith("/")
+        return sources, other_paths(sources, target, exists=into) if sources else []
+
+    def copy(
+        self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **options: Any
+    ) -> None:
+        """Copy files or trees."""
+        super().copy(*self._pair_up(path1, path2, self.isdir, recursive, maxdepth), recursive, maxdepth, **options)
+
+    def get(
+        self,
+        rpath: Any,
+        lpath: Any,
+        recursive: bool = False,
+        callback: Any = DEFAULT_CALLBACK,
+        maxdepth: int | None = None,
+        **options: Any,
+    ) -> None:
+        """Download files or trees."""
+        pairs = self._pair_up(rpath, stringify_path(lpath), os.path.isdir, recursive, maxdepth)
+        super().get(*pairs, recursive, callback, maxdepth, **options)
+
+    def cp_file(self, path1: str, path2: str) -> None:
+        """Copy a file. Within one server, the content does not pass through this machine."""
+        (origin, source), (client, target) = self._locate(path1), self._locate(path2)
+        if (entry := origin.stat(source)).is_directory:
+            if not self.isdir(path2):
+                self.mkdir(path2, private=entry.is_private)
+        elif origin is client:
+            client.copy(source, target, overwrite=True)
+        else:
+            client.copy_from(origin, source, target)
+
+    def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
+        """Rename files or trees on their server. A pattern matches directories only if ``recursive`` is set."""
+        if maxdepth is not None:
+            raise NotImplementedError("a directory is moved as a whole; omit maxdepth")
+        moves = [
+            (*self._locate(source), *self._locate(target))
+            for source, target in self._moves(path1, path2, recursive)
+        ]
+        if any(origin is not client for origin, _, client, _ in moves):
+            raise OSError(errno.EXDEV, f"cannot move {path1} to another server; copy it, then delete it")
+        if len({move[2:] for move in moves}) < len(moves):
+            raise FileAlreadyExists(f"several entries would get the same name in {path2}; move them separately")
+        for client, source, _, target in moves:
+            if source != target:
+                client.move(source, target, overwrite=not client.stat(source).is_directory)
+
+    def _moves(self, source: Any, target: Any, recursive: bool) -> list[tuple[str, str]]:
+        """Return each entry to rename with its new path, which is where :meth:`copy` would put it."""
+        if isinstance(target, list):
+            return list(zip(source, target, strict=True))
+        source, target = stringify_path(source), stringify_path(target)
+        if not isinstance(source, str):
+            sources = _outermost(self.expand_path(source))
+        elif self._is_pattern(source):
+            sources = _outermost([each for each in self.expand_path(source) if recursive or not self.isdir(each)])
+            targets = other_paths(sources, target, exists=len(sources) == 1) if sources else []
+            return list(zip(sources, targets, strict=True))
+        elif self._strip_protocol(source) == self._strip_protocol(target) or not (
+            target.endswith("/") or self.isdir(target)
+        ):
+            return [(source, target)]
+        else:
+            sources = self.ls(source, detail=False) if source.endswith("/") else [self._strip_protocol(source)]
+        return [(each, f"{target}/{each.rpartition('/')[2]}") for each in sources]
+
+    def cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
+        """Read a file, or exactly one range of it. A negative offset counts from the end."""
+        client, remote = self._locate(path)
+        start, etag = start or 0, None
+        if start < 0 or (end or 0) < 0:
+            entry = client.stat(remote)
+            start, end, _step = slice(start, end).indices(entry.size)
+            etag = entry.etag
+        try:
+            with client._open(remote, None, start, None if end is None else max(start, end), etag) as file:
+                return file.read()
+        except RangeNotSatisfiable:
+            return b""
+        except PreconditionFailed as error:
+            raise ContentChanged(f"{remote} was modified while it was being read") from error
+
+    def pipe_file(self, path: str, value: Content, mode: str = "overwrite", **options: Any) -> None:
+        """Write a file in one step, or at the end of the current transaction."""
+        client, remote = self._locate(path)
+        with _writing(remote, mode) as overwrite:
+            if self._intrans:
+                with self.open(path, "wb" if overwrite else "xb", **options) as file:
+                    file.write(value)
+            else:
+                client.write(remote, value, overwrite=overwrite, **_write_options(options))
+
+    def put_file(
+        self, lpath: str, rpath: str, callback: Any = DEFAULT_CALLBACK, mode: str = "overwrite", **options: Any
+    ) -> None:
+        """Upload a file. See :meth:`callfs.client.Client.upload`."""
+        if os.path.isdir(lpath):
+            self.makedirs(rpath, exist_ok=True)
+            return
+        if self._intrans:
+            super().put_file(lpath, rpath, callback, mode, **options)
+            return
+        client, remote = self._locate(rpath)
+        callback.set_size(os.path.getsize(lpath))
+        with _writing(remote, mode) as overwrite:
+            client.upload(
+                lpath, remote, overwrite=overwrite, progress=callback.relative_update, **_write_options(options)
+            )
+
+    def get_file(
+        self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **_: Any
+    ) -> None:
+        """Download a file. See :meth:`callfs.client.Client.download`."""
+        if outfile is not None or isfilelike(lpath):
+            super().get_file(rpath, lpath, callback, outfile)
+            return
+        client, remote = self._locate(rpath)
+        entry = client.stat(remote)
+        os.makedirs(lpath if entry.is_directory else os.path.dirname(lpath) or ".", exist_ok=True)
+        if not entry.is_directory:
+            callback.set_size(entry.size)
+            client.download(remote, lpath, progress=callback.relative_update)
+
+    def open(
+        self,
+        path: str,
+        mode: str = "rb",
+        block_size: int | None = None,
+        cache_options: Any = None,
+        compression: str | None = None,
+        **options: Any,
+    ) -> Any:
+        """Open a file in the mode ``r``, ``w`` or ``x``."""
+        if mode not in ("wb", "xb") or (codec := get_compression(path, compression)) is None:
+            return super().open(path, mode, block_size, cache_options, compression, **options)
+        writer = super().open(path, mode, **options)
+        return CompressingWriter(writer, compr[codec](writer, mode="w"))
+
+    def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **options: Any) -> Reader | Writer:
+        client, remote = self._locate(path)
+        if mode == "rb":
+            entry = client.stat(remote)
+            if options.get("etag", entry.etag) != entry.etag:
+                raise ContentChanged(f"{remote} was modified while it was being read")
+            reader = Reader(self, path, client._open_entry(entry), **options)
+            reader.details = self._describe(path, entry)
+            return reader
+        if mode not in ("wb", "xb"):
+            raise NotImplementedError(
+                f"cannot open {path} in mode {mode}: a file is written as a whole; use r, w or x"
+            )
+        if mode == "xb" and client.exists(remote):
+            raise FileAlreadyExists(f"{remote} already exists")
+        options = _write_options(options)
+
+        def publish(content: Content) -> None:
+            with _writing(remote, "create" if mode == "xb" else "overwrite") as overwrite:
+                client.write(remote, content, overwrite=overwrite, **options)
+
+        return Writer(path, publish, autocommit)
+
+
+def _raise_unless_missing(error: OSError) -> None:
+    if not isinstance(error, FileNotFound):
+        raise error
+
+
+def _outermost(paths: list[str]) -> list[str]:
+    """Return the paths that are not below another one."""
+    known = set(paths)
+    return [path for path in paths if not any(path[:end] in known for end, c in enumerate(path) if c == "/")]
+
+
+def _write_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the options of a write for the client, without those that tune fsspec's own buffers."""
+    if unknown := sorted(options.keys() - _WRITE_OPTIONS - {"block_size", "cache_options", "cache_type"}):
+        raise TypeError(f"unknown option {unknown[0]}; a write accepts {', '.join(sorted(_WRITE_OPTIONS))}")
+    return {name: value for name, value in options.items() if name in _WRITE_OPTIONS}
+
+
+@contextmanager
+def _writing(path: str, mode: str) -> Iterator[bool]:
+    """Yield whether a mode of fsspec overwrites a file, and report an existing file as fsspec expects."""
+    if mode not in ("overwrite", "create"):
+        raise NotImplementedError(f"cannot write {path} in mode {mode}; use overwrite or create")
+    try:
+        yield mode == "overwrite"
+    except PreconditionFailed as error:
+        if mode == "overwrite":
+            raise
+        raise FileAlreadyExists(f"{path} already exists", status=error.status) from error

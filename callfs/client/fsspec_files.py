@@ -1,0 +1,179 @@
+"""The files that the fsspec file system opens."""
+
+from __future__ import annotations
+
+import io
+import sys
+import tempfile
+import warnings
+from collections.abc import Callable
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, BinaryIO, cast
+
+from fsspec.spec import AbstractBufferedFile
+
+from callfs.client.downloads import Download
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
+
+MAX_MEMORY_BYTES = 8 * 1024 * 1024
+"""The size above which a file that is being written moves from memory to a temporary file."""
+
+
+class Reader(AbstractBufferedFile):  # type: ignore[misc]
+    """A :class:`~callfs.client.Download` with fsspec's interface. By default it adds no cache to the download's."""
+
+    def __init__(self, fs: Any, path: str, download: Download, cache_type: str = "none", **options: Any) -> None:
+        self._download = download
+        # A pickled file is reopened with these options, and the entity tag keeps it on the same version.
+        options |= {"size": download.entry.size, "etag": download.entry.etag}
+        super().__init__(fs, path, cache_type=cache_type, **options)
+
+    def _fetch_range(self, start: int, end: int) -> bytes:
+        self._download.seek(start)
+        return self._download.read(max(end - start, 0))
+
+    def readline(self, size: int | None = -1) -> bytes:
+        """Read one line. The inherited method would read a block of several megabytes for each."""
+        self._download.seek(self.tell())
+        line = self._download.readline(size)
+        self.seek(len(line), io.SEEK_CUR)
+        return line
+
+    def close(self) -> None:
+        """Release the connection."""
+        super().close()
+        if self.closed:  # fsspec's archive file systems can keep a file open
+            self._download.close()
+
+
+class Writer(io.BufferedIOBase):
+    """
+    A file that collects its content locally and is published in one write when it is closed.
+
+    Nothing is published if the file is closed because of an exception, or is never closed.
+
+    :param publish: writes the content to the server.
+    :param autocommit: whether closing publishes the file. In a transaction, :meth:`commit` does that later.
+    """
+
+    mode = "wb"
+
+    def __init__(self, path: str, publish: Callable[[BinaryIO], object], autocommit: bool) -> None:
+        self.path = path
+        self._publish = publish
+        self._autocommit = autocommit
+        self._spool = tempfile.SpooledTemporaryFile(MAX_MEMORY_BYTES)  # noqa: SIM115 - discard() closes it
+        # A file that is opened in an exception handler is not closed because of that exception.
+        self._earlier_error = sys.exception()
+        self._is_abandoned = False
+
+    def writable(self) -> bool:
+        """Return ``True``."""
+        return True
+
+    def seekable(self) -> bool:
+        """Return ``True``."""
+        return True
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
+        """Change the position, and return the new one."""
+        return self._spool.seek(offset, whence)
+
+    def write(self, data: ReadableBuffer) -> int:
+        """Add bytes at the current position. If that fails, the file is discarded."""
+        if self.closed:
+            raise ValueError("I/O operation on closed file")
+        try:
+            return self._spool.write(data)
+        except OSError:
+            self.discard()
+            raise
+
+    def close(self) -> None:
+        """
+        Publish the file, unless an exception is being handled.
+
+        ``io.TextIOWrapper``, ``fsspec.open`` and pandas call this method when an exception leaves their block.
+        That looks the same as a call in an ``except`` clause, where returning would report a write that has not
+        happened. The exception is therefore raised again.
+        """
+        if self.closed:
+            return
+        if self._is_abandoned:
+            self.discard()
+            warnings.warn(f"{self.path} was not written, because it was never closed", RuntimeWarning, stacklevel=1)
+            return
+        if (error := sys.exception()) is not None and error is not self._earlier_error:
+            self.discard()
+            error.add_note(f"{self.path} was not written, because it was closed during this exception")
+            raise error
+        if self._autocommit:
+            self.commit()
+        super().close()
+
+    def commit(self) -> None:
+        """Publish and close the file."""
+        if self._spool.closed:
+            raise ValueError(f"cannot publish {self.path}: it has already been published or discarded")
+        try:
+            self._spool.seek(0)
+            self._publish(cast(BinaryIO, self._spool))
+        finally:
+            self.discard()
+
+    def discard(self) -> None:
+        """Close the file without publishing it."""
+        super().close()
+        self._spool.close()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if error is None:
+            self._earlier_error = sys.exception()
+            self.close()
+        else:
+            self.discard()
+
+    def _dealloc_warn(self, _wrapper: object) -> None:
+        """Mark the file as abandoned. The finalizer of ``io.TextIOWrapper`` calls this before :meth:`close`."""
+        self._is_abandoned = True
+
+    def __del__(self) -> None:
+        self._dealloc_warn(self)
+        self.close()
+
+
+class CompressingWriter(io.BufferedIOBase):
+    """A compressor that also closes its :class:`Writer`. fsspec leaves that to the garbage collector."""
+
+    def __init__(self, writer: Writer, compressor: BinaryIO) -> None:
+        self._writer = writer
+        self._compressor = compressor
+        self._dealloc_warn = writer._dealloc_warn
+
+    def writable(self) -> bool:
+        """Return ``True``."""
+        return True
+
+    def write(self, data: ReadableBuffer) -> int:
+        """Compress bytes."""
+        return self._compressor.write(data)
+
+    def close(self) -> None:
+        """See :meth:`Writer.close`."""
+        if self.closed:
+            return
+        super().close()
+        try:
+            self._compressor.close()
+        except BaseException:
+            self._writer.discard()
+            raise
+        self._writer.close()
+
+    def __del__(self) -> None:
+        self._dealloc_warn(self)
+        self.close()

@@ -1,0 +1,357 @@
+"""The fsspec adapter, against a real daemon."""
+
+import errno
+import gc
+import gzip
+import multiprocessing
+import pickle
+import posixpath
+import random
+import tracemalloc
+
+import fsspec
+import pytest
+from fsspec.tests import abstract
+
+from callfs.client import CallFSError, ContentChanged, InvalidLogin, servers
+
+CONTENT = random.Random(1).randbytes(1_000_000)
+
+
+@pytest.fixture
+def transport():
+    return "http"
+
+
+@pytest.fixture
+def fs(daemon, no_login):
+    logins = {"default": daemon.keys["alice"], "bob": daemon.keys["bob"], "wrong": "wrong"}
+    servers.save(no_login, {name: servers.Server(daemon.origin, key) for name, key in logins.items()})
+    return fsspec.filesystem("callfs")
+
+
+@pytest.fixture
+def top(home):
+    return f"default{home}"
+
+
+class TestConformance(
+    abstract.AbstractFixtures,
+    abstract.AbstractCopyTests,
+    abstract.AbstractGetTests,
+    abstract.AbstractPutTests,
+    abstract.AbstractOpenTests,
+    abstract.AbstractPipeTests,
+):
+    @pytest.fixture
+    def fs(self, fs):
+        return fs
+
+    @pytest.fixture
+    def fs_path(self, top):
+        return top
+
+    @pytest.fixture
+    def fs_join(self):
+        return posixpath.join
+
+
+def test_servers_and_logins(fs, daemon, home, top, monkeypatch):
+    fs.pipe(f"{top}/secret", b"secret", private=True)
+    with pytest.raises(PermissionError):
+        fs.cat(f"callfs://bob{home}/secret")
+    for check in (fs.exists, fs.isdir, fs.isfile, fs.find, lambda path: list(fs.walk(path))):
+        with pytest.raises(PermissionError):
+            check(f"wrong{home}")
+    with pytest.raises(InvalidLogin, match="unknown server nowhere"):
+        fs.ls("callfs://nowhere/")
+    with pytest.raises(ValueError, match="callfs://default/"):
+        fs.ls(f"callfs://{home}")
+    with pytest.raises(TypeError, match="unknown storage option key"):
+        fsspec.filesystem("callfs", key="secret")
+    assert daemon.keys["alice"] not in f"{fs!r} {vars(fs)} {fs.to_json()} {pickle.dumps(fs)}"
+    assert top in fs.ls("callfs://default", detail=False)
+    monkeypatch.setenv("CALLFS_CLIENT_URL", daemon.origin)
+    monkeypatch.setenv("CALLFS_CLIENT_KEY", daemon.keys["bob"])
+    with pytest.raises(PermissionError):
+        fs.cat(f"{top}/secret")
+
+
+@pytest.mark.parametrize("name", ["a b", "a%20b", "a#b", "a?b", "a*b", "a[x]b", "aäb 日本"])
+def test_names(fs, files, home, top, name, tmp_path):
+    fs.pipe(f"{top}/axb", b"bystander")
+    with fs.open(f"callfs://{top}/{name}", "wb") as file:
+        file.write(b"content")
+    assert files.read(f"{home}/{name}") == fs.cat(f"{top}/{name}") == b"content"
+    with fsspec.open(f"callfs://{top}/{name}") as file:
+        assert file.read() == b"content"
+    fs.cp(f"{top}/{name}", f"{top}/copy")
+    fs.get(f"{top}/{name}", tmp_path / "local")
+    assert fs.cat_file(f"{top}/copy") == (tmp_path / "local").read_bytes() == b"content"
+    fs.mv(f"{top}/{name}", f"{top}/d/{name}/{name}")
+    fs.cp(f"{top}/d/{name}", f"{top}/{name}", recursive=True)
+    assert fs.ls(f"{top}/{name}", detail=False) == [f"{top}/{name}/{name}"]
+    fs.rm([f"{top}/{name}", f"{top}/d"], recursive=True)
+    assert fs.find(top) == [f"{top}/axb", f"{top}/copy"]
+
+
+def test_reading(fs, top, sent):
+    fs.pipe(path := f"{top}/f", CONTENT)
+    for start, end in [(None, 5), (-5, None), (5, -5), (7, 7), (9, 3), (2_000_000, None), (999_999, 2_000_000)]:
+        assert fs.cat_file(path, start, end) == CONTENT[start:end]
+    for options in ({}, {"cache_type": "readahead", "block_size": 1000}):
+        sent.clear()
+        with fs.open(path, **options) as file:
+            assert file.read(3) + b"".join(file) == CONTENT
+        assert [request.method for request in sent] == ["HEAD", "GET"]
+    with pytest.raises(IsADirectoryError):
+        fs.open(top)
+
+
+def test_a_pickled_file_keeps_its_version(fs, top):
+    fs.pipe(f"{top}/f", b"first")
+    with fs.open(f"{top}/f") as file:
+        file.seek(2)
+        pickled = pickle.dumps(file)
+        with pickle.loads(pickled) as again:
+            assert again.read() == b"rst"
+        fs.pipe(f"{top}/f", b"other")
+        for read in (file.read, lambda: pickle.loads(pickled)):
+            with pytest.raises(ContentChanged):
+                read()
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_other_processes(fs, top):
+    contents = {f"{top}/{number}": b"%d" % number for number in range(20)}
+    fs.pipe(contents)
+    with multiprocessing.get_context("fork").Pool(2) as pool:
+        assert pool.map(fs.cat, contents) == list(contents.values())
+        with pytest.raises(FileNotFoundError):
+            pool.apply(fs.cat, [f"{top}/nothing"])
+
+
+def test_listings_are_current(fs, files, home, top):
+    assert fs.ls(top) == []
+    files.write(f"{home}/f", b"abc")
+    assert fs.ls(top) == fs.ls(f"{top}//./f") == [fs.info(f"{top}/f")]
+
+
+OPENERS = {
+    "binary": lambda fs, path: (fs.open(path, "wb"), b"new"),
+    "text": lambda fs, path: (fs.open(path, "w"), "new"),
+    "gzip": lambda fs, path: (fs.open(path, "wb", compression="gzip"), b"new"),
+    "gzip text": lambda fs, path: (fs.open(path, "w", compression="gzip"), "new"),
+    "url": lambda _, path: (fsspec.open(f"callfs://{path}", "w"), "new"),
+    "gzip url": lambda _, path: (fsspec.open(f"callfs://{path}", "wb", compression="gzip"), b"new"),
+}
+
+
+@pytest.mark.parametrize("kind", OPENERS)
+def test_only_a_completed_write_is_published(fs, top, kind):
+    def write(error=None):
+        opened, data = OPENERS[kind](fs, path)
+        with opened as file:
+            file.write(data)
+            file.flush()
+            assert fs.cat(path) == b"old"
+            if error:
+                raise error
+
+    fs.pipe(path := f"{top}/f", b"old")
+    try:
+        write(KeyError())
+    except KeyError:
+        gc.collect()
+        assert (fs.cat(path), fs.find(top)) == (b"old", [path])
+        write()
+    assert (gzip.decompress if "gzip" in kind else bytes)(fs.cat(path)) == b"new"
+
+
+@pytest.mark.parametrize("kind", ["binary", "text", "gzip", "gzip text"])
+def test_an_abandoned_file_is_not_published(fs, top, kind):
+    held = list(OPENERS[kind](fs, f"{top}/f"))
+    held[0].write(held[1])
+    with pytest.warns(RuntimeWarning, match="never closed"):
+        held.clear()
+    assert fs.ls(top) == []
+
+
+def test_closing_in_a_handler_does_not_report_success(fs, top):
+    file = fs.open(f"{top}/f", "wb")
+    try:
+        raise KeyError
+    except KeyError:
+        with pytest.raises(KeyError, match="was not written"):
+            file.close()
+    assert fs.ls(top) == []
+
+
+def test_modes_and_options(fs, files, home, top):
+    path = f"{top}/f"
+    first, second = fs.open(path, "xb", private=True, tags={"a": "b"}), fs.open(path, "xb")
+    first.write(b"first")
+    first.close()
+    with pytest.raises(FileExistsError):
+        second.close()
+    for mode in ("a", "ab", "r+b", "w+b"):
+        with pytest.raises(NotImplementedError, match="use r, w or x"):
+            fs.open(path, mode)
+    with pytest.raises(TypeError, match="unknown option acl"):
+        fs.open(path, "wb", acl="private")
+    fs.touch(path, truncate=False)
+    entry = files.stat(f"{home}/f")
+    assert (fs.cat(path), entry.is_private, entry.tags) == (b"first", True, {"a": "b"})
+
+
+def test_transaction(fs, top):
+    def write(name, error=None):
+        with fs.transaction:
+            fs.write_text(f"{top}/{name}", "text")
+            fs.pipe(f"{top}/{name}2", b"bytes")
+            assert fs.ls(top) == []
+            if error:
+                raise error
+
+    with pytest.raises(KeyError):
+        write("a", KeyError())
+    write("b")
+    assert fs.cat(f"{top}/*") == {f"{top}/b": b"text", f"{top}/b2": b"bytes"}
+
+
+def test_a_write_needs_little_memory(fs, top):
+    tracemalloc.start()
+    try:
+        with fs.open(f"{top}/f", "wb") as file:
+            for _ in range(50):
+                file.write(CONTENT)
+        assert tracemalloc.get_traced_memory()[1] < 20_000_000
+    finally:
+        tracemalloc.stop()
+    assert (fs.size(f"{top}/f"), fs.tail(f"{top}/f", 9)) == (50 * len(CONTENT), CONTENT[-9:])
+
+
+def test_directories(fs, top):
+    fs.makedirs("default", exist_ok=True)
+    fs.touch(f"{top}/d/f")
+    for kind, call in [
+        (FileExistsError, lambda: fs.mkdir(f"{top}/d")),
+        (FileExistsError, lambda: fs.makedirs(f"{top}/d/f", exist_ok=True)),
+        (FileNotFoundError, lambda: fs.mkdir(f"{top}/a/b", create_parents=False)),
+        (FileNotFoundError, lambda: fs.rm(f"{top}/nothing", recursive=True)),
+        (NotADirectoryError, lambda: fs.rmdir(f"{top}/d/f")),
+        (OSError, lambda: fs.rm(f"{top}/d")),
+        (CallFSError, lambda: fs.rm("default", recursive=True)),
+    ]:
+        with pytest.raises(kind):
+            call()
+    assert fs.find(top, withdirs=True) == [top, f"{top}/d", f"{top}/d/f"]
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "result"),
+    [
+        ("a/x", "b/x", "a/s/y b/x"),
+        ("a/x", "new/", "a/s/y b/x new/x"),
+        ("a", "new", "b/x new/s/y new/x"),
+        ("a", "b", "b/a/s/y b/a/x b/x"),
+        ("a/", "b", "b/s/y b/x"),
+        ("a/*", "new", "b/x new/s/y new/x"),
+        ("*/x", "new", "a/s/y new/a/x new/b/x"),
+        ("a", "a", "a/s/y a/x b/x"),
+    ],
+)
+def test_move(fs, top, sent, source, target, result):
+    fs.pipe({f"{top}/{name}": b"" for name in ("a/x", "a/s/y", "b/x")})
+    sent.clear()
+    fs.mv(f"{top}/{source}", f"{top}/{target}", recursive=True)
+    assert not {"PUT", "DELETE"} & {request.method for request in sent}
+    assert fs.find(top) == [f"{top}/{name}" for name in result.split()]
+
+
+def test_a_move_loses_nothing(fs, home, top):
+    contents = {f"{top}/{name}": name.encode() for name in ("a/x", "b/a/y", "b/x", "c/x/z")}
+    fs.pipe(contents)
+    for source, target in (
+        ([f"{top}/a/x", f"{top}/b/x"], top),
+        (f"{top}/a", f"{top}/b"),
+        (f"{top}/a/x", f"{top}/c"),
+    ):
+        with pytest.raises(OSError):  # noqa: PT011
+            fs.mv(source, target, recursive=True)
+    with pytest.raises(OSError, match="another server") as raised:
+        fs.mv(f"{top}/a/x", f"bob{home}/x")
+    assert (raised.value.errno, fs.cat(fs.find(top))) == (errno.EXDEV, contents)
+
+
+def test_copies(fs, daemon, line, home, top, no_login):
+    remote = servers.Server(f"http://127.0.0.1:{line.port}", daemon.keys["alice"])
+    servers.save(no_login, servers.load(no_login) | {"remote": remote})
+    fs.pipe(f"{top}/a", CONTENT)
+    fs.cp(f"remote{home}/a", f"remote{home}/b")
+    assert line.passed_bytes < 10_000
+    fs.cp(f"callfs://remote{home}/b", f"callfs://{top}/c")
+    assert (line.passed_bytes > len(CONTENT), fs.cat(f"{top}/c")) == (True, CONTENT)
+
+
+def test_the_copy_of_a_private_directory_is_private(fs, home, top):
+    fs.mkdir(f"{top}/a", private=True)
+    fs.touch(f"{top}/a/secret name")
+    fs.cp(f"{top}/a", f"{top}/b", recursive=True)
+    with pytest.raises(PermissionError):
+        fs.ls(f"bob{home}/b")
+
+
+@pytest.mark.parametrize("cache", ["simplecache", "filecache", "blockcache"])
+def test_caching_layers(fs, top, cache, tmp_path):
+    fs.pipe(f"{top}/f", CONTENT)
+    with fsspec.open(f"{cache}::callfs://{top}/f", **{cache: {"cache_storage": str(tmp_path / "cache")}}) as file:
+        assert file.read() == CONTENT
+
+
+@pytest.mark.tools
+def test_one_column_transfers_a_small_part(fs, daemon, line, top, monkeypatch):
+    import numpy as np
+    import pandas as pd
+
+    table = pd.DataFrame(np.random.default_rng(1).random((40_000, 50))).add_prefix("c")
+    table.to_parquet(url := f"callfs://{top}/wide #1?.parquet", row_group_size=20_000)
+    size = fs.size(url)
+    monkeypatch.setenv("CALLFS_CLIENT_URL", f"http://127.0.0.1:{line.port}")
+    monkeypatch.setenv("CALLFS_CLIENT_KEY", daemon.keys["alice"])
+    for column in ("c0", "c31"):
+        line.passed_bytes = 0
+        assert pd.read_parquet(url, columns=[column]).equals(table[[column]])
+        assert size / 60 < line.passed_bytes < size / 20
+    assert pd.read_parquet(url).equals(table)
+
+
+@pytest.mark.tools
+def test_pandas_and_pyarrow(fs, files, home, top):
+    import pandas as pd
+    import pyarrow.parquet as pq
+
+    class Unprintable:
+        def __str__(self):
+            raise KeyError
+
+    table = pd.DataFrame({"city": ["a b", "Köln/%", "a b"], "n": [1, 2, 3]})
+    for _ in range(2):
+        table.to_parquet(f"callfs://{top}/set", partition_cols=["city"], existing_data_behavior="delete_matching")
+    assert sorted(pd.read_parquet(f"callfs://{top}/set/").itertuples(index=False)) == [
+        (1, "a b"),
+        (2, "Köln/%"),
+        (3, "a b"),
+    ]
+    for name in ("t.csv", "t.csv.gz", "t.csv.zip"):
+        table.to_csv(f"callfs://{top}/{name}", index=False)
+        with pytest.raises(KeyError):
+            pd.DataFrame({"n": [1, Unprintable()]}).to_csv(f"callfs://{top}/{name}", chunksize=1)
+        assert pd.read_csv(f"callfs://{top}/{name}").equals(table)
+    table.to_parquet(f"callfs://{top}/t.parquet")
+    with files.open(f"{home}/t.parquet") as file:
+        assert pq.read_table(file).to_pandas().equals(table)
+    with pytest.raises(FileNotFoundError):
+        pd.read_parquet(f"callfs://{top}/nothing")
+    with pytest.raises(PermissionError):
+        pd.read_csv(f"callfs://wrong{home}/t.csv")
