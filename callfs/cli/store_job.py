@@ -20,6 +20,7 @@ from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import record_error
 from callfs.cli.options import USAGE_STATUS, config_path, load_configuration
 from callfs.cli.output import os_error_text
+from callfs.client.errors import is_local_error
 from callfs.config.schema import Config
 from callfs.daemon.metadata import tool_store
 from callfs.daemon.process import wall_clock
@@ -129,9 +130,9 @@ def status_for(error: Exception) -> int:
 
 def format_error(error: Exception) -> str:
     """Return the message for a job's error."""
-    if isinstance(error, FileExistsError):
+    if is_local_error(error) and isinstance(error, FileExistsError):
         return f"{error.filename} already exists and was left unchanged"
-    if isinstance(error, OSError) and error.strerror:
+    if is_local_error(error) and error.strerror:
         return os_error_text(error)
     if isinstance(error, ExportUnreadable):
         return f"cannot import this file: {error}"

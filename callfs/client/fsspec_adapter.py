@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
-from glob import has_magic
+from glob import escape, has_magic
 from typing import Any
 
 from fsspec import AbstractFileSystem
@@ -188,6 +189,14 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Return whether a path is a glob pattern. The name of an existing entry never is."""
         return has_magic(path) and not self.exists(path)
 
+    def glob(self, path: str, maxdepth: int | None = None, **options: Any) -> Any:
+        """Find the matches of a pattern. Its leading directories are names as far as they exist."""
+        pattern = directory = self._strip_protocol(path)
+        while has_magic(directory := directory.rpartition("/")[0]):
+            if self.exists(directory):
+                return super().glob(escape(directory) + pattern[len(directory) :], maxdepth, **options)
+        return super().glob(path, maxdepth, **options)
+
     def expand_path(self, path: Any, recursive: bool = False, maxdepth: int | None = None, **_: Any) -> list[str]:
         """Return the paths that names and patterns stand for, with their descendants if ``recursive`` is set."""
         found: set[str] = set()
@@ -234,13 +243,17 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def cp_file(self, path1: str, path2: str) -> None:
         """Copy a file. Within one server, the content does not pass through this machine."""
         (origin, source), (client, target) = self._locate(path1), self._locate(path2)
-        if (entry := origin.stat(source)).is_directory:
+        entry = origin.stat(source)
+        private = _is_copy_private(origin, entry, target if origin is client else None)
+        if entry.is_directory:
             if not self.isdir(path2):
-                self.mkdir(path2, private=entry.is_private)
+                self.mkdir(path2, private=private)
         elif origin is client:
+            if private:
+                _restrict_existing(client, target)
             client.copy(source, target, overwrite=True)
         else:
-            client.copy_from(origin, source, target)
+            client.copy_from(origin, source, target, private=private)
 
     def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Rename files or trees on their server. A pattern matches directories only if ``recursive`` is set."""
@@ -254,6 +267,10 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise OSError(errno.EXDEV, f"cannot move {path1} to another server; copy it, then delete it")
         if len({move[2:] for move in moves}) < len(moves):
             raise FileAlreadyExists(f"several entries would get the same name in {path2}; move them separately")
+        order = {(client, source): index for index, (client, source, _, _) in enumerate(moves)}
+        for index, (client, _, _, target) in enumerate(moves):
+            if order.get((client, target), index) > index:
+                raise FileAlreadyExists(f"{target} would be replaced before it is moved; move it first")
         for client, source, _, target in moves:
             if source != target:
                 client.move(source, target, overwrite=not client.stat(source).is_directory)
@@ -266,7 +283,9 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if not isinstance(source, str):
             sources = _outermost(self.expand_path(source))
         elif self._is_pattern(source):
-            sources = _outermost([each for each in self.expand_path(source) if recursive or not self.isdir(each)])
+            root = self._strip_protocol(source).removesuffix("/**")  # which this pattern matches too
+            matches = [each for each in self.expand_path(source) if each != root]
+            sources = _outermost([each for each in matches if recursive or not self.isdir(each)])
             targets = other_paths(sources, target, exists=len(sources) == 1) if sources else []
             return list(zip(sources, targets, strict=True))
         elif self._strip_protocol(source) == self._strip_protocol(target) or not (
@@ -287,7 +306,9 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             etag = entry.etag
         try:
             with client._open(remote, None, start, None if end is None else max(start, end), etag) as file:
-                return file.read()
+                if file.position != start and file.entry.size:
+                    file.seek(start)  # a proxy has ignored the range
+                return file.read(-1 if end is None else max(0, end - start))
         except RangeNotSatisfiable:
             return b""
         except PreconditionFailed as error:
@@ -307,9 +328,13 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self, lpath: str, rpath: str, callback: Any = DEFAULT_CALLBACK, mode: str = "overwrite", **options: Any
     ) -> None:
         """Upload a file. See :meth:`callfs.client.Client.upload`."""
+        is_private = not os.stat(lpath).st_mode & stat.S_IROTH
         if os.path.isdir(lpath):
-            self.makedirs(rpath, exist_ok=True)
+            if not self.isdir(rpath):
+                self.mkdir(rpath, private=options.get("private", is_private))
             return
+        if is_private and "private" not in options and not self.exists(rpath):
+            options["private"] = True
         if self._intrans:
             super().put_file(lpath, rpath, callback, mode, **options)
             return
@@ -329,10 +354,13 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             return
         client, remote = self._locate(rpath)
         entry = client.stat(remote)
-        os.makedirs(lpath if entry.is_directory else os.path.dirname(lpath) or ".", exist_ok=True)
-        if not entry.is_directory:
+        private = _is_copy_private(client, entry, None)
+        if entry.is_directory:
+            os.makedirs(lpath, 0o700 if private else 0o777, exist_ok=True)
+        else:
+            os.makedirs(os.path.dirname(lpath) or ".", exist_ok=True)
             callback.set_size(entry.size)
-            client.download(remote, lpath, progress=callback.relative_update)
+            client.download(remote, lpath, private=private, progress=callback.relative_update)
 
     def open(
         self,
@@ -376,6 +404,27 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
 def _raise_unless_missing(error: OSError) -> None:
     if not isinstance(error, FileNotFound):
         raise error
+
+
+def _is_copy_private(client: Client, source: Entry, target: str | None) -> bool:
+    """
+    Return whether a copy must be private, because its source is or because it leaves a private directory.
+
+    :param target: the path of the copy, or ``None`` if it leaves the server.
+    """
+    directory = source.path.rstrip("/")
+    while not source.is_private and (directory := directory.rpartition("/")[0]):
+        if target is not None and target.startswith(f"{directory}/"):
+            break
+        source = client.stat(directory)
+    return source.is_private
+
+
+def _restrict_existing(client: Client, path: str) -> None:
+    """Make a file private before private content replaces it, because it keeps its mode."""
+    with suppress(FileNotFound):
+        if not (existing := client.stat(path)).is_directory and not existing.is_private:
+            client.change(path, mode=0o600, if_match=existing.etag)
 
 
 def _outermost(paths: list[str]) -> list[str]:

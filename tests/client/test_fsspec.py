@@ -355,3 +355,45 @@ def test_pandas_and_pyarrow(fs, files, home, top):
         pd.read_parquet(f"callfs://{top}/nothing")
     with pytest.raises(PermissionError):
         pd.read_csv(f"callfs://wrong{home}/t.csv")
+
+
+def test_content_stays_private_when_it_leaves_a_private_directory(fs, daemon, top, tmp_path):
+    def is_private(path):
+        return not fs.info(path)["mode"] & 0o004
+
+    fs.mkdir(f"{top}/own", private=True)
+    fs.pipe({f"{top}/{name}": b"content" for name in ("own/d/a", "own/b", "existing")})
+    fs.cp(f"{top}/own/d/a", f"{top}/own/b")
+    fs.cp(f"{top}/own/d/a", f"{top}/existing")
+    fs.cp(f"{top}/own/d", f"{top}/tree", recursive=True)
+    fs.cp(f"{top}/own/d/a", other := f"{top}/other".replace("default", "bob", 1))
+    assert [is_private(each) for each in (f"{top}/own/b", f"{top}/existing", f"{top}/tree", other)] == [0, 1, 1, 1]
+    fs.get(f"{top}/own/d", str(tmp_path / "d"), recursive=True)
+    assert [(tmp_path / name).stat().st_mode & 0o077 for name in ("d", "d/a")] == [0, 0]
+    fs.put(str(tmp_path / "d"), f"{top}/uploaded", recursive=True)
+    fs.put(str(tmp_path / "d/a"), f"{top}/own/b")
+    assert [is_private(f"{top}/{name}") for name in ("uploaded", "uploaded/a", "own/b")] == [1, 1, 0]
+
+
+def test_a_transaction_does_not_publish_an_unclosed_file(fs, top):
+    fs.pipe(path := f"{top}/file", b"old")
+    with pytest.raises(ValueError, match="not closed"), fs.transaction:  # noqa: PT012
+        file = fs.open(path, "w")
+        file.write("new")
+    assert fs.cat(path) == b"old"
+
+
+def test_moves_do_not_replace_their_own_sources(fs, top):
+    log, first, second = (f"{top}/log{suffix}" for suffix in ("", "1", "2"))
+    fs.pipe({log: b"0", first: b"1"})
+    with pytest.raises(FileExistsError):
+        fs.mv([log, first], [first, second])
+    fs.mv([first, log], [second, first])
+    assert fs.cat([first, second]) == {first: b"0", second: b"1"}
+
+
+def test_patterns_below_a_directory_that_looks_like_one(fs, top):
+    fs.pipe({f"{top}/{name}": b"" for name in ("run[1]/a", "run1/a", "run1/d/b")})
+    fs.rm(f"{top}/run[1]/*")
+    fs.mv(f"{top}/run1/**", f"{top}/out", recursive=True)
+    assert fs.find(top) == [f"{top}/out/a", f"{top}/out/d/b"]
