@@ -440,6 +440,25 @@ class TestHandles(EngineCase):
             modes = [(await self.session.stat(source + suffix)).mode for suffix in ("-copy", "-copy/sub")]
             assert modes == [expected, 0o755]
 
+    async def test_a_copy_within_a_share_stays_shared(self):
+        await self.session.create_directory("/team", mode=0o700)
+        await self.put("/team/report")
+        await self.table.create_directory("/team/out", 0o700)
+        await self.table.open("/team/report", OpenMode.READ)
+        await self.table.close(await self.table.open("/team/out/report", NEW, 0o600))
+        assert [(await self.session.stat(path)).mode for path in ("/team/out", "/team/out/report")] == [
+            0o755,
+            0o644,
+        ]
+
+    async def test_content_that_cannot_be_made_private_is_not_published(self):
+        await self.put("/file", b"old")
+        handle = await self.streaming("/file")
+        await self.put("/file", b"theirs")
+        await self.refused(PreconditionFailed, self.table.set_attributes(handle, 0o600, None))
+        await self.refused(PreconditionFailed, self.table.close(handle))
+        assert await self.content("/file") == b"theirs"
+
     async def test_attributes_are_published_with_the_content(self):
         handle = await self.streaming("/file")
         await self.table.set_attributes(handle, 0o600, None)

@@ -13,6 +13,7 @@ import sys
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 import msgspec
 from msgspec.structs import replace
@@ -147,6 +148,16 @@ class File:
         """Set the modification time with which the changes are published. A later change resets it."""
         self._mtime = mtime
 
+    async def make_private(self, mode: int) -> None:
+        """Give a stored file with changes a private mode. If that fails, the changes are never published."""
+        await self._guarded(lambda: self._set_mode(mode))
+
+    async def _set_mode(self, mode: int) -> None:
+        assert self.inode is not None
+        state, unchanged = self._state, Preconditions(if_match=(self.inode.etag or "",))
+        change = partial(set_attributes, state.context, state.principal, self.path, AttributeChanges(mode=mode))
+        self.update(await despite_outage(state.context, lambda: change(unchanged)))
+
     async def check_writable(self) -> None:
         """Raise the error that publishing would raise now, as far as that is known without content."""
         context, principal = self._state.context, self._state.principal
@@ -188,6 +199,9 @@ class File:
         await self._guarded(self._publish)
         if stays_open:
             await self.pin()
+        if self.next_mode is not None and not self.is_dirty:
+            mode, self.next_mode = self.next_mode, None
+            await self._set_mode(mode)
 
     async def close(self) -> None:
         """Release the file, and discard its unpublished changes."""
@@ -334,10 +348,7 @@ class File:
         if self.backup is not None:
             written = await Replacements(state.context).return_to_owner(state.principal, written, self.backup)
         inode = written.inode
-        if self.next_mode is not None:
-            changes, unchanged = AttributeChanges(mode=self.next_mode), Preconditions((inode.etag or "",))
-            inode = await set_attributes(state.context, state.principal, inode.path, changes, unchanged)
-        self.inode, self.mode, self.next_mode, self.backup = inode, inode.mode, None, None
+        self.inode, self.mode, self.backup = inode, inode.mode, None
         await self._staged.close()
         self._staged = StagedCopy(state.scratch, Version(state.context, inode))
 

@@ -45,6 +45,10 @@ class CreationModes:
                 # A copy is finished with every directory but the ancestors of the current one.
                 self._directories = {k: v for k, v in self._directories.items() if paths.is_within(path, k)}
 
+    def forget(self, path: str) -> None:
+        """Record that an entry was moved, removed or given a mode."""
+        self._directories.pop(path, None)
+
     def of_file(self, path: str, requested: int | None) -> int:
         """Return the mode of a new file."""
         if requested is None:
@@ -62,8 +66,12 @@ class CreationModes:
         """
         for directory in [each for each in paths.ancestors(path) if each in self._directories]:
             relative = path[len(directory) :]
-            for source in [file.path for file in self._sources() if file.path.endswith(relative)]:
-                if not (await session.stat(source.removesuffix(relative) or paths.ROOT)).mode & OTHERS_MAY_READ:
+            sources = [file.path[: -len(relative)] for file in self._sources() if file.path.endswith(relative)]
+            for source in sources:
+                if (
+                    not paths.is_within(directory, source)
+                    and not (await session.stat(source)).mode & OTHERS_MAY_READ
+                ):
                     await session.set_attributes(directory, AttributeChanges(mode=self._directories[directory]))
                     del self._directories[directory]
                     break

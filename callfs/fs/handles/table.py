@@ -281,6 +281,8 @@ class HandleTable:
         path = target if isinstance(target, str) else target.file.path
         if file is not None and file.error is not None:
             raise file.error
+        if mode is not None:
+            self._modes.forget(path)
         if file is not None and (file.is_dirty or file.is_removed):
             if mtime is not None:
                 file.set_mtime(mtime)
@@ -292,6 +294,9 @@ class HandleTable:
                 return
             if mode & OTHERS_MAY_READ and not file.mode & OTHERS_MAY_READ:
                 file.next_mode = mode
+                return
+            if not mode & OTHERS_MAY_READ:
+                await file.make_private(mode)
                 return
         if (changes := AttributeChanges(mode=mode, mtime=mtime)).any():
             # Another client may have put a different file at the path of a handle.
@@ -316,6 +321,7 @@ class HandleTable:
         """Remove an empty directory."""
         self._check_no_changes_below(path)
         await self._session.remove(path, directory_expected=True)
+        self._modes.forget(path)
 
     def _check_no_changes_below(self, path: str) -> None:
         if any(file.is_dirty and file.path != path for file in self._files_within(path)):
@@ -357,6 +363,7 @@ class HandleTable:
                 if not overwrite or attempt == _MAX_RENAME_ATTEMPTS:
                     raise
         self._forget(destination)
+        self._modes.forget(source)
         for file in list(self._files_within(source)):
             file.path = destination + file.path[len(source) :]
             if file.path == destination:

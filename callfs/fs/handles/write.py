@@ -23,6 +23,7 @@ from callfs.errors import (
 from callfs.fs.context import FileContext
 from callfs.fs.handles.staged import StagedCopy
 from callfs.fs.write.free_name import FreeNameWrite, numbered
+from callfs.fs.write.pipeline import Admission
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.commands import Written
 from callfs.metadata.storage.stored import Goal
@@ -103,7 +104,7 @@ class Stream(HandleWrite):
         self._check_staging = check_staging
         self._chunk: bytes | None = None
         self._is_open = True
-        self._is_aborted = False
+        self._is_aborted = self._is_idle = False
         self._tail: AsyncIterator[bytes] | None = None
         self._outcome: Written | Failure | None = None
         self._has_input, self._has_progressed = Signal(), Signal()
@@ -160,7 +161,7 @@ class Stream(HandleWrite):
 
     def _check_idle(self, previous_position: int) -> None:
         if self.position == previous_position and self._chunk is None:
-            self._is_open = False
+            self._is_idle, self._is_open = self._is_open, False
             self._has_input.fire()
         else:
             self._timer = self.context.clock.callLater(IDLE_SECONDS, self._check_idle, self.position)
@@ -179,6 +180,10 @@ class Stream(HandleWrite):
             async for chunk in self._tail:
                 yield chunk
 
+    async def admit(self) -> Admission:
+        """Admit the write, as soon as the store is available."""
+        return await despite_outage(self.context, super().admit)
+
     async def _check_sender(self) -> None:
         if self._tail is not None:
             await despite_outage(self.context, super()._check_sender)
@@ -190,10 +195,12 @@ class Stream(HandleWrite):
         self, blob: BlobRef, content: bytes = b"", goal: Goal | None = None, **options: Any
     ) -> Written:
         if self._tail is not None:
-            return await super()._publish(blob, content, goal, **options)
+            # The lock only avoids conflicts in the store, and an outage of its service would lose the content.
+            return await super()._publish(blob, content, goal, **options | {"needs_lock": False})
         # Copies and shards can be read only once they are committed.
         try:
-            await self._check_staging(blob.size)
+            if not self._is_idle:  # a pause must not cost content that was accepted
+                await self._check_staging(blob.size)
             with closing(await self._open(NewContent(blob, content))) as reader:
                 offset = 0
                 async for chunk in read_source(reader):
