@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from callfs.errors import CallFSError, FileAlreadyExists, PeerUnavailable, PreconditionFailed, ResourceLocked
+from callfs.errors import (
+    CallFSError,
+    FileAlreadyExists,
+    MetadataUnavailable,
+    PeerUnavailable,
+    PreconditionFailed,
+    ResourceLocked,
+)
 from callfs.fs.context import FileContext
 from callfs.fs.handles.staged import StagedCopy
 from callfs.fs.write.free_name import FreeNameWrite, numbered
+from callfs.fs.write.pipeline import Admission
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.commands import Written
 from callfs.metadata.storage.stored import Goal
@@ -25,6 +35,21 @@ from callfs.storage.discard import discard_all
 
 IDLE_SECONDS = 5.0
 """A stream ends after one to two such periods without data, before a peer or S3 would time out."""
+_RETRY_SECONDS = 30.0
+
+T = TypeVar("T")
+
+
+async def despite_outage(context: FileContext, attempt: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a step of publishing through a short outage, because the client cannot repeat closing a file."""
+    deadline = context.clock.seconds() + _RETRY_SECONDS
+    while True:
+        try:
+            return await attempt()
+        except MetadataUnavailable:
+            if context.clock.seconds() >= deadline:
+                raise
+        await deferLater(context.clock, 1.0)
 
 
 class HandleWrite(FreeNameWrite):
@@ -59,18 +84,27 @@ class Stream(HandleWrite):
     It ends with :meth:`finish`, :meth:`stage` or :meth:`abort`. When it is idle, it stages itself.
 
     :param staged: the copy that receives the content if the stream is staged.
+    :param check_staging: raises an error if the staged copy may not take this many bytes.
     :ivar position: the number of bytes sent.
     """
 
     def __init__(
-        self, context: FileContext, principal: Principal, path: str, spec: WriteSpec, staged: StagedCopy, limit: int
+        self,
+        context: FileContext,
+        principal: Principal,
+        path: str,
+        spec: WriteSpec,
+        staged: StagedCopy,
+        limit: int,
+        check_staging: Callable[[int], Awaitable[object]],
     ) -> None:
         super().__init__(context, principal, path, spec, None)
         self.position = 0
         self._staged = staged
+        self._check_staging = check_staging
         self._chunk: bytes | None = None
         self._is_open = True
-        self._is_aborted = False
+        self._is_aborted = self._is_idle = False
         self._tail: AsyncIterator[bytes] | None = None
         self._outcome: Written | Failure | None = None
         self._has_input, self._has_progressed = Signal(), Signal()
@@ -127,7 +161,7 @@ class Stream(HandleWrite):
 
     def _check_idle(self, previous_position: int) -> None:
         if self.position == previous_position and self._chunk is None:
-            self._is_open = False
+            self._is_idle, self._is_open = self._is_open, False
             self._has_input.fire()
         else:
             self._timer = self.context.clock.callLater(IDLE_SECONDS, self._check_idle, self.position)
@@ -146,13 +180,27 @@ class Stream(HandleWrite):
             async for chunk in self._tail:
                 yield chunk
 
+    async def admit(self) -> Admission:
+        """Admit the write, as soon as the store is available."""
+        return await despite_outage(self.context, super().admit)
+
+    async def _check_sender(self) -> None:
+        if self._tail is not None:
+            await despite_outage(self.context, super()._check_sender)
+
+    async def _apply(self, blob: BlobRef, content: bytes, goal: Goal | None, is_guess: bool) -> Written:
+        return await despite_outage(self.context, partial(super()._apply, blob, content, goal, is_guess))
+
     async def _publish(
         self, blob: BlobRef, content: bytes = b"", goal: Goal | None = None, **options: Any
     ) -> Written:
         if self._tail is not None:
-            return await super()._publish(blob, content, goal, **options)
+            # The lock only avoids conflicts in the store, and an outage of its service would lose the content.
+            return await super()._publish(blob, content, goal, **options | {"needs_lock": False})
         # Copies and shards can be read only once they are committed.
         try:
+            if not self._is_idle:  # a pause must not cost content that was accepted
+                await self._check_staging(blob.size)
             with closing(await self._open(NewContent(blob, content))) as reader:
                 offset = 0
                 async for chunk in read_source(reader):
