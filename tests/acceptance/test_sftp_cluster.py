@@ -90,15 +90,23 @@ def test_a_raft_cluster(tmp_path, request):
         done = callfs(*policy, "-c", str(first.config_path))
         assert done.returncode == 0, done.stdout + done.stderr
         check_revocation(second, third)
-        for directory in ("/copies", "/coded"):
+        client = stack.enter_context(closing(Caller(second, "alice")))
+
+        def is_coded(path):
+            return client.head(path)["X-CallFS-Backend"] == "erasure"
+
+        # A stream has no size, so a policy codes a new file later. A stream that replaces shards writes shards.
+        coded = [f"/coded/{name}" for name in ("streamed", "patched", "edited")]
+        for path in coded:
+            session.write_file(path, os.urandom(MIB))
+        eventually(lambda: all(map(is_coded, coded)), within_seconds=90, what="the policy's shards")
+        for directory in ("/coded", "/copies"):
             files |= write_files(session, directory)
+        assert set(filter(is_coded, files)) == set(coded)
 
         first.kill()
         shutil.rmtree(first.root)
         cluster.leader(second, third)
-        client = stack.enter_context(closing(Caller(second, "alice")))
-        for path in files:
-            assert (client.head(path)["X-CallFS-Backend"] == "erasure") == path.startswith("/coded"), path
         assert differing(client.sftp, files) == []
 
 
