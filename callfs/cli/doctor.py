@@ -88,6 +88,7 @@ def doctor() -> None:
     show(_to_findings("configuration", loaded.warnings))
     show(Finding("configuration", text, is_advisory=True) for text in loaded.doubts)
     show(check_machine(config, running_pid(config)))
+    show(check_host_keys(config))
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         nodes: list[Instance] = []
@@ -127,6 +128,19 @@ def doctor() -> None:
             raise CommandFailed(count_text(len(problems), "finding"))
 
     run_with_store("doctor", job, read_only=True)
+
+
+def check_host_keys(config: Config) -> list[Finding]:
+    """Check the files of the SFTP server's host keys, if there are any."""
+    if not (config.sftp.listen_addr and config.sftp.host_key_files):
+        return []
+    from callfs.sftp.host_keys import read_files
+
+    try:
+        read_files(config.sftp.host_key_files)
+    except StartupError as error:
+        return [warning("SFTP host keys", str(error))]
+    return [Finding("SFTP host keys")]
 
 
 async def check_local_checksums(config: Config, store: IMetadataStore) -> list[Finding]:

@@ -33,7 +33,7 @@ from callfs.client.errors import (
     RangeNotSatisfiable,
 )
 from callfs.client.fsspec_files import CompressingWriter, Reader, Writer
-from callfs.client.servers import DEFAULT_NAME, NAME, Server, find_server
+from callfs.client.servers import DEFAULT_NAME, NAME, Server, find_login
 from callfs.client.values import Entry
 
 Info = dict[str, Any]
@@ -48,19 +48,20 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
     The files of all servers that ``callfs login`` has saved. The parameters are those of the client.
 
     A path has the form ``SERVER/PATH``. The server ``default`` is that of :func:`callfs.client.connect` without a
-    name.
+    name. Further options are defaults for writes.
     """
 
     protocol = "callfs"
 
     def __init__(self, *, timeout_seconds: float = 60.0, patience_seconds: float = 60.0, **options: Any) -> None:
-        if unknown := sorted(options.keys() - _GENERIC_OPTIONS):
+        if unknown := sorted(options.keys() - _GENERIC_OPTIONS - _WRITE_OPTIONS):
             raise TypeError(
                 f"unknown storage option {unknown[0]}; save the server with 'callfs login', or set "
                 "CALLFS_CLIENT_URL and CALLFS_CLIENT_KEY"
             )
         super().__init__()
         self._timeouts = {"timeout_seconds": timeout_seconds, "patience_seconds": patience_seconds}
+        self._defaults = {name: value for name, value in options.items() if name in _WRITE_OPTIONS}
         self._clients: dict[Server, Client] = {}
 
     @classmethod
@@ -79,7 +80,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 "a CallFS path must start with the name of a saved server, as in callfs://default/data"
             )
         # fsspec keeps an instance for the life of the process, during which the login can change.
-        server = find_server("" if name == DEFAULT_NAME else name, os.environ)
+        server = find_login("" if name == DEFAULT_NAME else name)
         if server not in self._clients:
             self._clients.setdefault(server, server.client(**self._timeouts))
         return self._clients[server], f"/{rest}"
@@ -322,12 +323,13 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 with self.open(path, "wb" if overwrite else "xb", **options) as file:
                     file.write(value)
             else:
-                client.write(remote, value, overwrite=overwrite, **_write_options(options))
+                client.write(remote, value, overwrite=overwrite, **_write_options(self._defaults | options))
 
     def put_file(
         self, lpath: str, rpath: str, callback: Any = DEFAULT_CALLBACK, mode: str = "overwrite", **options: Any
     ) -> None:
         """Upload a file. See :meth:`callfs.client.Client.upload`."""
+        options = self._defaults | options
         is_private = not os.stat(lpath).st_mode & stat.S_IROTH
         if os.path.isdir(lpath):
             if not self.isdir(rpath):
@@ -392,7 +394,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             )
         if mode == "xb" and client.exists(remote):
             raise FileAlreadyExists(f"{remote} already exists")
-        options = _write_options(options)
+        options = _write_options(self._defaults | options)
 
         def publish(content: Content) -> None:
             with _writing(remote, "create" if mode == "xb" else "overwrite") as overwrite:

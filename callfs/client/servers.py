@@ -161,6 +161,13 @@ def find_server(name: str, environ: Mapping[str, str]) -> Server:
     return found
 
 
+def find_login(name: str) -> Server:
+    """Like :func:`find_server`, but refuse to use a saved key in place of one that the environment has."""
+    if not name and os.environ.get("CALLFS_CLIENT_KEY") and not os.environ.get("CALLFS_CLIENT_URL"):
+        raise InvalidLogin("CALLFS_CLIENT_KEY is set but CALLFS_CLIENT_URL is not; set both, or neither")
+    return find_server(name, os.environ)
+
+
 def connect(name: str = "", *, timeout_seconds: float = 60.0, patience_seconds: float = 60.0) -> Client:
     """
     Return a client for a server that ``callfs login`` has saved. The other parameters are those of :class:`Client`.
@@ -169,4 +176,4 @@ def connect(name: str = "", *, timeout_seconds: float = 60.0, patience_seconds: 
         and ``CALLFS_CLIENT_CA_FILE``, or else the saved server ``default``, or else the only saved one.
     :raises InvalidLogin: there is no such server, or its login is unusable.
     """
-    return find_server(name, os.environ).client(timeout_seconds=timeout_seconds, patience_seconds=patience_seconds)
+    return find_login(name).client(timeout_seconds=timeout_seconds, patience_seconds=patience_seconds)

@@ -17,7 +17,7 @@ from twisted.conch.ssh.transport import DISCONNECT_BY_APPLICATION
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from callfs.errors import AuthenticationFailed
+from callfs.errors import AuthenticationFailed, CallFSError
 from callfs.runtime.deferreds import Signal
 from callfs.sftp.packets import MAX_PACKET_BYTES, Malformed
 from callfs.sftp.requests import Requests
@@ -83,7 +83,7 @@ class _Session(SSHChannel):
     conn: Channels
 
     def __init__(self, connection: Any, login: Login, window: int, max_packet: int) -> None:
-        super().__init__(WINDOW_BYTES, MAX_PACKET_BYTES, window, max(1, min(max_packet, _MAX_MESSAGE_BYTES)))
+        super().__init__(WINDOW_BYTES, _MAX_MESSAGE_BYTES, window, max(1, min(max_packet, _MAX_MESSAGE_BYTES)))
         self._connection = connection
         self._server: Server = connection.server
         self._login = login
@@ -172,6 +172,8 @@ class _Session(SSHChannel):
             return f"Invalid SFTP packet: {error}."
         except AuthenticationFailed as error:
             self._connection.disconnect(DISCONNECT_BY_APPLICATION, error.message)
+            return error.message
+        except CallFSError as error:
             return error.message
         except Exception:
             _log.failure("an SFTP session failed", event="sftp_failed")

@@ -48,7 +48,8 @@ def _by_algorithm(keys: Iterable[Key]) -> dict[bytes, Key]:
     return {name: key for key in keys for name in key.supportedSignatureAlgorithms() if name != b"ssh-rsa"}
 
 
-def _read(paths: Sequence[Path]) -> dict[bytes, Key]:
+def read_files(paths: Sequence[Path]) -> dict[bytes, Key]:
+    """Return the private key for each signature algorithm, or raise :class:`StartupError`."""
     keys: dict[bytes, Key] = {}
     for path in paths:
         problem = f"{path} in sftp.host_key_files"
@@ -83,7 +84,7 @@ class HostKeys:
         stored: Callable[[Callable[[], list[bytes]]], Awaitable[list[bytes]]],
         jobs: JobRunner,
     ) -> None:
-        self._keys = _read(files)
+        self._keys = read_files(files)
         self._stored = stored
         self._jobs = jobs
         self._loading = DeferredLock()

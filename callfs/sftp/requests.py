@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 
@@ -163,11 +162,7 @@ class Requests:
     async def _initialize(self, client_version: int) -> bytes:
         if client_version < packets.VERSION:
             raise Malformed(f"the client offers version {client_version}, and this server needs {packets.VERSION}")
-        scope = self._login.principal.scope
-        self._home = scope
-        with suppress(CallFSError):
-            if scope != paths.ROOT and not (await self._table.stat(scope)).is_directory:
-                self._home = paths.parent(scope)
+        self._home = await self._table.start_directory()
         offered = (packets.string(name) + packets.string(version) for name, (_, version) in _EXTENSIONS.items())
         return packets.packet(packets.VERSION, (Type.VERSION, b"".join(offered)))
 

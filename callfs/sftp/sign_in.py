@@ -80,7 +80,8 @@ class SignIn(SSHService):
         self._server: Server = connection.server
         self._requests: deque[bytes] = deque()
         self._attempts = 0
-        self._has_uncounted_failure = self._is_over = False
+        self._is_over = False
+        self._user_of_unknown_key: str | None = None
 
     def packetReceived(self, messageNum: int, packet: bytes) -> None:
         """Queue a request."""
@@ -98,8 +99,8 @@ class SignIn(SSHService):
     def serviceStopped(self) -> None:
         """Count the unknown keys of a connection that has not signed in."""
         self._is_over = True
-        if self._has_uncounted_failure:
-            self._log_failure("no public key that the client offered is registered for this user")
+        if (user := self._user_of_unknown_key) is not None:
+            self._log_failure(f"no public key that the client offered is registered for {user[:64]!r}")
             with suppress(RateLimited):
                 self._server.authenticator.count_failure(self._connection.client_address)
 
@@ -146,7 +147,7 @@ class SignIn(SSHService):
         is_supported = algorithm in SIGNATURE_ALGORITHMS
         principal = await authenticator.find_ssh_key(user, blob, address) if is_supported else None
         if principal is None:
-            self._has_uncounted_failure = True
+            self._user_of_unknown_key = user
             self._refuse()
         elif not is_signed:
             self._connection.sendPacket(_KEY_IS_ACCEPTABLE, NS(algorithm) + NS(blob))
@@ -165,7 +166,7 @@ class SignIn(SSHService):
     def _accept(self, principal: Principal, api_key: str | None) -> None:
         if self._is_over:
             return
-        self._has_uncounted_failure, self._is_over = False, True
+        self._user_of_unknown_key, self._is_over = None, True
         if self._connection.signed_in(Login(self._server, principal, api_key)):
             self._connection.sendPacket(_SUCCESS, b"")
             _log.info(

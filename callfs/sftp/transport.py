@@ -26,6 +26,7 @@ from callfs.sftp.sign_in import SIGNATURE_ALGORITHMS, Login, SignIn
 SIGN_IN_SECONDS = 120.0
 _CHECK_SECONDS = 2.0
 """The interval at which a connection checks whether its key was revoked, and whether it can end for a shutdown."""
+_STARTUP_POLL_SECONDS = 0.1
 _LINGER_SECONDS = 2.0
 """How long a client has to read the reason for a disconnect. Closing with unread input would discard the reason."""
 
@@ -77,7 +78,7 @@ class Connection(ssh.SSHServerTransport):
     # The start and the end.
 
     def connectionMade(self) -> None:
-        """Start the key exchange once the host keys are available."""
+        """Start the key exchange once the node is ready and the host keys are available."""
         self.client_address = getattr(self.transport.getPeer(), "host", "")
         self.transport.pauseProducing()
         self.transport.registerProducer(self, True)
@@ -93,9 +94,8 @@ class Connection(ssh.SSHServerTransport):
             refusal = "the server has too many connections; try again later"
         else:
             self._release = lambda: server.signing_in.release(client)
-            if not server.is_ready():
-                refusal = "the server is starting; try again later"
-        if refusal is None:
+            while not server.is_ready():
+                await deferLater(server.clock, _STARTUP_POLL_SECONDS)
             try:
                 self._host_keys = await server.host_keys.by_algorithm()
             except CallFSError as error:
@@ -105,6 +105,11 @@ class Connection(ssh.SSHServerTransport):
         self.transport.resumeProducing()
         if refusal is not None:
             self.disconnect(ssh.DISCONNECT_TOO_MANY_CONNECTIONS, refusal)
+
+    def sendKexInit(self) -> None:
+        """Offer the algorithms, unless the client is being refused. It would report a mismatch as the reason."""
+        if self._host_keys:
+            super().sendKexInit()
 
     def signed_in(self, login: Login) -> bool:
         """Start serving a user. Return false if the connection was ended instead."""

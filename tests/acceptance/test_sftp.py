@@ -9,7 +9,7 @@ import signal
 import socket
 import stat
 import struct
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import paramiko
 import pytest
@@ -25,7 +25,7 @@ from callfs.sftp.requests import MAX_HANDLES
 from callfs.sftp.server import MAX_PER_CLIENT
 from callfs.sftp.sign_in import MAX_ATTEMPTS
 from tests.acceptance.conftest import ROOMY_LIMITS, shown_on_failure
-from tests.support.daemon import Daemon
+from tests.support.daemon import Daemon, callfs
 from tests.support.sftp import Sftp, connect, sftp_address, sftp_settings, start_transport
 from tests.support.ssh_keys import private_text
 from tests.support.waiting import eventually
@@ -207,6 +207,14 @@ def test_a_limited_key_starts_in_its_directory(daemon, admin, alice, home):
                 refused()
 
 
+def test_a_user_starts_in_their_own_home(daemon, admin):
+    with closing(connect(daemon, "erin", admin.add_user("erin").key)) as client:
+        assert client.normalize(".") == "/home/erin"
+    admin.mkdir("/home/bob")
+    with closing(connect(daemon, "bob")) as client:
+        assert client.normalize(".") == "/"
+
+
 # The SSH layer.
 
 
@@ -318,6 +326,23 @@ def test_host_keys_are_kept_and_shared_by_workers(start_daemon, tmp_path):
     daemon.terminate()
     (tmp_path / "key").write_text(*generated)
     assert "must be a private Ed25519" in daemon.refuses_to_start()[1]
+    assert "FINDING SFTP host keys" in callfs("doctor", "-c", str(daemon.config_path)).stdout
+
+
+def test_a_connection_waits_for_the_startup(start_daemon):
+    daemon = start_daemon({"server": {"workers": 2}, **sftp_settings()}, start=False).launch()
+    eventually(lambda: "sftp.listen_addr" in daemon.log_text(), what="the listener")
+    connect(daemon).close()
+
+
+def test_a_refused_client_is_told_why(start_daemon):
+    daemon = start_daemon(sftp_settings())
+    with ExitStack() as stack:
+        for _ in range(MAX_PER_CLIENT + 1):
+            connection = stack.enter_context(socket.create_connection(sftp_address(daemon), timeout=30))
+            file = stack.enter_context(connection.makefile("rb"))
+            file.readline()
+        assert b"too many connections" in file.read(int.from_bytes(file.read(4)))
 
 
 # Bounds.

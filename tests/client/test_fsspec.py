@@ -397,3 +397,17 @@ def test_patterns_below_a_directory_that_looks_like_one(fs, top):
     fs.rm(f"{top}/run[1]/*")
     fs.mv(f"{top}/run1/**", f"{top}/out", recursive=True)
     assert fs.find(top) == [f"{top}/out/a", f"{top}/out/d/b"]
+
+
+def test_write_options_as_storage_options(fs, top):
+    with fsspec.open(f"callfs://{top}/private", "w", private=True) as file:
+        file.write("text")
+    fs.pipe(f"{top}/ordinary", b"text")
+    assert [fs.info(f"{top}/{name}")["mode"] for name in ("private", "ordinary")] == [0o600, 0o644]
+
+
+def test_a_key_without_its_url_is_not_replaced_by_the_saved_one(fs, top, monkeypatch):
+    monkeypatch.setenv("CALLFS_CLIENT_KEY", "limited")
+    for use in (servers.connect, lambda: fs.ls(top)):
+        with pytest.raises(InvalidLogin, match="CALLFS_CLIENT_URL is not"):
+            use()

@@ -20,10 +20,12 @@ from callfs.errors import (
     PreconditionFailed,
     RateLimited,
 )
+from callfs.fs.accounts.homes import HOMES
 from callfs.fs.context import FileContext
 from callfs.fs.handles.file import Entry, File, OnResult, SessionState
 from callfs.fs.handles.modes import CreationModes
 from callfs.fs.handles.staged import Version
+from callfs.fs.handles.write import despite_outage
 from callfs.fs.replace import Replacements, restricted
 from callfs.fs.session import Session
 from callfs.fs.types import MoveRequest, Replacement
@@ -156,6 +158,20 @@ class HandleTable:
         if not parent.is_directory:
             raise NotADirectory(f"{parent.path} is a file, not a directory")
         return parent.id
+
+    async def start_directory(self) -> str:
+        """Return the directory for relative paths: that of a limited key, or else the user's home or the root."""
+        principal, context = self.state.principal, self.state.context
+        is_limited = principal.scope != paths.ROOT
+        path = principal.scope if is_limited else paths.join(HOMES, principal.user)
+        try:
+            inode = await despite_outage(context, lambda: self._session.stat(path))
+        except (FileNotFound, PermissionDenied):
+            return principal.scope
+        if is_limited:
+            return path if inode.is_directory else paths.parent(path)
+        # Without stored users, anybody can create a directory at that path.
+        return path if inode.is_directory and inode.owner == principal.user else paths.ROOT
 
     # Files.
 
