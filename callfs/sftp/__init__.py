@@ -13,3 +13,8 @@ they handle pipelined requests concurrently, and buffer without limit.
 - ``packets``: their encoding
 - ``access_log``: their log events and metrics
 """
+
+import warnings
+
+# Conch refers to these deprecated algorithms even though they are never offered.
+warnings.filterwarnings("ignore", "DSA is deprecated|TripleDES has been moved", module=r"twisted\.conch\.")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
 
@@ -19,9 +18,6 @@ _RSA_BITS = 3072
 _MIN_RSA_BITS = 2048
 _MAX_FILE_BYTES = 64 * 1024
 _TYPES = (ed25519.Ed25519PrivateKey, ec.EllipticCurvePrivateKey, rsa.RSAPrivateKey)
-
-# Conch compares every key with the deprecated DSA classes, although no DSA key is ever used.
-warnings.filterwarnings("ignore", "DSA is deprecated", module=r"twisted\.conch\.")
 
 
 def generate() -> list[bytes]:

@@ -127,11 +127,11 @@ class SignIn(SSHService):
         if not user or service != _NEXT_SERVICE or method not in (b"password", b"publickey"):
             self._refuse()
         elif method == b"password":
-            await self._check_password(user, request)
+            await self._try_password(user, request)
         else:
-            await self._check_public_key(user, request, packet)
+            await self._try_public_key(user, request, packet)
 
-    async def _check_password(self, user: str, request: Reader) -> None:
+    async def _try_password(self, user: str, request: Reader) -> None:
         is_change, key = request.boolean(), request.string().decode(errors="replace").strip()
         authenticator, address = self._server.authenticator, self._connection.client_address
         principal = None if is_change else await authenticator.verify_key(user, key, address)
@@ -141,7 +141,7 @@ class SignIn(SSHService):
         else:
             self._accept(principal, key)
 
-    async def _check_public_key(self, user: str, request: Reader, packet: bytes) -> None:
+    async def _try_public_key(self, user: str, request: Reader, packet: bytes) -> None:
         is_signed, algorithm, blob = request.boolean(), request.string(), request.string()
         authenticator, address = self._server.authenticator, self._connection.client_address
         is_supported = algorithm in SIGNATURE_ALGORITHMS
@@ -153,7 +153,7 @@ class SignIn(SSHService):
             self._connection.sendPacket(_KEY_IS_ACCEPTABLE, NS(algorithm) + NS(blob))
         else:
             signed = NS(self._connection.sessionID) + bytes([_REQUEST]) + packet[: request.position]
-            if _is_valid(blob, algorithm, request.string(), signed):
+            if _is_authentic(blob, algorithm, request.string(), signed):
                 self._accept(principal, None)
             else:
                 self._log_failure("the signature is invalid")
@@ -187,7 +187,7 @@ class SignIn(SSHService):
         )
 
 
-def _is_valid(blob: bytes, algorithm: bytes, signature: bytes, data: bytes) -> bool:
+def _is_authentic(blob: bytes, algorithm: bytes, signature: bytes, data: bytes) -> bool:
     """Verify a signature. Conch trusts the algorithm that the signature names, which could be one with SHA-1."""
     try:
         key = Key.fromString(blob, "blob")

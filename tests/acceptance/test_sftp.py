@@ -193,6 +193,14 @@ def test_revocation_ends_sessions(daemon, admin, alice, home, method):
     assert alice.names(home) == ["old"]
 
 
+def test_a_session_ends_if_its_key_passes_to_another_user(start_daemon):
+    daemon = start_daemon(sftp_settings())
+    with closing(connect(daemon)) as client:
+        daemon.write_config({"auth": {"api_key_users": {"alice": daemon.keys["bob"], "bob": daemon.keys["alice"]}}})
+        daemon.signal(signal.SIGHUP)
+        wait_disconnected(client.transport)
+
+
 def test_a_limited_key_starts_in_its_directory(daemon, admin, alice, home):
     register(admin, key := private_key(), path=alice.made(f"{home}/drop"), level="append")
     alice.stored(f"{home}/secret")

@@ -367,8 +367,10 @@ class TestHandles(EngineCase):
     async def test_a_mode_reaches_neither_old_content_nor_another_file(self):
         await self.put("/file", b"secret", mode=0o600)
         handle = await self.table.open("/file", NEW)
+        await self.table.set_attributes(handle, 0o700, None)
+        assert (await self.session.stat("/file")).mode == 0o700
         await self.table.set_attributes(handle, 0o644, None)
-        assert (await self.session.stat("/file")).mode == 0o600
+        assert (await self.session.stat("/file")).mode == 0o700
         await handle.file.publish()
         assert (await self.session.stat("/file")).mode == 0o644
         await self.session.remove("/file")
