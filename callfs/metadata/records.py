@@ -21,6 +21,7 @@ Key                              Exported  Value
 ``lock/<path>``, ``locks-of/``   yes       A WebDAV lock, by path and by user
 ``node/<ID>``                    no        A node's free space, and whether it has checked its disk
 ``recovery/hold``                yes       The hold on the blobs that predate a restore or a salvage
+``replacing/<user>``             yes       The files that a user has lately started to replace over SFTP
 ``session/<ID>``                 no        A session
 ``shared/<subject>``             rebuilt   The index of grants
 ``sync/<inode ID>``              yes       The progress of ``callfs sync`` into a directory

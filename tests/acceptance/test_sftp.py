@@ -511,6 +511,8 @@ def test_closed_and_synced_files_survive_a_crash(start_daemon):
         daemon.kill()
     with closing(connect(daemon.start())) as client:
         assert (client.read_file("/closed"), client.read_file("/synced")) == (LARGE, b"first")
+        with pytest.raises(OSError, match="instead of resuming"):
+            client.write_file("/closed", b"rest", "ab")
     assert not list((daemon.root / "staging").iterdir())
 
 

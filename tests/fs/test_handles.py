@@ -30,6 +30,7 @@ from callfs.errors import (
 )
 from callfs.fs.handles import table
 from callfs.fs.handles.file import MAX_STREAMS
+from callfs.fs.handles.restarts import REMEMBER_SECONDS
 from callfs.fs.handles.staged import BLOCK_BYTES, MEMORY_BYTES
 from callfs.fs.handles.table import Handles, OpenMode
 from callfs.fs.handles.write import IDLE_SECONDS
@@ -169,6 +170,27 @@ class TestHandles(EngineCase):
         assert [entry.path for entry in (await self.session.list_page("/")).entries] == ["/old"]
         assert await self.content("/old") == b"old"
         assert [type(error) for _, error in self.results] == [CancelledError] * 2
+
+    async def test_an_interrupted_replacement_cannot_be_resumed(self):
+        async def appended(path):
+            handle = await self.table.open(path, OpenMode.WRITE | OpenMode.APPEND)
+            try:
+                await handle.write(0, b"rest")
+            finally:
+                await self.table.close(handle)
+            return await self.content(path)
+
+        for path in ("/restarted", "/left"):
+            await self.put(path, b"old")
+            await self.streaming(path)
+        await self.handles.end(self.table)
+        self.table = self.begin(ALICE)
+        for path in ("/restarted", "/left"):
+            assert "from the start" in (await self.refused(Conflict, appended(path))).message
+        await self.table.close(await self.streaming("/restarted"))
+        assert await appended("/restarted") == LARGE + b"rest"
+        self.clock.advance(REMEMBER_SECONDS)
+        assert await appended("/left") == b"oldrest"
 
     async def test_a_failed_write_prevents_publication(self):
         await self.put("/file", b"old")

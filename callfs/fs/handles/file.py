@@ -24,6 +24,7 @@ from callfs.backends.interfaces import IScratchSpace
 from callfs.errors import Conflict, MetadataUnavailable, PayloadTooLarge
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
+from callfs.fs.handles.restarts import check_not_resuming, note_replacement
 from callfs.fs.handles.staged import MEMORY_BYTES, StagedCopy, Version
 from callfs.fs.handles.write import HandleWrite, Stream, despite_outage
 from callfs.fs.namespace import set_attributes
@@ -228,10 +229,17 @@ class File:
         state, end = self._state, offset + len(data)
         size = max(self.size, end)
         await self._check_change(size)
-        self._mark_changed()
         is_next = offset == self._sequential_bytes
+        is_long_upload = is_next and offset <= MEMORY_BYTES < end
+        if self.inode is not None and self.inode.size:
+            if is_long_upload:
+                await note_replacement(state.context, state.principal.user, self.inode)
+            elif offset and not self.is_dirty:
+                check = partial(check_not_resuming, state.context, state.principal.user, self.inode)
+                await despite_outage(state.context, check)
+        self._mark_changed()
         self._sequential_bytes = end if is_next else None
-        if is_next and self._stream is None and offset <= MEMORY_BYTES < end and self._may_stream():
+        if is_long_upload and self._stream is None and self._may_stream():
             data = await self._staged.read(0, offset) + data
             spec = self._spec()
             self._stream = Stream(

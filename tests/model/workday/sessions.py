@@ -68,12 +68,18 @@ def _check_unchanged(office, file, user):
 def lose_the_connection(office):
     file, user = office.pick_file()
     client = office.clients[user]
+    path, size = _pick_target(office, file), office.pick([50, STREAMED_BYTES])
     # paramiko would close a file that is not referenced.
-    _opened = _begin_write(office, client, _pick_target(office, file), bytes(office.pick([50, STREAMED_BYTES])))
+    _opened = _begin_write(office, client, path, bytes(size))
     checks.check_tree(office, everywhere=True)
     office.events.append(f"{user}: the SFTP connection drops")
     client.end_session()
     assert client.sftp.read_file(file.path) == file.content.data, "rule 5: an unfinished write was published"
+    if (path, size) == (file.path, STREAMED_BYTES):
+        answer = office.sftp(user, "write_file", path, b"rest", "ab", check=False)
+        assert answer.status != 200, "rule 5: an upload was resumed on top of the old content"
+        _check_unchanged(office, file, user)
+        office.sftp(user, "write_file", path, office.oracle.write(file, user).data)
     _check_unchanged(office, file, user)
 
 
