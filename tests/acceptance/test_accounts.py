@@ -88,6 +88,7 @@ def test_commands_from_another_machine(node, tmp_path):
     assert dora[-40:] not in node.log_text()
 
 
+@pytest.mark.tools
 def test_ssh_keys(node, admin, tmp_path):
     environment = {"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": admin.add_user("sven").key}
 

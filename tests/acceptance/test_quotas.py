@@ -82,7 +82,7 @@ def test_every_front_end(daemon, alice, home, tmp_path):
         refusal = alice.request("PUT", f"{link}/second", body=bytes(600 * 1024))
         assert refusal.refused(507, "QUOTA_EXCEEDED")
         assert home not in refusal.json()["message"]
-        for mode, path in (("wb", "second"), ("wb", "sub/first"), ("r+b", "sub/first"), ("ab", "sub/first")):
+        for mode, path in (("wb", "second"), ("ab", "sub/first"), ("wb", "sub/first"), ("r+b", "sub/first")):
             with pytest.raises(OSError, match="quota"):
                 alice.sftp.write_file(f"{home}/q/{path}", bytes(MIB + 1), mode)
         with pytest.raises(OSError, match="quota"):
