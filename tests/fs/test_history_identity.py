@@ -180,6 +180,16 @@ class TestPrivacy(IdentityCase):
             await self.assert_unreadable(CARL, version)
             assert await self.old_content(version, ALICE) == b"secret"
 
+    async def test_versions_follow_a_save_after_the_history_was_turned_off(self):
+        await self.put("/d/f", b"1")
+        before = await self.moment()
+        await self.put("/d/f", b"2")
+        await self.keep("/d", keep=0)
+        await self.save("/d/f", b"3", "gedit")
+        await self.chmod("/d/f", 0o600)
+        await self.roll_back("/d", before)
+        assert (await self.content("/d/f"), (await self.store.get("/d/f")).mode) == (b"1", 0o600)
+
     async def test_restoring_a_version_of_a_private_file_does_not_reveal_it(self):
         await self.writes("/team/f", b"secret", b"final")
         await self.chmod("/team/f", 0o600)

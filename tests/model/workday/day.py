@@ -29,6 +29,7 @@ def run_day(office):
             second_site.check(office)
     office.events.append("# the end of the day")
     second_site.check(office)
+    second_site.end(office)
     checks.check_everything(office, office.users)
 
 

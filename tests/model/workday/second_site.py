@@ -32,3 +32,8 @@ def check(office):
     for user in office.users:
         status = office.get(user, f"/v1/directories{task.target.path}").status
         assert status in (403, 404), f"rule 2: {user} can list the copy"
+
+
+def end(office):
+    """End the sync. The days share an administrator, who can have only a limited number."""
+    store_of(office.following.task).forget()

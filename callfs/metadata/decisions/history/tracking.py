@@ -132,7 +132,7 @@ def track_save(
         tags = user_attributes.to_headers(user_attributes.tags_in(predecessor.headers), {})
         successor = replace(successor, headers={**(successor.headers or {}), **tags} or None)
     old, document = lineage_of(predecessor), document_id(predecessor)
-    if old is NO_LINEAGE and not rule_of(ancestors, at).keep:
+    if old is NO_LINEAGE and not rule_of(ancestors, at).keep and not _has_history(facts, successor.path, False):
         return successor, ()
     stay = stay_of(predecessor) if is_replaced else old.earlier_stay or stay_of(predecessor)
     former = tuple(each for each in old.paths if each != successor.path)
