@@ -32,6 +32,8 @@ HISTORY_POLICY = ":history"
 RETAINED = ":retained"
 RESTORED = ":restored"
 """The attributes of :mod:`callfs.metadata.history`, for directories, retained items and restored inodes."""
+KEPT_SINCE = ":kept-since"
+"""The timestamp at which a directory's history was last turned on."""
 LINEAGE = ":lineage"
 """The former paths and the predecessors of an inode; see :mod:`callfs.metadata.history.lineage`."""
 INHERITED_STORAGE = ":inherited"
@@ -68,10 +70,10 @@ It predates format 3, so it has no colon.
 _OF_INODE = frozenset(
     {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE}
     | {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY, ENCRYPTION}
-    | {HISTORY_POLICY, RETAINED, RESTORED, LINEAGE, INHERITED_STORAGE}
+    | {HISTORY_POLICY, KEPT_SINCE, RETAINED, RESTORED, LINEAGE, INHERITED_STORAGE}
 )
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""
-OF_FORMAT_4 = frozenset({LINEAGE, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE, ENCRYPTION})
+OF_FORMAT_4 = frozenset({LINEAGE, KEPT_SINCE, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE, ENCRYPTION})
 
 
 def has_any(headers: Mapping[str, str] | None) -> bool:

@@ -180,6 +180,19 @@ class TestPrivacy(IdentityCase):
             await self.assert_unreadable(CARL, version)
             assert await self.old_content(version, ALICE) == b"secret"
 
+    async def test_a_rollback_reports_a_time_without_history(self):
+        await self.put("/d/sub/f")
+        before = await self.moment()
+        await self.keep("/d", keep=0)
+        await self.remove("/d/sub/f")
+        await self.advance(1)
+        await self.keep("/d", keep=86_400)
+        after = await self.moment()
+        for path in ("/d", "/d/sub"):
+            assert "does not reach back" in (await self.roll_back(path, before))[3][0]
+        assert list((await self.roll_back("/", before, ADMIN))[1]) == ["/d"]
+        assert not (await self.roll_back("/d", after))[3]
+
     async def test_versions_follow_a_save_after_the_history_was_turned_off(self):
         await self.put("/d/f", b"1")
         before = await self.moment()

@@ -55,7 +55,7 @@ from callfs.metadata.decisions.namespace.restore import NEEDS_SINGLE_FILES, chec
 from callfs.metadata.history.items import HISTORY_PATH, Kind, index_name
 from callfs.metadata.history.lineage import was_in_place
 from callfs.metadata.history.periods import NEVER, end_of_period, was_changed_since, was_in_history
-from callfs.metadata.history.policy import SECOND, firm_keep, own_history, rule_of
+from callfs.metadata.history.policy import SECOND, firm_keep, kept_since, own_history, rule_of
 from callfs.metadata.history.traces import NO_NAME, Cause, Trace
 from callfs.metadata.records import truncated
 from callfs.model import Inode, Level, Principal
@@ -171,7 +171,9 @@ class Rollback:
         if began is None or not rule.keep:
             warnings.append(f"{path} keeps no history, so files that were deleted there can't be detected")
         # Before any history was kept, only a directory that already existed can have lost files.
-        elif access.inode.created_at <= self._to if self._to < began.created_at else not self._reaches(rule.keep):
+        elif self._was_off(access.chain) or (
+            access.inode.created_at <= self._to if self._to < began.created_at else not self._reaches(rule.keep)
+        ):
             warnings.append(f"the history of {path} does not reach back that far, so deleted files may be missing")
         return warnings
 
@@ -208,6 +210,10 @@ class Rollback:
                 ):
                     return True
         return False
+
+    def _was_off(self, chain: Sequence[Inode]) -> bool:
+        """Return whether the last inode of a chain existed at the time, and has been without a history since."""
+        return chain[-1].created_at <= self._to < kept_since(chain)
 
     def _reaches(self, keep: int) -> bool:
         return self._to > self._context.now() - keep * SECOND
@@ -524,7 +530,9 @@ class Rollback:
             for inode in page.entries:
                 if not inode.is_directory:
                     await self._check_live_file(inode)
-                elif (keep := own_history(inode).keep) is not None and not self._reaches(keep):
+                elif self._was_off((inode,)) or (
+                    (keep := own_history(inode).keep) is not None and not self._reaches(keep)
+                ):
                     await self._check_short_keep(inode)
                 yield (inode.path,)
             after = page.after

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import BadRequest
-from callfs.metadata.system_attributes import HISTORY_POLICY, with_attribute
+from callfs.metadata.system_attributes import HISTORY_POLICY, KEPT_SINCE, with_attribute
 from callfs.model import Inode
 
 FIELDS = ("keep", "overwrites", "firm")
@@ -103,6 +103,16 @@ def firm_keep(chain: Sequence[Inode], at: int) -> int:
     """Return the firm period of a chain of inodes, root first, or 0 if its top-level directory is not protected."""
     policy = own_history(chain[1]) if len(chain) > 1 else NO_HISTORY
     return policy.firm_keep(at) if policy.firm or policy.held_keep else 0
+
+
+def kept_since(chain: Sequence[Inode]) -> int:
+    """Return when the history at the end of a chain was last turned on, or 0 if that is not recorded."""
+    since = 0
+    for inode in reversed(chain):
+        since = max(since, int((inode.headers or {}).get(KEPT_SINCE, 0)))
+        if own_history(inode).keep is not None:
+            break
+    return since
 
 
 def rule_of(chain: Sequence[Inode], at: int) -> Rule:

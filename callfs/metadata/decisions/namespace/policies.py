@@ -10,10 +10,11 @@ from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import hidden_directory_effects
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
-from callfs.metadata.history.policy import NO_HISTORY, own_history, with_history
+from callfs.metadata.history.policy import NO_HISTORY, own_history, rule_of, with_history
 from callfs.metadata.quotas import changed_quota, own_quota, with_quota
 from callfs.metadata.storage.policy import NO_POLICY, StoragePolicy, own_policy, with_policy
 from callfs.metadata.storage.walks import TIERING, WALKS, restart
+from callfs.metadata.system_attributes import KEPT_SINCE, with_attribute
 from callfs.model import Inode
 from callfs.permissions import Access
 
@@ -52,4 +53,8 @@ def _with_changed_history(command: SetDirectory, access: Access, facts: Facts) -
     if not command.principal.is_admin and (command.history.firm or old.firm_keep(command.at)):
         raise PermissionDenied("only administrators may set firm retention, or change the policy beside it")
     new = old.changed(directory.path, command.history, command.unset_history, command.at)
-    return with_history(directory, new), hidden_directory_effects(facts, command.at) if new.keep else []
+    changed, ancestors = with_history(directory, new), access.chain[:-1]
+    was_off = not rule_of(access.chain, command.at).keep
+    if facts.rules >= 4 and was_off and rule_of((*ancestors, changed), command.at).keep:
+        changed = with_attribute(changed, KEPT_SINCE, str(command.at))
+    return changed, hidden_directory_effects(facts, command.at) if new.keep else []
