@@ -239,6 +239,14 @@ class TestHandles(EngineCase):
             assert await self.content(f"/{name} (2).txt") == data + LARGE[::-1][len(data) :]
             assert (await self.session.stat(f"/{name} (2).txt")).mode == 0o600
 
+    async def test_a_new_private_file_does_not_replace_a_newer_readable_one(self):
+        handle = await self.streaming("/file")
+        await self.table.set_attributes(handle, 0o600, None)
+        await self.put("/file", b"theirs")
+        await self.refused(Conflict, self.table.close(handle))
+        assert (await self.content("/file"), await self.content("/file (2)")) == (b"theirs", LARGE)
+        assert (await self.session.stat("/file (2)")).mode == 0o600
+
     async def test_exclusive_creation(self):
         exclusive = NEW | OpenMode.EXCLUSIVE
         handle = await self.table.open("/lock", exclusive)

@@ -37,6 +37,7 @@ from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.system_attributes import RENAMED_FROM
 from callfs.model import FILE_MODE, MAX_INLINE_BYTES, Inode, Preconditions, Principal
+from callfs.permissions import OTHERS_MAY_READ
 from callfs.storage.content.new_content import CopiesPlan
 
 MAX_STREAMS = 4
@@ -325,7 +326,8 @@ class File:
         edited = self.inode if self._is_edit else None
         if_match = None if edited is None else (edited.etag or "",)
         return WriteSpec(
-            create_only=self.is_exclusive and self.inode is None,
+            # A file that another client has created meanwhile would keep its mode, and expose private content.
+            create_only=self.inode is None and (self.is_exclusive or not self.mode & OTHERS_MAY_READ),
             preconditions=Preconditions(if_match=if_match, inside=self.parent_id),
             content_type=None if edited is None else edited.content_type,
             headers=None if edited is None else _headers_after_edit(edited),
