@@ -11,10 +11,10 @@ import { notify } from "../common/toasts.js";
 import { Action, Field, Loaded, Tool } from "../common/widgets.js";
 import { AccessList, useAccess } from "../sharing/access.js";
 import { share } from "../sharing/share.js";
-import { Thumbnail } from "./entries.js";
 import { isFolder, kindOf, may } from "./kinds.js";
 import { markModified, restore, saveAs } from "./operations.js";
 import { stat } from "./stat.js";
+import { Thumbnail } from "./thumbnail.js";
 
 function FolderSize({ entry }) {
   const { data } = useLoad((signal) => get(urlOf(entry.path, { history: false }, "usage"), signal), [entry]);

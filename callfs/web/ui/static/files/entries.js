@@ -1,13 +1,13 @@
 // Shows a listing as rows or as a grid. Only the visible entries are in the DOM.
 
-import { urlOf } from "../common/api.js";
 import { dateText, sizeText } from "../common/format.js";
 import { useUpdate } from "../common/hooks.js";
 import { Icon } from "../common/icons.js";
 import { parentOf } from "../common/paths.js";
-import { html, useLayoutEffect, useRef, useState } from "../common/preact.js";
+import { html, useLayoutEffect, useRef } from "../common/preact.js";
 import { notifyError } from "../common/toasts.js";
-import { iconOf, isFolder, isPrivate, kindOf, may } from "./kinds.js";
+import { iconOf, isFolder, isPrivate } from "./kinds.js";
+import { Thumbnail } from "./thumbnail.js";
 
 const ROW_HEIGHT = 44;
 const MIN_TILE_WIDTH = 150;
@@ -15,39 +15,6 @@ const CAPTION_HEIGHT = 30;
 const EXTRA_ROWS = 2;
 // Browsers limit the height of an element. Beyond this, one pixel of scrolling moves the entries further.
 const MAX_HEIGHT = 15_000_000;
-const MAX_LOADING_IMAGES = 8;
-
-// Images take turns, so that one that is scrolled past is never requested. Canceling its request instead would reset
-// an HTTP/2 stream, and servers and proxies treat many resets as an attack.
-const waitingImages = new Map();
-const loadingImages = new Set();
-
-function loadImages() {
-  for (const [image, src] of waitingImages) {
-    if (loadingImages.size >= MAX_LOADING_IMAGES) return;
-    waitingImages.delete(image);
-    loadingImages.add(image);
-    image.onload = image.onerror = () => loadingImages.delete(image) && loadImages();
-    image.src = src;
-  }
-}
-
-/** The thumbnail of an image, or the icon for any other entry and for an image that has none. */
-export function Thumbnail({ entry }) {
-  const [failed, setFailed] = useState();
-  const image = useRef();
-  // The entity tag makes the URL change with the content.
-  const src = kindOf(entry) === "image" && may("read", entry) && urlOf(entry.path, { thumbnail: 320, etag: entry.etag }).href;
-  useLayoutEffect(() => {
-    const element = image.current;
-    if (!element) return;
-    waitingImages.set(element, src);
-    loadImages();
-    return () => waitingImages.delete(element);
-  }, [src]);
-  const picture = src && src !== failed && html`<img key=${src} ref=${image} alt="" onError=${() => setFailed(src)} />`;
-  return html`<span class="thumbnail">${picture || html`<${Icon} name=${iconOf(entry)} />`}</span>`;
-}
 
 function Entry({ entry, isGrid, showsFolder }) {
   const name = html`

@@ -15,6 +15,7 @@ import { Entries } from "./entries.js";
 import { isFolder, may } from "./kinds.js";
 import { Listing } from "./listing.js";
 import * as operations from "./operations.js";
+import { copy, move } from "./transfer.js";
 import { Viewer } from "./viewer.js";
 
 const LAYOUT_KEY = "callfs-layout";
@@ -118,7 +119,7 @@ function DestinationBar({ verb, entries, listing }) {
   function finish() {
     pending.set(null);
     focusList();
-    (verb === "Move" ? operations.move : operations.copy)(entries, listing.folder).catch(notifyError);
+    (verb === "Move" ? move : copy)(entries, listing.folder).catch(notifyError);
   }
   return html`
     <div class="bar chosen" role="toolbar" aria-label=${verb}>
