@@ -129,6 +129,9 @@ def test_other_processes(fs, top):
         assert pool.map(fs.cat, contents) == list(contents.values())
         with pytest.raises(FileNotFoundError):
             pool.apply(fs.cat, [f"{top}/nothing"])
+        # The pool's SIGTERM would not end the children: they inherit the reactor's handler from earlier tests.
+        pool.close()
+        pool.join()
 
 
 def test_listings_are_current(fs, files, home, top):
