@@ -418,6 +418,7 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     :param key_id: the stored key that created the link. The link has the key's limits, and ends with it.
     :param closed: the target and its ancestors that were private when an administrator created the link. It is
         ``None`` for other creators, and for an older link until a background job has recorded it.
+    :param salt: the value from which the secret derives the token. Links from before format 4 have none.
     """
 
     kind: LinkKind = LinkKind.FILE
@@ -432,6 +433,7 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     issued_for: str | None = None
     key_id: str | None = None
     closed: Closed | None = None
+    salt: bytes | None = None
 
     @property
     def needs_format_3(self) -> bool:

@@ -56,6 +56,14 @@ class LinkMethods(BaseClient):
         """
         return [parse_own_link(item) for item in self._pages(_LINKS, {"all": "true"} if all_users else {}, "links")]
 
+    def link_address(self, link_id: str) -> str:
+        """
+        Return the URL of one of the caller's links again.
+
+        It requires the key that created the link, a session, or a key that has no limits and no expiry.
+        """
+        return str(self._json(Request(method="POST", target=f"{_LINKS}/{quote(link_id)}/address"))["url"])
+
     def unshare(self, link_id: str) -> None:
         """Revoke a link. Administrators can revoke any user's."""
         self._execute(Request(method="DELETE", target=f"{_LINKS}/{quote(link_id)}"))

@@ -165,8 +165,9 @@ def _to_format_3(command: Command[Any]) -> Command[Any]:
         return replace(command, is_implicit=UNSET)  # the older release imports every directory as a key
     if isinstance(command, Move) and command.destination_inside is not None:
         return replace(command, destination_inside=None)
-    if isinstance(command, IssueLink) and isinstance(command.more, LinkTerms) and command.more.closed is not None:
-        return replace(command, more=replace(command.more, closed=None))  # it follows the rule for older links
+    if isinstance(command, IssueLink) and isinstance(command.more, LinkTerms):
+        terms = replace(command.more, closed=None, salt=None)  # it follows the rules for older links
+        return replace(command, more=UNSET if terms == LinkTerms() else terms)
     return command
 
 

@@ -51,6 +51,7 @@ _CREATION_OPTIONS = {"seconds": "--for", "uses": "--uses", "has_password": "--pa
     "--all", "all_users", is_flag=True, help="With --list or --end: include all users' links. For administrators."
 )
 @click.option("--id", "link_id", metavar="ID", help="With --list or --end: select only the link with this ID.")
+@click.option("--addresses", is_flag=True, help="With --list: also print the address of each link.")
 @json_option
 def share(
     path: str | None,
@@ -62,6 +63,7 @@ def share(
     end: bool,
     all_users: bool,
     link_id: str | None,
+    addresses: bool,
     as_json: bool,
 ) -> None:
     """
@@ -72,6 +74,8 @@ def share(
     """
     with report_failures("share") as failures:
         _check_options(path is not None, listed, end, link_id is not None, all_users)
+        if addresses and (end or all_users or not listed):
+            raise UsageFailure("--addresses requires --list, and cannot be combined with --end or --all")
         remote = parse("/" if path is None else path)
         client = Servers().client(remote)
         if listed or end:
@@ -81,7 +85,11 @@ def share(
                     # Continue with the rest if a link has been used up in the meantime.
                     with suppress(LinkNotFound):
                         client.unshare(own.id)
-                _show(own, as_json, all_users)
+                url = None
+                if addresses:
+                    with failures.continuing(own.path or own.id):
+                        url = client.link_address(own.id)
+                _show(own, as_json, all_users, url)
             if end and not links:
                 failures.note(f"nothing was revoked because {_explain_no_links(remote, all_users)}")
             return
@@ -125,7 +133,7 @@ def _select(client: Client, path: str, link_id: str | None, all_users: bool) -> 
     return links
 
 
-def _show(own: OwnLink, as_json: bool, all_users: bool) -> None:
+def _show(own: OwnLink, as_json: bool, all_users: bool, url: str | None) -> None:
     if as_json:
         print_json(
             id=own.id,
@@ -136,6 +144,7 @@ def _show(own: OwnLink, as_json: bool, all_users: bool) -> None:
             has_password=own.has_password,
             created_by=own.created_by,
             expires_at=utc_time(own.expires_at),
+            **({} if url is None else {"url": url}),
         )
         return
     kind = "upload" if own.is_upload else "download"
@@ -143,3 +152,5 @@ def _show(own: OwnLink, as_json: bool, all_users: bool) -> None:
     path = own.path or f"(no longer visible; ID {own.id})"
     uses = "unlimited" if own.max_uses == _UNLIMITED else f"{own.uses}/{own.max_uses}"
     click.echo(printable(f"{local_time(own.expires_at)}  {kind:8}  {uses}  {creator}{path}"))
+    if url is not None:
+        click.echo(f"    {url}")

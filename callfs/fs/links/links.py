@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from callfs.backends.interfaces import ILazyReader
-from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, PermissionDenied
+from callfs.errors import Conflict, LinkExpired, LinkNotFound, LinkUsed, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.fs.links.creator import (
     as_seen_by,
@@ -16,13 +16,13 @@ from callfs.fs.links.creator import (
     linkable,
     without_admin,
 )
-from callfs.fs.links.tokens import NOT_FOUND, LinkTokens, parse_token, token_hash
+from callfs.fs.links.tokens import NOT_FOUND, SALT_BYTES, LinkTokens, parse_token, token_hash
 from callfs.fs.read import open_with_retry, stat
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.accounts import is_session
 from callfs.metadata.commands import ConsumeLink, IssueLink
 from callfs.metadata.interfaces import StoredFile
-from callfs.model import DEFAULT_LINK_TERMS, Inode, Level, Link, LinkKind, LinkTerms, Principal
+from callfs.model import Inode, Level, Link, LinkKind, LinkTerms, Principal
 from callfs.paths import is_reachable
 from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.content.read import require_blob
@@ -47,7 +47,8 @@ async def issue(
         terms = msgspec.structs.replace(terms, as_admin=True, closed=await closed_along(context, inode))
     if principal.key_id is not None and not is_session(principal.key_id):
         terms = msgspec.structs.replace(terms, key_id=principal.key_id)
-    random = tokens.new_random(context.token_bytes)
+    salt = context.token_bytes(SALT_BYTES)
+    random = tokens.new_random(salt)
     at = context.now()
     link = await context.metadata.apply(
         IssueLink(
@@ -57,10 +58,36 @@ async def issue(
             inode_id=inode.id,
             token_hash=token_hash(random),
             expires_at=at + microseconds(expiry_seconds),
-            more=msgspec.UNSET if terms == DEFAULT_LINK_TERMS else terms,
+            more=msgspec.structs.replace(terms, salt=salt),
         )
     )
     return IssuedLink(tokens.token(random, link), link.expires_at)
+
+
+async def recall(context: FileContext, tokens: LinkTokens, principal: Principal, link: Link) -> IssuedLink:
+    """Return the token of a link to its creator, if the link works. See :meth:`SharedLinks.recall`."""
+    if not await _could_create(context, principal, link):
+        raise PermissionDenied(
+            "the link was created with other credentials; sign in, or use a key that has no limits and no expiry"
+        )
+    token = tokens.recall(link)
+    if token is None:
+        raise Conflict("the address of this link is not known any more; create a new link")
+    await find(context, tokens, token)
+    return IssuedLink(token, context.link_lifetime.end_of(link))
+
+
+async def _could_create(context: FileContext, principal: Principal, link: Link) -> bool:
+    """Return whether a link stays within the limits and the lifetime of the key that its creator uses now."""
+    key_id = principal.key_id
+    if key_id is not None and key_id == link.terms.key_id:
+        return True
+    if principal.is_limited:
+        return False
+    if key_id is None or is_session(key_id):
+        return True
+    credential = await context.users.credential(key_id)
+    return credential is not None and credential.key.expires_at is None
 
 
 async def _refusal(context: FileContext, principal: Principal, inode: Inode, terms: LinkTerms) -> str:

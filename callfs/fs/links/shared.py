@@ -43,6 +43,7 @@ from callfs.storage.placement.rules import backend_type
 PAGE_SIZE = 1000
 MAX_LASTING_LINKS = 10_000
 """The maximum number of one user's links that last more than a day or have unlimited uses."""
+_NO_SUCH_ID = "you have no link with this ID"
 _UPGRADE_REQUIRED = "this feature is unavailable until all nodes run the same version of CallFS"
 
 _log = Logger()
@@ -332,6 +333,19 @@ class SharedLinks:
         command = RevokeLink(at=self._context.now(), principal=principal, token_hash=_token_hash_of(link_id))
         await self._context.metadata.apply(command)
 
+    async def recall(self, principal: Principal, link_id: str) -> IssuedLink:
+        """
+        Return the token of one of the principal's links again. Also raises the errors of :meth:`find`.
+
+        :raises callfs.errors.LinkNotFound: the user has no link with this ID. Administrators are no exception.
+        :raises callfs.errors.PermissionDenied: the principal's key could not create the link.
+        :raises callfs.errors.Conflict: the link is from before format 4, or its secret was removed.
+        """
+        link = await self._context.metadata.get_link(_token_hash_of(link_id))
+        if link is None or link.created_by != principal.user:
+            raise LinkNotFound(_NO_SUCH_ID)
+        return await links.recall(self._context, self._tokens, principal, link)
+
     async def path_for_log(self, link_id: str) -> str | None:
         """Return the path of a link's target, if both exist. No permissions are checked."""
         metadata = self._context.metadata
@@ -358,7 +372,7 @@ def _token_hash_of(link_id: str) -> bytes:
     try:
         return bytes.fromhex(link_id)
     except ValueError:
-        raise LinkNotFound("you have no link with this ID") from None
+        raise LinkNotFound(_NO_SUCH_ID) from None
 
 
 def link_id(link: Link) -> str:

@@ -5,8 +5,9 @@ A token has two base64url parts joined by a dot: 16 random bytes, and an HMAC-SH
 and the expiry. For a link with custom terms, the signed message has one extra character. Older nodes that do not
 support terms therefore reject the token as forged, instead of serving the file without enforcing the terms.
 
-The store holds only the hash of the random part, so a copy of the store yields no valid tokens. Without the secret,
-no token can be created for an existing row either.
+The random part is an HMAC of a salt, so that the creator can get the token again. The store holds only the salt and
+the hash of the random part. Without the secret, a copy of the store yields no valid tokens, and no token can be
+created for an existing row either.
 """
 
 from __future__ import annotations
@@ -17,14 +18,15 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Sequence
 
 from callfs.errors import LinkNotFound
-from callfs.ids import TokenBytes
 from callfs.model import Link
 
 RANDOM_BYTES = 16
+SALT_BYTES = 16
 
 _SIGNATURE_BYTES = hashlib.sha256().digest_size
 NOT_FOUND = "there is no such link"
 _UNLOCK_DOMAIN = b"the password of a link\0"
+_RANDOM_DOMAIN = b"the random part of a link\0"
 
 
 class LinkTokens:
@@ -45,13 +47,23 @@ class LinkTokens:
         """Return a key of 32 bytes for another purpose. It changes with the first secret."""
         return hmac.digest(self._secrets[0], b"a key for " + purpose, "sha256")
 
-    def new_random(self, token_bytes: TokenBytes) -> bytes:
+    def new_random(self, salt: bytes) -> bytes:
         """Return the random part of a new token."""
-        return token_bytes(RANDOM_BYTES)
+        return _random(self._secrets[0], salt)
+
+    def recall(self, link: Link) -> str | None:
+        """Return the token that a link was issued with, or ``None`` if it has no salt or its secret is gone."""
+        if link.terms.salt is None:
+            return None
+        for secret in self._secrets:
+            random = _random(secret, link.terms.salt)
+            if token_hash(random) == link.token_hash:
+                return _token(secret, random, link)
+        return None
 
     def token(self, random: bytes, link: Link) -> str:
         """Return the token of a link."""
-        return f"{_encode(random)}.{_encode(_signature(self._secrets[0], random, link))}"
+        return _token(self._secrets[0], random, link)
 
     def is_authentic(self, random: bytes, signature: bytes, link: Link) -> bool:
         """
@@ -89,6 +101,14 @@ def _validate_secrets(secrets: Sequence[bytes]) -> tuple[bytes, ...]:
     if not secrets or not all(secrets):
         raise ValueError("links need at least one secret, and none may be empty")
     return tuple(secrets)
+
+
+def _random(secret: bytes, salt: bytes) -> bytes:
+    return hmac.digest(secret, _RANDOM_DOMAIN + salt, "sha256")[:RANDOM_BYTES]
+
+
+def _token(secret: bytes, random: bytes, link: Link) -> str:
+    return f"{_encode(random)}.{_encode(_signature(secret, random, link))}"
 
 
 def _signature(secret: bytes, random: bytes, link: Link) -> bytes:

@@ -13,7 +13,7 @@ Each entry has a version, and its command follows that version's rules wherever 
 - Version 6: format 3, with the record table and the change feed. The first entry of this version activates its
   rules for all later entries, whatever their version.
 - Version 7: format 4. Inline content can be repaired, or marked as lost, and content can be encrypted.
-  Entries follow rules version 4.
+  Links have a salt. Entries follow rules version 4.
 
 Newer command types and fields are omitted unless they are used, because a node that does not know them would halt.
 

@@ -18,9 +18,10 @@ from callfs.fs.filesystem import Filesystem
 from callfs.fs.links.passwords import MAX_PASSWORD_LENGTH
 from callfs.fs.links.shared import ListedLink, link_id
 from callfs.fs.links.tokens import parse_token, token_hash
+from callfs.fs.types import IssuedLink
 from callfs.model import MAX_LINK_USES, InodeType, LinkKind, LinkTerms
 from callfs.telemetry.metrics import Metrics
-from callfs.web.bodies import JsonBody, decode
+from callfs.web.bodies import JsonBody, decode, reject_body
 from callfs.web.links.guard import LinkLimits
 from callfs.web.messages import Request, Response
 from callfs.web.query import Parameter
@@ -38,6 +39,7 @@ _MAX_ESCAPE_BYTES = 6
 
 _LISTING = "links"
 _CHUNK_BYTES = 64 * 1024
+_ID = {"id": "From GET /v1/links."}
 _ALL = Parameter("all", "List the links of all users. For administrators only.", bool)
 
 
@@ -103,7 +105,7 @@ class OwnLinks(Struct):
 
 class LinkResource:
     """
-    Routes that create, list and revoke a user's links.
+    Routes that create, list, recall and revoke a user's links.
 
     :param external_url: the base URL of links, including the scheme. A trailing slash is ignored.
     """
@@ -146,10 +148,12 @@ class LinkResource:
             self._limits.check_new_password(request.principal.user)
         link = await self._links.issue(request.principal, path, options.expiry_seconds, terms, options.password)
         self._metrics.link_generated()
-        expires = rfc3339(link.expires_at)
-        body = Link(f"{self._base}/download/{link.token}", link.token, expires, expires)
         location = f"{self._path}/v1/links/{token_hash(parse_token(link.token)[0]).hex()}"
-        return json_response(request, body, 201, {"Location": location, **NO_STORE})
+        return json_response(request, self._describe(link), 201, {"Location": location, **NO_STORE})
+
+    def _describe(self, link: IssuedLink) -> Link:
+        expires = rfc3339(link.expires_at)
+        return Link(f"{self._base}/download/{link.token}", link.token, expires, expires)
 
     async def _terms(self, request: Request, options: LinkOrder, path: str) -> LinkTerms:
         default_uses = MAX_LINK_USES if options.kind == "upload" else 1
@@ -177,10 +181,22 @@ class LinkResource:
             return small_response(request, first, JSON, headers=NO_STORE)
         return Response(headers={"Content-Type": JSON, **NO_STORE}, body=_prepend(first, chunks))
 
+    @route(router, "/v1/links/{id}/address", methods=("POST",))
+    @Operation("getLinkAddress", "links", "The link.", errors=(400, 403, 404, 409, 410), captures=_ID, returns=Link)
+    async def address(self, request: Request) -> Response:
+        """
+        Get the address of one of your links again.
+
+        It requires the key that created the link, a session, or a key that has no limits and no expiry. The method
+        is POST so that the audit log records it.
+        """
+        await reject_body(request)
+        request.audit.path = await self._links.path_for_log(request.captured["id"])
+        link = await self._links.recall(request.principal, request.captured["id"])
+        return json_response(request, self._describe(link), 200, NO_STORE)
+
     @route(router, "/v1/links/{id}", methods=("DELETE",))
-    @Operation(
-        "revokeLink", "links", "The link was revoked.", errors=(403, 404), captures={"id": "From GET /v1/links."}
-    )
+    @Operation("revokeLink", "links", "The link was revoked.", errors=(403, 404), captures=_ID)
     async def revoke(self, request: Request) -> None:
         """
         Revoke a link.

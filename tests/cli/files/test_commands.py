@@ -324,3 +324,10 @@ def test_help_is_whole() -> None:
     """Every command says what its exit status means."""
     for command in COMMANDS:
         assert "Exit status" in callfs(command, "--help").stdout
+
+
+def test_share_prints_addresses_again(run, home):
+    url = run("share", home).stdout.strip()
+    assert run("share", home, "--list", "--addresses").stdout.split()[-1] == url
+    assert json.loads(run("share", home, "--list", "--addresses", "--json").stdout)["url"] == url
+    run("share", home, "--end", "--addresses", status=2)

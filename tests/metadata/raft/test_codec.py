@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "f752ec7856eeebe04e2a23fe0504e383a6e2180397cb98155d2945057700c0c9"
+WIRE_FORMAT = "f900a3b0d92b6a8f29afb427c6d58ec9207c84940420997f316bfdc2cf97617a"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

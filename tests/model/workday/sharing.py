@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+from base64 import urlsafe_b64decode
 from contextlib import closing
 from operator import methodcaller
 
@@ -73,6 +75,17 @@ def use_a_link_once(office):
     target = "/download/" + office.cli(user, "share", file.path).stdout.strip().rpartition("/")[2]
     assert office.get(None, target).body == file.content.data, "rule 5: the link does not work"
     assert office.get(None, target).status == 410, "rule 10: a link for one use works twice"
+
+
+def copy_an_address_again(office):
+    target, creator, token = office.pick(link for link in office.links if link[0].is_live)
+    link_id = hashlib.sha256(urlsafe_b64decode(token.partition(".")[0] + "==")).hexdigest()
+    user = office.pick([creator, office.pick({ADMIN, *office.oracle.readers(target)})])
+    answer = office.http(user, "POST", f"/v1/links/{link_id}/address", check=False)
+    if user == creator and office.get(None, f"/download/{token}").status == 200:
+        assert answer.json()["token"] == token, "rule 5: the address differs"
+    else:
+        assert answer.status != 200, f"rule 1: {user} gets the address of {creator}'s link"
 
 
 def end_the_links(office):
@@ -159,6 +172,7 @@ STEPS = {
     revoke_in_an_open_directory: 0.3,
     share_a_link: 1.5,
     use_a_link_once: 0.3,
+    copy_an_address_again: 0.3,
     end_the_links: 0.5,
     receive_through_a_link: 0.5,
     publish_for_a_while: 0.3,
