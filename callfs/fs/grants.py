@@ -9,7 +9,7 @@ from typing import Literal
 
 from callfs import paths
 from callfs.errors import BadRequest, PermissionDenied
-from callfs.fs.access import access_to, checked, entry_points
+from callfs.fs.access import access_to, checked, entry_points, require_level
 from callfs.fs.context import FileContext
 from callfs.grants import ANYONE, GROUP, USER, check_subject, settings_of, subjects_of
 from callfs.metadata.buckets.publishing import SetObjectAcl, first_private, has_public_acl
@@ -148,6 +148,20 @@ class Grants:
         changed = await change_grants(self._context, principal, path, grants, ends_publication=ends)
         ancestors = access.whole_chain[: paths.depth(path)]
         return await self._explain(principal, principal, (*ancestors, changed))
+
+    async def associates(self, principal: Principal, path: str) -> set[str]:
+        """
+        Return the subjects that a user who may share a path has dealings with.
+
+        These are their own groups, and the owners and grantees of the directories that are shared with them.
+
+        :raises PermissionDenied: the principal cannot change the grants of the path.
+        """
+        await require_level(self._context, principal, path, Level.MANAGE)
+        subjects = set(subjects_of(principal))
+        for access in await self.shared_with(principal):
+            subjects |= {USER + access.inode.owner, *settings_of(access.inode).grants}
+        return subjects
 
     async def _check_exists(self, subject: str) -> None:
         users, name = self._context.users, subject.partition(":")[2]

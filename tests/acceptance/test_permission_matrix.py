@@ -224,6 +224,7 @@ MANAGE_DIRECTORY = {
     "revoke": http("PATCH", "/v1/grants{path}", {"grants": {"user:carol": None}}),
     "others_may_create": http("PATCH", "/v1/policy{path}", {"others_may_create": True}),
     "set keep": http("PATCH", "/v1/policy{path}", {"history": {"keep": 60, "overwrites": False}}),
+    "names to share with": http("GET", "/v1/subjects{path}"),
     "access of another user": http("GET", "/v1/grants{path}?user=dave"),
 }
 ADMINISTER = {

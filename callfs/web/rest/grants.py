@@ -1,4 +1,4 @@
-"""The grants of directories: ``/v1/grants/{path}`` and ``/v1/shared``."""
+"""The grants of directories: ``/v1/grants/{path}``, ``/v1/subjects/{path}`` and ``/v1/shared``."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from callfs import paths
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.grants import Explanation
 from callfs.fs.links.shared import ListedLink, link_id
-from callfs.grants import MAX_GRANTS_PER_DIRECTORY, parse_level
-from callfs.model import Inode, InodeType, Level, LinkKind, Principal
+from callfs.grants import GROUP, MAX_GRANTS_PER_DIRECTORY, USER, parse_level
+from callfs.model import ROOT_USER, Inode, InodeType, Level, LinkKind, Principal
 from callfs.permissions import is_copy_private
 from callfs.web.bodies import JsonBody
 from callfs.web.messages import Request
@@ -132,6 +132,13 @@ class _Shared(Struct):
     items: list[_SharedDirectory]
 
 
+class _Subjects(Struct):
+    """The names, sorted."""
+
+    users: list[str]
+    groups: list[str]
+
+
 class GrantResource:
     """The routes that explain and change the access to a path."""
 
@@ -141,6 +148,7 @@ class GrantResource:
     def __init__(self, filesystem: Filesystem) -> None:
         self._grants = filesystem.grants
         self._links = filesystem.links
+        self._accounts = filesystem.accounts
 
     @route(router, "/v1/grants/{path}", parameters=(_USER, _LINKS, _COPY_TO))
     @Operation("explainAccess", "directories", errors=(400, 403, 404))
@@ -169,6 +177,28 @@ class GrantResource:
         if found.inode.is_directory:
             access.public_below = await self._grants.public_below(found.inode.path) or ()
         return access
+
+    @route(router, "/v1/subjects/{path}")
+    @Operation("listSubjects", "directories", errors=(400, 403, 404))
+    async def subjects(self, request: Request) -> _Subjects:
+        """
+        List the users and groups to offer for a new grant on a path. It requires manage.
+
+        A restricted user or a limited key gets only the user's own groups with their members, and the owners and
+        grantees of the directories that are shared with them.
+        """
+        principal = request.principal
+        known = await self._grants.associates(principal, request.path)
+        sees_all = principal.is_admin or not (principal.is_restricted or principal.is_limited)
+        users = [
+            name
+            for name, user in (await self._accounts.all()).items()
+            if (sees_all or USER + name in known or set(user.groups) & set(principal.groups))
+            and name not in (principal.user, ROOT_USER)
+            and not user.is_disabled
+        ]
+        groups = [name for name in await self._accounts.groups.members() if sees_all or GROUP + name in known]
+        return _Subjects(users, groups)
 
     @route(router, "/v1/shared", parameters=(_SHARED_WITH,))
     @Operation("listShared", "directories", errors=(400, 403))

@@ -1,6 +1,7 @@
 """The routes for grants and public directories, and the headers that set a mode or mtime during a write."""
 
 import io
+from functools import partial
 from unittest import mock
 from zipfile import ZipFile
 
@@ -243,3 +244,27 @@ class TestInitialAttributes(GrantCase):
         ):
             assert (await self.send(method, f"/v1/files{target}", b"", {name: value})).status == 400
         assert await self.store.get("/new") is None
+
+
+class TestSubjects(GrantCase):
+    async def test_a_restricted_user_gets_only_their_associates(self):
+        accounts = self.filesystem.accounts
+        for name, groups, is_disabled in (
+            ("rita", ("oidc:team",), False),
+            ("mate", ("oidc:team", "oidc:other"), False),
+            ("former", ("oidc:team",), True),
+            ("guest", (), False),
+            ("stranger", ("oidc:other",), False),
+        ):
+            await accounts.add(name, partial(replace, groups=groups, is_disabled=is_disabled))
+        await self.put("/a/file")
+        for subject in ("user:rita", "user:guest"):
+            await self.grant("/a", subject, "read")
+        assert (await self.send("GET", "/v1/subjects/a", principal=RITA)).status == 403
+        found = (await self.send("GET", "/v1/subjects/home/rita", principal=RITA)).json()
+        assert found == {"users": ["alice", "guest", "mate"], "groups": ["oidc:team"]}
+        found = (await self.send("GET", "/v1/subjects/a")).json()
+        assert {"rita", "stranger"} <= set(found["users"])
+        assert found["groups"] == ["oidc:other", "oidc:team"]
+        limited = (await self.send("GET", "/v1/subjects/a", principal=replace(ALICE, scope="/a"))).json()
+        assert limited == {"users": ["guest", "rita"], "groups": []}
