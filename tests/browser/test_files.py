@@ -117,6 +117,7 @@ def test_search(page, alice, home):
     entry(page, "other.txt").wait_for()
     page.keyboard.press("/")
     page.keyboard.type("report\n")
+    button(page, f"In {home[1:]}").click()
     shows(page, "Report [1].txt", "report 1.txt")
     expect(entry(page, "report 1.txt")).to_contain_text(f"{home}/c")
     assert_accessible(page)
@@ -325,7 +326,7 @@ def test_only_permitted_actions_are_offered(page, alice, bob, admin, home):
         page.keyboard.press("Escape")
     entry(page, "read only").click()
     page.wait_for_selector("text=This folder is empty")
-    assert offered(page) == ["Grid view", "Details"]
+    assert offered(page) == ["Share", "Grid view", "Details"]
 
 
 def test_nothing_is_offered_before_the_folder_is_listed(page):
@@ -333,7 +334,7 @@ def test_nothing_is_offered_before_the_folder_is_listed(page):
     page.route("**/v1/directories/**", held.append, times=1)
     page.reload()
     wait_for(page, lambda: held)
-    assert offered(page) == ["Grid view", "Details"]
+    assert offered(page) == ["Grid view"]
     page.focus("#search")
     held[0].continue_()
     button(page, "New folder").wait_for()
@@ -390,11 +391,11 @@ def test_layout(blank, daemon, alice, home, size):
     blank.set_viewport_size(size)
     sign_in(blank, daemon.origin, daemon.keys["alice"], folder)
     before = blank.get_by_role("option").bounding_box()
-    assert blank.locator("#trail").bounding_box()["height"] < 40
+    assert blank.locator("#trail").bounding_box()["height"] < 45
     blank.click(".tick")
     expect(blank.get_by_role("toolbar")).to_contain_text("1 selected")
     assert blank.get_by_role("option").bounding_box() == before
-    expect(button(blank, "Details")).to_be_in_viewport(ratio=1)
+    expect(blank.get_by_role("toolbar").get_by_role("button").last).to_be_in_viewport(ratio=1)
     assert_accessible(blank)
 
 

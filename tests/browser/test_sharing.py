@@ -33,11 +33,14 @@ def test_grants(page, browser, daemon, alice, bob, admin, home):
     expect(page.get_by_label("Access", exact=True)).to_contain_text("Other usersNo access")
     assert bob.get(path).status == 404
 
-    page.get_by_label("Name", exact=True).fill("nobody-at-all")
-    page.keyboard.press("Enter")
-    expect(dialog(page).get_by_role("alert")).to_contain_text("nobody-at-all")
-    page.get_by_label("Share with").select_option("group")
-    page.get_by_label("Name", exact=True).fill(group)
+    picker = page.get_by_label("Add a person or group")
+    picker.fill("nobody-at-all")
+    for _ in range(2):
+        page.keyboard.press("Enter")
+    expect(dialog(page).get_by_role("alert")).to_have_text("There is no user named nobody-at-all.")
+    picker.fill(group[2:].upper())
+    assert_accessible(page)
+    page.get_by_role("option", name=f"{group} group").click()
     page.get_by_label("Access level").select_option("write")
     button(page, "Grant access").click()
     expect(page.get_by_label("Access", exact=True)).to_contain_text(f"{group} (group)Can edit")
@@ -47,9 +50,10 @@ def test_grants(page, browser, daemon, alice, bob, admin, home):
 
     with window(browser) as other:
         sign_in(other, daemon.origin, daemon.keys["bob"], "shared")
-        other.get_by_role("link", name=folder).wait_for()
+        card = other.locator("main").get_by_title(folder)
+        card.wait_for()
         assert_accessible(other)
-        other.get_by_role("link", name=folder).click()
+        card.click()
         entry(other, "a.txt").wait_for()
         button(page, f"Remove {group} (group)").click()
         expect(other.get_by_role("option")).to_have_count(0)
@@ -67,6 +71,16 @@ def test_link_works_repeatedly_by_default(page, alice, nobody, home):
     button(page.get_by_role("dialog", name="Revoke this link?"), "Revoke").click()
     button(page, "Create link").wait_for()
     assert nobody.request("GET", link).status == 404
+
+
+def test_an_address_can_be_copied_again(page, alice, home):
+    alice.stored(f"{home}/a.txt", b"text")
+    share(page, "a.txt")
+    link = create_link(page)
+    page.reload()
+    page.click("#links")
+    button(page.get_by_role("row").filter(has_text=home), "Copy link").click()
+    assert urlsplit(page.get_by_label("Link address").input_value()).path == link
 
 
 def test_link_options_and_list(page, alice, nobody, home):

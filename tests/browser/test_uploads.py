@@ -8,6 +8,7 @@ from importlib import resources
 from urllib.parse import urlsplit
 
 import pytest
+from playwright.sync_api import expect
 
 from tests.acceptance.test_webdav import LOCK, asked
 from tests.browser.samples import picture
@@ -64,6 +65,49 @@ def test_upload_and_replace(page, alice, home, folder):
     button(page, "Replace").click()
     page.wait_for_selector("text=Uploads finished")
     assert alice.content(f"{home}/holiday/picture.png") == b"new"
+
+
+@pytest.mark.parametrize("size", [4, 9_000_000], ids=["small", "resumable"])
+def test_keep_both(page, alice, home, tmp_path, size):
+    for name in ("a.txt", "a (2).txt"):
+        alice.stored(f"{home}/{name}", b"old")
+    (tmp_path / "a.txt").write_bytes(bytes(size))
+    page.set_input_files("#pick-files", str(tmp_path / "a.txt"))
+    expect(page.locator("#uploads")).to_contain_text(re.compile("1 file not uploaded yet.*0 of 1"))
+    button(page, "Keep both").click()
+    expect(page.locator("#uploads")).to_contain_text(re.compile("Uploads finished.*1 of 1"))
+    assert [alice.content(f"{home}/a{suffix}.txt") for suffix in ("", " (2)", " (3)")] == [
+        b"old",
+        b"old",
+        bytes(size),
+    ]
+
+
+@pytest.mark.parametrize(("overwrites", "text"), [(False, "No version is kept here"), (True, "as a version")])
+def test_replace_says_whether_it_can_be_undone(page, alice, admin, home, folder, overwrites, text):
+    admin.set_policy(home, history={"keep": 3600, "overwrites": overwrites})
+    alice.stored(f"{home}/picture.png", b"old")
+    page.set_input_files("#pick-files", str(folder / "picture.png"))
+    expect(page.locator("#uploads")).to_contain_text(text)
+    assert_accessible(page)
+    button(page, "Skip").click()
+    expect(page.locator("#uploads")).to_contain_text(re.compile("1 file skipped.*0 of 1"))
+
+
+@pytest.mark.parametrize(("status", "code"), [(409, "CONFLICT"), (423, "RESOURCE_LOCKED")])
+def test_a_large_upload_gives_up_and_can_be_retried(page, alice, home, tmp_path, status, code):
+    (tmp_path / "film").write_bytes(bytes(8_000_001))
+    use_small_chunks(page)
+    page.reload()
+    page.evaluate("() => { const wait = setTimeout; setTimeout = (call, delay) => wait(call, delay / 100); }")
+    refusal = {"status": status, "json": {"code": code, "message": "it is in use"}}
+    page.route("**/v1/uploads/*", lambda route: route.fulfill(**refusal))
+    page.set_input_files("#pick-files", str(tmp_path / "film"))
+    expect(page.locator("#uploads")).to_contain_text(re.compile("1 upload failed.*it is in use"))
+    page.unroute("**/v1/uploads/*")
+    button(page, "Retry").click()
+    expect(page.locator("#uploads")).to_contain_text(re.compile("Uploads finished.*1 of 1"))
+    assert alice.content(f"{home}/film") == bytes(8_000_001)
 
 
 def test_transfers_over_http2(browser, start_daemon, tmp_path):
@@ -322,7 +366,7 @@ def test_expired_session_pauses_uploads(blank, daemon, alice, admin, home, folde
     wait_for(blank, lambda: len(held) == 2)
     # Without the listing's requests, only the uploads can notice the revocation.
     blank.click("#shared")
-    blank.wait_for_selector("main :is(table, p:has-text('No folders'))")
+    blank.wait_for_selector("main :is(.cards, .empty)")
     admin.revoke_key(key.id)
     held[0].continue_()
     blank.fill("#key", daemon.keys["alice"])

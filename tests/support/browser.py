@@ -65,6 +65,11 @@ def button(scope, name):
     return scope.get_by_role("button", name=name, exact=True)
 
 
+def choose(page, name):
+    """Choose an item of the open menu."""
+    page.get_by_role("menu").get_by_text(name, exact=True).click()
+
+
 def dialog(page):
     """Return the topmost dialog."""
     return page.locator("dialog[open]").last

@@ -6,7 +6,7 @@ it again after each relevant change. For a long listing, it keeps only the curso
 
 ============  ===================================================================================
 ``app.js``    The menu and the choice of page
-``common/``   The API client, navigation, dialogs, form fields and tables
+``common/``   The API client, navigation, dialogs, menus, form fields and tables
 ``files/``    The file manager: listings, the viewer, the editor, the details panel and the trash
 ``uploads/``  The upload queue and its panel
 ``sharing/``  Grants and links
@@ -31,6 +31,8 @@ _CONTENT_TYPES = {
     ".html": "text/html; charset=utf-8",
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
+    ".png": "image/png",
+    ".webmanifest": "application/manifest+json",
     ".svg": "image/svg+xml",
     ".txt": "text/plain; charset=utf-8",
 }

@@ -10,7 +10,11 @@ import { hrefOf, navigate, route } from "./common/router.js";
 import { clearToasts, Toasts } from "./common/toasts.js";
 import { Loaded } from "./common/widgets.js";
 import { FileManager } from "./files/manager.js";
+import { folderLink, placeOf, topmost, usePlaces } from "./files/places.js";
+import { forgetPositions } from "./files/preferences.js";
 import { UploadPanel, uploads } from "./uploads/panel.js";
+
+const MAX_MENU_FOLDERS = 12;
 
 // Each page has a function that imports its component, so that the file manager starts without them.
 const PAGES = {
@@ -21,28 +25,36 @@ const PAGES = {
   admin: async () => (await import("./admin/index.js")).Admin,
 };
 
-function Page({ me, home }) {
+function Page({ me, places }) {
   const { page, path, query } = route.use();
   const exists = Object.hasOwn(PAGES, page) && (page !== "admin" || me.is_admin);
   const result = useLoad(() => exists && PAGES[page](), [page]);
-  if (!page) return html`<${FileManager} me=${me} folder=${location.hash ? path : home} query=${query} />`;
+  if (!page || page === "recent") {
+    return html`<${FileManager} ...${{ me, places, page, query }} folder=${location.hash ? path : places.home} />`;
+  }
   if (!exists) return html`<div class="page"><h1>Page not found</h1></div>`;
-  const view = (Component) => html`<${Component} me=${me} page=${path.slice(1)} path=${path} query=${query} />`;
+  const view = (Component) => html`<${Component} me=${me} places=${places} page=${path.slice(1)} path=${path} query=${query} />`;
   return html`<${Loaded} result=${result}>${view}<//>`;
 }
 
-function Menu({ me, home }) {
-  const { page } = route.use();
-  const item = (name, icon, text, href = `#${name}`) => html`
-    <a id=${name || "files"} href=${href} aria-current=${page === name ? "page" : undefined}>
-      <${Icon} name=${icon} /><span>${text}</span>
+function Menu({ me, places }) {
+  const { page, path } = route.use();
+  const current = page || (placeOf(path, places) ?? { path: places.home }).path;
+  const item = (name, icon, text) => html`
+    <a id=${name} href="#${name}" aria-current=${page === name ? "page" : undefined}><${Icon} name=${icon} /><span>${text}</span></a>
+  `;
+  const folder = ({ path: target, label }, attributes) => html`
+    <a key=${target} ...${folderLink(target)} aria-current=${current === target ? "page" : undefined} ...${attributes}>
+      <${Icon} name="folder" /><span><bdi>${label}</bdi></span>
     </a>
   `;
   return html`
     <nav id="menu" aria-label="Main">
       <strong><img src="page/icon.svg" alt="" width="24" height="24" />CallFS</strong>
-      ${item("", "folder", "Files", hrefOf(home))}
+      ${folder({ path: places.home, label: "Files" }, { id: "files" })}
+      ${item("recent", "clock", "Recent")}
       ${item("shared", "people", "Shared")}
+      ${topmost(places.shared).slice(0, MAX_MENU_FOLDERS).map((each) => folder(each, { class: "shared-folder", title: each.path }))}
       ${item("links", "link", "Links")}
       ${["write", "manage"].includes(me.level) && item("trash", "trash", "Trash")}
       ${me.is_admin && item("admin", "shield", "Admin")}
@@ -52,18 +64,23 @@ function Menu({ me, home }) {
   `;
 }
 
+function Frame({ me, home }) {
+  const places = usePlaces(me, home);
+  return html`
+    <div id="shell">
+      <${Menu} me=${me} places=${places} />
+      <main><${Page} me=${me} places=${places} /><${UploadPanel} /><${Toasts} /></main>
+    </div>
+  `;
+}
+
 function Shell({ me }) {
   const { data: home } = useLoad(async () => {
     const folder = await firstFolder(me).catch(() => "/");
     if (!location.hash && folder !== "/") navigate(hrefOf(folder), { replace: true });
     return folder;
   });
-  return home && html`
-    <div id="shell">
-      <${Menu} me=${me} home=${home} />
-      <main><${Page} me=${me} home=${home} /><${UploadPanel} /><${Toasts} /></main>
-    </div>
-  `;
+  return home && html`<${Frame} me=${me} home=${home} />`;
 }
 
 function App() {
@@ -86,6 +103,7 @@ session.addEventListener("change", () => {
     closeDialogs({ all: true });
     uploads.cancel();
     clearToasts();
+    if (user) forgetPositions();
     user = me?.user;
   }
 });

@@ -1,6 +1,6 @@
 // Hooks for asynchronous data, window events and shared state.
 
-import { useEffect, useLayoutEffect, useReducer, useRef, useState } from "./preact.js";
+import { useEffect, useLayoutEffect, useMemo, useReducer, useRef, useState } from "./preact.js";
 
 /** Return a function that renders the component again. */
 export const useUpdate = () => useReducer((count) => count + 1, 0)[1];
@@ -31,6 +31,13 @@ export function useEvent(name, listener, target = window) {
     target.addEventListener(name, call);
     return () => target.removeEventListener(name, call);
   }, [name, target]);
+}
+
+/** Return whether a media query matches, and render the component again when that changes. */
+export function useMedia(query) {
+  const media = useMemo(() => matchMedia(query), [query]);
+  useEvent("change", useUpdate(), media);
+  return media.matches;
 }
 
 /** A value that outlives components. `use` returns it, and renders the calling component again when it changes. */

@@ -13,6 +13,11 @@ export function Loaded({ result: { data, error }, children }) {
   return data === undefined ? html`<p class="hint">Loading…</p>` : children(data);
 }
 
+/** Stands in for a list without items. Its content says what to do next. */
+export const Empty = ({ icon, title, children }) => html`
+  <div class="empty"><${Icon} name=${icon} /><h2>${title}</h2><p class="hint">${children}</p></div>
+`;
+
 /** Return `[run, isBusy, error]` for an asynchronous job. Calls are ignored while it runs. */
 export function useJob(job) {
   const [state, setState] = useState({});
@@ -43,7 +48,7 @@ export function Action({ run, children, ...attributes }) {
   `;
 }
 
-/** A button with an icon. Its label is hidden on narrow screens, and always if its class is "compact". */
+/** A button with an icon. Its label is hidden if its class is "compact". */
 export const Tool = ({ icon, label, class: name = "", ...attributes }) => html`
   <button type="button" class="tool ${name}" title=${label} ...${attributes}>
     <${Icon} name=${icon} /><span>${label}</span>
@@ -125,7 +130,7 @@ const ROWS_PER_PAGE = 200;
  */
 export function Table({ label, columns, rows, keyOf, empty }) {
   const [shown, setShown] = useState(ROWS_PER_PAGE);
-  if (!rows.length) return html`<p class="hint">${empty}</p>`;
+  if (!rows.length) return typeof empty === "string" ? html`<p class="hint">${empty}</p>` : empty;
   const heading = ([text]) => html`<th scope="col">${text || html`<span class="invisible">Actions</span>`}</th>`;
   const cells = (row) =>
     columns.map(([text, cell]) =>

@@ -112,10 +112,10 @@ export function Details({ entry, onClose }) {
   return html`
     <aside id="details" ref=${panel} aria-label="Details" tabindex="-1" onKeyDown=${({ key }) => key === "Escape" && onClose()}>
       <header>
-        <h2><bdi>${entry && (nameOf(entry.path) || "Files")}</bdi></h2>
+        <h2><bdi>${entry ? nameOf(entry.path) || "Files" : "Details"}</bdi></h2>
         <${Tool} class="compact" icon="close" label="Close the details" onClick=${onClose} />
       </header>
-      ${entry && html`<${Sections} key=${entry.path} entry=${entry} />`}
+      ${entry ? html`<${Sections} key=${entry.path} entry=${entry} />` : html`<p class="hint">Select an item to see its details.</p>`}
     </aside>
   `;
 }

@@ -3,10 +3,13 @@
 import { dateText, sizeText } from "../common/format.js";
 import { useUpdate } from "../common/hooks.js";
 import { Icon } from "../common/icons.js";
+import { below } from "../common/menu.js";
 import { parentOf } from "../common/paths.js";
 import { html, useLayoutEffect, useRef } from "../common/preact.js";
 import { notifyError } from "../common/toasts.js";
-import { iconOf, isFolder, isPrivate } from "./kinds.js";
+import { dragSource, dropTarget } from "./dragging.js";
+import { isFolder, isPrivate, may } from "./kinds.js";
+import { positionIn, rememberPosition } from "./preferences.js";
 import { Thumbnail } from "./thumbnail.js";
 
 const ROW_HEIGHT = 44;
@@ -25,12 +28,15 @@ function Entry({ entry, isGrid, showsFolder }) {
     </span>
   `;
   const tick = html`<span class="tick" title="Select" />`;
-  if (isGrid) return html`${tick}<${Thumbnail} entry=${entry} />${name}`;
+  // An option cannot contain a button. The keyboard has the menu key, and a screen reader the toolbar.
+  const more = html`<span class="more" title="Actions"><${Icon} name="more" /></span>`;
+  if (isGrid) return html`${tick}<${Thumbnail} entry=${entry} />${name}${more}`;
   return html`
-    ${tick}<${Icon} name=${iconOf(entry)} />${name}
+    ${tick}<${Thumbnail} entry=${entry} />${name}
     <span class="owner">${entry.owner}</span>
     <span class="size">${isFolder(entry) ? "" : sizeText(entry.size)}</span>
     <time datetime=${entry.mtime} title=${dateText(entry.mtime, true)}>${dateText(entry.mtime)}</time>
+    ${more}
   `;
 }
 
@@ -48,13 +54,16 @@ function measure(box, count, isGrid) {
 /**
  * A list box of entries. `selection` maps paths to entries.
  * `shortcuts` maps keys to functions, which are called with the selection or else the active entry.
+ * `onMenu` is called with entries and a position, and with no entries for the listing itself.
  * `viewed` is the path in the viewer, which becomes the active entry.
  */
-export function Entries({ listing, isGrid, selection, onSelect, onOpen, shortcuts, viewed }) {
+export function Entries({ listing, isGrid, selection, onSelect, onOpen, onMenu, shortcuts, viewed }) {
   const box = useRef();
   const update = useUpdate();
   // The path keeps the active entry in place when others are added or removed.
   const cursor = useRef({ index: 0 }).current;
+  // The listing whose remembered position has been restored, or overruled by the user.
+  const settled = useRef();
   useLayoutEffect(() => {
     const observer = new ResizeObserver(update);
     observer.observe(box.current);
@@ -65,7 +74,14 @@ export function Entries({ listing, isGrid, selection, onSelect, onOpen, shortcut
     box.current.scrollTop = 0;
     update();
   }, [listing, listing.filter, listing.order]);
-  useLayoutEffect(() => void (listing.count && moveTo(active())), [isGrid]);
+  useLayoutEffect(() => {
+    if (settled.current === listing || listing.isLoading) return;
+    settled.current = listing;
+    const position = positionIn(listing);
+    if (position?.reveals) reveal(position.path);
+    else if (position && !box.current.scrollTop) restore(position);
+  });
+  useLayoutEffect(() => void (settled.current === listing && restore(positionIn(listing) ?? {})), [isGrid]);
   useLayoutEffect(() => void (viewed && listing.indexOf(viewed) >= 0 && moveTo(listing.indexOf(viewed))), [viewed]);
 
   const { count } = listing;
@@ -83,7 +99,40 @@ export function Entries({ listing, isGrid, selection, onSelect, onOpen, shortcut
     const wanted = Math.min(Math.max(layout.offset, top + layout.rowHeight - layout.clientHeight), top);
     Object.assign(cursor, { index, path: listing.at(index)?.path });
     box.current.scrollTop = wanted / layout.scale;
+    remember();
     update();
+  }
+
+  /** Record the first visible entry. Unlike a number of pixels, it also holds in another view or window size. */
+  function remember() {
+    if (settled.current !== listing || listing.filter || !box.current.clientHeight) return;
+    const layout = measure(box.current, listing.count, isGrid);
+    rememberPosition(listing, { first: (layout.offset / layout.rowHeight) * layout.columns, path: cursor.path });
+  }
+
+  function restore({ first = 0, path }) {
+    const layout = measure(box.current, listing.count, isGrid);
+    cursor.path = path;
+    box.current.scrollTop = Math.round(((first / layout.columns) * layout.rowHeight) / layout.scale);
+    update();
+  }
+
+  function reveal(path) {
+    const index = listing.indexOf(path);
+    if (index < 0) return;
+    moveTo(index);
+    onSelect(new Map([[path, listing.at(index)]]));
+  }
+
+  function openMenu(entry, at) {
+    onMenu(entry && selection.has(entry.path) ? [...selection.values()] : entry ? [entry] : [], at);
+  }
+
+  function onContextMenu(event) {
+    event.preventDefault();
+    const index = Number(event.target.closest(".entry")?.dataset.index ?? -1);
+    if (index >= 0) moveTo(index);
+    openMenu(index < 0 ? undefined : listing.at(index), { x: event.clientX, y: event.clientY });
   }
 
   function toggle(entry) {
@@ -101,7 +150,11 @@ export function Entries({ listing, isGrid, selection, onSelect, onOpen, shortcut
     if (event.shiftKey) selectBetween(active(), index);
     moveTo(index);
     if (event.shiftKey) return;
-    if (event.ctrlKey || event.metaKey || event.target.closest(".tick")) toggle(entry);
+    const more = event.target.closest(".more");
+    // On a touch screen, there is no other way to add to a selection with one tap.
+    const adds = event.ctrlKey || event.metaKey || (selection.size > 0 && event.pointerType === "touch");
+    if (more) openMenu(entry, below(more));
+    else if (adds || event.target.closest(".tick")) toggle(entry);
     else onOpen(entry);
   }
 
@@ -119,7 +172,10 @@ export function Entries({ listing, isGrid, selection, onSelect, onOpen, shortcut
     } else if (event.key === "Enter" && entry) onOpen(entry);
     else if (event.key === " " && entry) toggle(entry);
     else if (event.key === "a" && (event.ctrlKey || event.metaKey)) selectBetween(0, listing.count - 1);
-    else if (event.key === "Escape") onSelect(new Map());
+    else if (event.key === "ContextMenu" || (event.key === "F10" && event.shiftKey)) {
+      if (entry) moveTo(index);
+      openMenu(entry, below(box.current.querySelector(".active .more") ?? box.current.previousElementSibling));
+    } else if (event.key === "Escape") onSelect(new Map());
     else if (event.key in shortcuts && !event.ctrlKey && !event.metaKey) {
       shortcuts[event.key](selection.size ? [...selection.values()] : entry ? [entry] : []);
     } else return;
@@ -145,16 +201,18 @@ export function Entries({ listing, isGrid, selection, onSelect, onOpen, shortcut
       <div
         key=${entry.path} id="entry-${index}" class="entry ${index === activeIndex ? "active" : ""}" style=${style}
         role="option" aria-selected=${selection.has(entry.path)} aria-posinset=${index + 1} aria-setsize=${count}
-        onClick=${(event) => onClick(event, entry, index)}
+        data-index=${index} onClick=${(event) => onClick(event, entry, index)}
+        ...${dragSource(entry, selection)} ...${may("create", entry) && dropTarget(entry.path)}
       >
-        <${Entry} entry=${entry} isGrid=${isGrid} showsFolder=${Boolean(listing.search)} />
+        <${Entry} entry=${entry} isGrid=${isGrid} showsFolder=${!listing.isFolder} />
       </div>
     `);
   }
   return html`
     <div
       id="list" ref=${box} class=${isGrid ? "grid" : "rows"} tabindex="0" role="listbox" aria-label="Files"
-      aria-multiselectable="true" aria-activedescendant=${activeId} onScroll=${update} onKeyDown=${onKeyDown}
+      aria-multiselectable="true" aria-activedescendant=${activeId} onScroll=${() => (remember(), update())}
+      onKeyDown=${onKeyDown} onContextMenu=${onContextMenu}
     >
       <div style=${{ height: `${height}px` }}>${rows}</div>
     </div>

@@ -24,7 +24,6 @@ export function kindOf(entry) {
   return EXTENSIONS.find(([, pattern]) => pattern.test(entry.name))?.[0] ?? "file";
 }
 
-export const iconOf = (entry) => kindOf(entry).replace("pdf", "text");
 export const isFolder = (entry) => entry.type === "directory";
 export const isMarkdown = (entry) => typeOf(entry) === "text/markdown" || MARKDOWN.test(entry.name);
 

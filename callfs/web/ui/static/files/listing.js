@@ -1,19 +1,24 @@
-// The entries of a folder or the results of a search, kept up to date.
+// The entries of a folder, the results of a search or the recent files, kept up to date.
 //
 // A listing of up to MAX_HELD entries is held in memory and sorted. A longer one stays in the server's order. Only the
 // cursor of each page and a few recently used pages are kept, so its memory use does not depend on its length.
-// Sorting or filtering a long listing loads all of it.
+// Sorting or filtering a long listing loads all of it, so the remembered order applies only to a short one.
 
 import { get, urlOf } from "../common/api.js";
 import { isWithin, parentOf } from "../common/paths.js";
+import { matcher, searchQuery } from "../common/words.js";
 import { follow } from "./changes.js";
 import { isFolder } from "./kinds.js";
+import { order as preferredOrder } from "./preferences.js";
 
 const FIRST_PAGE_SIZE = 100;
 const PAGE_SIZE = 1000;
 const MAX_HELD = 5000;
 const MAX_CACHED_PAGES = 4;
+const RECENT_FILES = 100;
 const RETRY_MS = 3000;
+// Files that macOS and Windows create for themselves.
+const SYSTEM_FILE = /^(\.DS_Store|\._.+|Thumbs\.db|desktop\.ini)$/is;
 
 const byName = new Intl.Collator(undefined, { numeric: true, sensitivity: "base" });
 const ORDERS = {
@@ -22,18 +27,24 @@ const ORDERS = {
   mtime: (a, b) => (a.mtime < b.mtime ? -1 : a.mtime > b.mtime ? 1 : 0),
 };
 
-/** Turn the user's words into a name pattern. Text with wildcards is already one. */
-const patternOf = (text) => (/[*?]/.test(text) ? text : `*${text.replaceAll("[", "[[]")}*`);
+const isSystemFile = (entry) => !isFolder(entry) && SYSTEM_FILE.test(entry.name);
+
+/** Return a text that identifies the source of a listing. */
+export const keyOf = ({ folder, search, isRecent = false }) => JSON.stringify([folder, search, isRecent]);
 
 /** Emits "change" whenever its entries or its state change. */
 export class Listing extends EventTarget {
-  /** The listed folder, with its `actions`. */
+  /** The listed folder, with its `actions`. A search and the recent files have none. */
   directory;
   error;
   isLoading = true;
   /** The number of entries, before filtering. */
   total = 0;
-  /** `{by, descending}`, or undefined for the default. */
+  /** The number of system files, which `total` includes only if they are shown. */
+  systemCount = 0;
+  /** Whether the server has left out older recent files. */
+  isIncomplete = false;
+  /** The order that the user chose for this listing, such as "-mtime", or undefined for the default. */
   order;
   filter = "";
   /** The sorted and filtered entries, if all of them are in memory. */
@@ -47,16 +58,22 @@ export class Listing extends EventTarget {
   #scan = new AbortController();
   #life = new AbortController();
 
-  /** List a folder. With `search`, list the entries below it whose names match. */
-  constructor(folder, search) {
+  /** List a folder. With `search`, list the entries below it whose names match, and with `isRecent` its recent files. */
+  constructor({ folder, search, isRecent, showsSystemFiles }) {
     super();
-    this.folder = folder;
-    this.search = search;
+    Object.assign(this, { folder, search, isRecent, showsSystemFiles });
+    this.key = keyOf(this);
+    this.isFolder = !search && !isRecent;
+  }
+
+  /** The order of the entries, or undefined if it is the server's. */
+  get shownOrder() {
+    return this.order ?? (this.sorted && !this.isRecent ? preferredOrder.value : undefined);
   }
 
   /** Load the entries, and again after every change that affects them, until `stop` is called. */
   start() {
-    const isChild = (path) => path && (this.search || parentOf(path) === this.folder || isWithin(this.folder, path));
+    const isChild = (path) => path && (!this.isFolder || parentOf(path) === this.folder || isWithin(this.folder, path));
     follow(this.folder, (change) => isChild(change.path) || isChild(change.old_path), () => this.reload(), this.#life.signal);
   }
 
@@ -151,16 +168,18 @@ export class Listing extends EventTarget {
     const pages = [];
     let total = 0;
     let cursor;
-    // A search does not report the actions of the folder.
-    const listed = this.search && (await get(urlOf(this.folder, { actions: true, limit: 1 }, "directories"), signal));
+    let systemCount = 0;
     do {
-      const { items, next_cursor: next, actions = listed.actions } = await this.#fetch(cursor, signal);
+      const { items, next_cursor: next, actions, systemFiles, is_complete: isComplete } = await this.#fetch(cursor, signal);
       signal.throwIfAborted();
       const isKept = this.#wantsAll || total + items.length <= MAX_HELD;
       if (items.length) pages.push({ cursor, start: total, items: isKept ? items : undefined });
       total += items.length;
+      systemCount += systemFiles;
       cursor = next;
-      if ((showsProgress && !this.#wantsAll) || !cursor) this.#show(pages, total, { path: this.folder, type: "directory", actions }, !cursor);
+      if (!cursor) Object.assign(this, { systemCount, isIncomplete: isComplete === false });
+      const directory = this.isFolder ? { path: this.folder, type: "directory", actions } : undefined;
+      if ((showsProgress && !this.#wantsAll) || !cursor) this.#show(pages, total, directory, !cursor);
     } while (cursor);
   }
 
@@ -182,12 +201,12 @@ export class Listing extends EventTarget {
   }
 
   #sort() {
-    const { by, descending } = this.order ?? { by: "name" };
-    const text = this.filter.toLowerCase();
-    this.sorted = this.#pages
-      .flatMap((page) => page.items)
-      .filter((entry) => entry.name.toLowerCase().includes(text))
-      .sort((a, b) => isFolder(b) - isFolder(a) || (descending ? -1 : 1) * ORDERS[by](a, b));
+    const matches = matcher(this.filter);
+    this.sorted = this.#pages.flatMap((page) => page.items).filter((entry) => !this.filter || matches(entry.name));
+    const order = this.shownOrder;
+    if (!order) return;
+    const [compare, sign] = [ORDERS[order.replace("-", "")], order.startsWith("-") ? -1 : 1];
+    this.sorted.sort((a, b) => isFolder(b) - isFolder(a) || sign * compare(a, b) || ORDERS.name(a, b));
   }
 
   #pageOf(index) {
@@ -218,10 +237,14 @@ export class Listing extends EventTarget {
     return page.loading;
   }
 
-  #fetch(cursor, signal) {
+  async #fetch(cursor, signal) {
     const query = { actions: true, cursor, limit: cursor ? PAGE_SIZE : FIRST_PAGE_SIZE };
-    if (!this.search) return get(urlOf(this.folder, query, "directories"), signal);
-    return get(urlOf(this.folder, { ...query, name: patternOf(this.search) }, "search"), signal);
+    let url = urlOf(this.folder, query, "directories");
+    if (this.search) url = urlOf(this.folder, { ...query, ...searchQuery(this.search) }, "search");
+    else if (this.isRecent) url = urlOf(this.folder, { actions: true, limit: RECENT_FILES }, "recent");
+    const page = await get(url, signal);
+    const ordinary = page.items.filter((entry) => !isSystemFile(entry));
+    return { ...page, items: this.showsSystemFiles ? page.items : ordinary, systemFiles: page.items.length - ordinary.length };
   }
 
   #changed() {

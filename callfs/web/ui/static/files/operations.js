@@ -4,7 +4,7 @@ import { ApiError, call, createFolder, get, request, urlOf } from "../common/api
 import { confirm, showForm } from "../common/dialogs.js";
 import { countText, durationText } from "../common/format.js";
 import { Store } from "../common/hooks.js";
-import { join, nameOf, parentOf } from "../common/paths.js";
+import { commonParent, join, nameOf, parentOf } from "../common/paths.js";
 import { html } from "../common/preact.js";
 import { notify, notifyError } from "../common/toasts.js";
 import { Field } from "../common/widgets.js";
@@ -87,9 +87,10 @@ export function saveAs(url, name = "") {
   Object.assign(document.createElement("a"), { href: url, download: name }).click();
 }
 
-/** Download one file as it is, and anything else as a ZIP archive. All entries are within `folder`. */
-export async function download(entries, folder, isWholeFolder) {
+/** Download one file as it is, and anything else as a ZIP archive. */
+export async function download(entries, isWholeFolder) {
   const [first] = entries;
+  const folder = commonParent(entries.map(({ path }) => path));
   if (entries.length === 1) return saveAs(urlOf(first.path, isFolder(first) ? { archive: "zip" } : { download: true }));
   const entry = isWholeFolder ? undefined : entries.map(({ path }) => path.slice(join(folder, "").length));
   const url = urlOf(folder, { archive: "zip", entry });

@@ -1,9 +1,9 @@
 // The picture that stands for an entry.
 
 import { urlOf } from "../common/api.js";
-import { Icon } from "../common/icons.js";
 import { html, useLayoutEffect, useRef, useState } from "../common/preact.js";
-import { iconOf, kindOf, may } from "./kinds.js";
+import { FileIcon } from "./file-icon.js";
+import { kindOf, may } from "./kinds.js";
 
 const MAX_LOADING_IMAGES = 8;
 
@@ -36,5 +36,5 @@ export function Thumbnail({ entry }) {
     return () => waitingImages.delete(element);
   }, [src]);
   const picture = src && src !== failed && html`<img key=${src} ref=${image} alt="" onError=${() => setFailed(src)} />`;
-  return html`<span class="thumbnail">${picture || html`<${Icon} name=${iconOf(entry)} />`}</span>`;
+  return html`<span class="thumbnail">${picture || html`<${FileIcon} entry=${entry} />`}</span>`;
 }

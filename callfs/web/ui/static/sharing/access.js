@@ -4,8 +4,9 @@ import { call, get, urlOf } from "../common/api.js";
 import { confirm } from "../common/dialogs.js";
 import { dateText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
-import { html } from "../common/preact.js";
+import { html, useState } from "../common/preact.js";
 import { Action, Field, Form } from "../common/widgets.js";
+import { SubjectPicker, useSubjects } from "./picker.js";
 
 export const LEVELS = { none: "No access", read: "Can view", append: "Can view and add", write: "Can edit", manage: "Can manage" };
 const GRANTED_LEVELS = Object.entries(LEVELS).slice(1);
@@ -64,16 +65,22 @@ export function AccessList({ access, mayManage, mayWrite, onChanged }) {
 
 /** A form that grants a level on a folder to a user or group, or changes the level that they have. */
 export function GrantForm({ path, onChanged }) {
-  async function submit({ kind, name, level }, form) {
-    await setGrant(path, `${kind}:${name.trim()}`, level);
-    form.elements.name.value = "";
+  const subjects = useSubjects(path);
+  const [subject, setSubject] = useState({ name: "" });
+  async function submit({ level }) {
+    const name = subject.name.trim();
+    const kind = subject.kind ?? (subjects.groups.includes(name) && !subjects.users.includes(name) ? "group" : "user");
+    // The server's advice is for the command line.
+    await setGrant(path, `${kind}:${name}`, level).catch((error) => {
+      throw error.status === 400 && /^there is no|not a valid subject/.test(error.message) ? new Error(`There is no ${kind} named ${name}.`) : error;
+    });
+    setSubject({ name: "" });
     onChanged();
   }
   return html`
     <${Form} label="Grant access" submit=${submit}>
       <div class="field-row">
-        <${Field} label="Share with" name="kind" options=${[["user", "a user"], ["group", "a group"]]} />
-        <${Field} label="Name" name="name" required autocomplete="off" />
+        <${SubjectPicker} label="Add a person or group" subjects=${subjects} value=${subject} onChange=${setSubject} />
         <${Field} label="Access level" name="level" options=${GRANTED_LEVELS} />
       </div>
     <//>

@@ -1,12 +1,14 @@
 // Creates, lists and revokes share links.
 
+import { session } from "../account/session.js";
 import { call, urlOf } from "../common/api.js";
-import { confirm } from "../common/dialogs.js";
+import { confirm, showDialog } from "../common/dialogs.js";
 import { countText, dateText } from "../common/format.js";
 import { useTitle } from "../common/hooks.js";
 import { usePages } from "../common/pages.js";
 import { html, useState } from "../common/preact.js";
-import { Action, Copyable, Field, Form, Loaded, Table } from "../common/widgets.js";
+import { Action, Copyable, Empty, Field, Form, Loaded, Table } from "../common/widgets.js";
+import { order } from "../files/preferences.js";
 
 const UNLIMITED = 0;
 // Without write permission, a link has at most this many uses and lasts at most a day.
@@ -26,12 +28,27 @@ const SUMMARY = ["Your links", (link) => html`${purposeText(link)}<small>${usesT
 
 const useLinks = (all) => usePages((cursor) => urlOf("", { all, cursor, limit: 1000 }, "links"), "links", [all]);
 
+/** Return the address of a link. A gallery shows a folder in the order in which its owner sees it. */
+function addressOf(url, { type, kind }) {
+  if (type !== "directory" || kind !== "download" || order.value === "name") return url;
+  return `${url}?sort=${order.value.replace("-", "")}${order.value.startsWith("-") ? "&order=desc" : ""}`;
+}
+
+async function showAddress(link) {
+  const { url } = await call("POST", `links/${link.id}/address`);
+  showDialog(`Link to ${link.path}`, () => html`<${Copyable} label="Link address" text=${addressOf(url, link)} />`);
+}
+
 function LinkTable({ links, columns, onRevoked, empty }) {
   async function revoke(link) {
     const text = `The link to ${link.path ?? "this item"} stops working. This cannot be undone.`;
     if (await confirm("Revoke this link?", text, "Revoke", () => call("DELETE", `links/${link.id}`))) onRevoked();
   }
-  const all = [...columns, ["", (link) => html`<${Action} class="danger" run=${() => revoke(link)}>Revoke<//>`]];
+  const buttons = (link) => html`
+    ${link.path !== null && link.created_by === session.value.me?.user && html`<${Action} run=${() => showAddress(link)}>Copy link<//>`}
+    <${Action} class="danger" run=${() => revoke(link)}>Revoke<//>
+  `;
+  const all = [...columns, ["", buttons]];
   return html`<${Table} label="Links" columns=${all} rows=${links} keyOf=${(link) => link.id} empty=${empty} />`;
 }
 
@@ -41,7 +58,7 @@ export function LinkList({ all = false }) {
   const columns = [["Item", (link) => link.path ?? "Deleted or no longer accessible"]];
   if (all) columns.push(["Created by", (link) => link.created_by]);
   columns.push(["Allows", purposeText], ["Uses", usesText], ["Expires", expiryText]);
-  const empty = "No links. Select a file or folder, then choose Share.";
+  const empty = html`<${Empty} icon="link" title="No links">To send something to a person without an account, choose Share in its menu.<//>`;
   return html`
     <${Loaded} result=${result}>
       ${(links) => html`<${LinkTable} links=${links} columns=${columns} onRevoked=${result.reload} empty=${empty} />`}
@@ -66,7 +83,8 @@ export function EntryLinks({ entry, onChanged }) {
 
   async function create({ kind = "download", lifetime, count, password }) {
     const terms = { path: entry.path, kind, expiry_seconds: Number(lifetime), max_uses: Number(count) };
-    setCreated(await call("POST", "links/generate", password ? { ...terms, password } : terms));
+    const { url } = await call("POST", "links/generate", password ? { ...terms, password } : terms);
+    setCreated(addressOf(url, { type: entry.type, kind }));
     result.reload();
     onChanged();
   }
@@ -79,8 +97,8 @@ export function EntryLinks({ entry, onChanged }) {
     <h3>Link</h3>
     ${created
       ? html`
-          <${Copyable} label="Link address" text=${created.url} />
-          <p class="hint" role="status">Link created. Copy it now, because it cannot be shown again.</p>
+          <${Copyable} label="Link address" text=${created} />
+          <p class="hint" role="status">Link created. You can copy it again here or under Links.</p>
         `
       : html`
           <${Form} label="Create link" submit=${create}>

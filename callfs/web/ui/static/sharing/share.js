@@ -24,9 +24,9 @@ function People({ entry, result }) {
     const isPrivate = access.private.some((each) => each.path === entry.path);
     const canChangeMode = entry.path !== "/" && may("write", entry) && (access.owner === access.user || access.level === "manage");
     return html`
+      ${canGrant && html`<${GrantForm} path=${entry.path} onChanged=${onChanged} />`}
       <${AccessList} access=${access} mayManage=${canGrant} mayWrite=${may("write", entry)} onChanged=${onChanged} />
       ${canChangeMode && html`<${Action} run=${() => setPrivate(!isPrivate)}>${isPrivate ? "Stop being private" : "Make private"}<//>`}
-      ${canGrant && html`<${GrantForm} path=${entry.path} onChanged=${onChanged} />`}
       ${!isFolder(entry) && html`<p class="hint">To share a file with a user or group, share its folder.</p>`}
     `;
   }

@@ -1,23 +1,15 @@
 // The folders that are shared with the user.
 
-import { get } from "../common/api.js";
-import { useLoad, useTitle } from "../common/hooks.js";
+import { useTitle } from "../common/hooks.js";
 import { html } from "../common/preact.js";
-import { hrefOf } from "../common/router.js";
-import { Loaded, Table } from "../common/widgets.js";
-import { LEVELS } from "./access.js";
+import { Empty, Loaded } from "../common/widgets.js";
+import { FolderCards } from "../files/places.js";
 
-const COLUMNS = [
-  ["Folder", ({ path }) => html`<a href=${hrefOf(path)}>${path}</a>`],
-  ["Owner", ({ owner }) => owner],
-  ["Your access", ({ level }) => LEVELS[level]],
-];
-
-export function SharedPage() {
+export function SharedPage({ me, places }) {
   useTitle("Shared with you");
-  const result = useLoad((signal) => get("shared", signal));
-  const table = ({ items }) => html`
-    <${Table} label="Shared folders" columns=${COLUMNS} rows=${items} keyOf=${({ path }) => path} empty="No folders are shared with you." />
-  `;
-  return html`<div class="page"><h1>Shared with you</h1><${Loaded} result=${result}>${table}<//></div>`;
+  const content = (folders) =>
+    folders.length
+      ? html`<${FolderCards} folders=${folders} me=${me} />`
+      : html`<${Empty} icon="people" title="No folders are shared with you">A folder appears here when someone shares it with you or your group.<//>`;
+  return html`<div class="page"><h1>Shared with you</h1><${Loaded} result=${places.result}>${content}<//></div>`;
 }

@@ -4,11 +4,12 @@ import { countText, durationText, numberText, sizeText } from "../common/format.
 import { Store, useEvent } from "../common/hooks.js";
 import { html, useRef, useState } from "../common/preact.js";
 import { notifyError } from "../common/toasts.js";
-import { Tool } from "../common/widgets.js";
+import { ReplaceWarning } from "../files/conflicts.js";
 import { filesOf, Uploads } from "./queue.js";
 import { discard, matches, unfinished } from "./sending.js";
 
 const MAX_SHOWN_PROBLEMS = 20;
+const MAX_SHOWN_CONFLICTS = 3;
 const progress = new Store();
 const update = () => progress.set();
 
@@ -18,7 +19,7 @@ addEventListener("beforeunload", (event) => uploads.busy && event.preventDefault
 
 const upload = (files, folder) => uploads.addAll(files, folder).catch(notifyError);
 
-/** A hidden file input, and the button that opens it. `button` is called with the click handler. */
+/** A hidden file input, and optionally the button that opens it. `button` is called with the click handler. */
 function Picker({ id, onFiles, button, ...attributes }) {
   const input = useRef();
   function onChange({ target }) {
@@ -26,23 +27,25 @@ function Picker({ id, onFiles, button, ...attributes }) {
     target.value = "";
   }
   return html`
-    ${button(() => input.current.click())}
+    ${button?.(() => input.current.click())}
     <input id=${id} ref=${input} type="file" multiple hidden onChange=${onChange} ...${attributes} />
   `;
 }
 
-export function UploadButtons({ folder }) {
+export const pickFiles = () => document.getElementById("pick-files").click();
+export const pickFolder = () => document.getElementById("pick-folder").click();
+
+/** The inputs behind `pickFiles` and `pickFolder`, and the drop zone. */
+export function UploadInputs({ folder, isEnabled }) {
   const onFiles = (files) => upload(files.map((file) => ({ file, path: `/${file.webkitRelativePath || file.name}` })), folder);
-  const files = (open) => html`<${Tool} class="main" icon="upload" label="Upload files" onClick=${open} />`;
-  const tree = (open) => html`<${Tool} icon="uploadFolder" label="Upload a folder" onClick=${open} />`;
   return html`
-    <${Picker} id="pick-files" onFiles=${onFiles} button=${files} />
-    <${Picker} id="pick-folder" onFiles=${onFiles} button=${tree} webkitdirectory />
+    ${isEnabled && html`<${Picker} id="pick-files" onFiles=${onFiles} /><${Picker} id="pick-folder" onFiles=${onFiles} webkitdirectory />`}
+    <${DropZone} folder=${folder} isEnabled=${isEnabled} />
   `;
 }
 
 /** Uploads the files that are dropped anywhere on the page. */
-export function DropZone({ folder, isEnabled }) {
+function DropZone({ folder, isEnabled }) {
   const [depth, setDepth] = useState(0);
   const forFiles = (job) => (event) => {
     if (!event.dataTransfer?.types.includes("Files")) return;
@@ -79,19 +82,25 @@ const Interrupted = ({ saved }) => html`
 const Conflicts = ({ conflicts }) => html`
   <li>
     <p>${conflicts.length === 1 ? `${conflicts[0].path} already exists.` : `${countText(conflicts.length, "file")} already exist.`}</p>
-    <button onClick=${() => uploads.replaceConflicts()}>Replace</button>
+    ${conflicts.length > 1 && conflicts.slice(0, MAX_SHOWN_CONFLICTS).map(({ path }) => html`<small class="hint">${path}</small>`)}
+    ${conflicts.length > MAX_SHOWN_CONFLICTS && html`<small class="hint">and ${numberText(conflicts.length - MAX_SHOWN_CONFLICTS)} more</small>`}
+    <${ReplaceWarning} paths=${conflicts.map(({ path }) => path)} />
+    <button class="main" onClick=${() => uploads.resolveConflicts({ keepsBoth: true })}>Keep both</button>
+    <button class="danger" onClick=${() => uploads.resolveConflicts({ replace: true })}>Replace</button>
     <button onClick=${() => uploads.skipConflicts()}>Skip</button>
   </li>
 `;
 
-function stateOf({ busy, paused, offline, total, failed }) {
+function stateOf({ busy, paused, offline, total, failed, conflicts, skipped }) {
   if (busy) return paused ? "Paused" : offline ? "Waiting for the connection…" : `Uploading ${countText(total.files, "file")}`;
   if (failed.length) return `${countText(failed.length, "upload")} failed`;
+  if (conflicts.length) return `${countText(conflicts.length, "file")} not uploaded yet`;
+  if (skipped) return `${countText(skipped, "file")} skipped`;
   return total.files ? "Uploads finished" : "Unfinished uploads";
 }
 
-function detailOf({ busy, paused, offline, total, done, sent, speed }) {
-  const parts = [`${numberText(done.files)} of ${numberText(total.files)}`, `${sizeText(sent)} of ${sizeText(total.bytes)}`];
+function detailOf({ busy, paused, offline, total, stored, sent, speed }) {
+  const parts = [`${numberText(stored.files)} of ${numberText(total.files)}`, `${sizeText(busy ? sent : stored.bytes)} of ${sizeText(total.bytes)}`];
   if (busy && !paused && !offline && speed) parts.push(`${sizeText(speed)}/s, ${durationText((total.bytes - sent) / speed)} left`);
   return parts.join(" · ");
 }
@@ -111,10 +120,11 @@ export function UploadPanel() {
       <header>
         <strong role="status">${stateOf(uploads)}</strong>
         ${busy && html`<button onClick=${() => (paused ? uploads.resume() : uploads.pause())}>${paused ? "Resume" : "Pause"}</button>`}
+        ${!busy && failed.length > 0 && html`<button onClick=${() => uploads.retryFailed()}>Retry</button>`}
         <button onClick=${close}>${busy ? "Cancel" : "Close"}</button>
       </header>
       ${total.files > 0 && html`
-        <progress max="1" value=${busy ? sent / Math.max(total.bytes, 1) : 1} aria-label="All uploads" />
+        <progress max="1" value=${busy ? sent / Math.max(total.bytes, 1) : uploads.stored.files / total.files} aria-label="All uploads" />
         <p class="hint">${detailOf(uploads)}</p>
       `}
       <ul>

@@ -2,6 +2,7 @@
 
 import { createFolder, ifPrivate } from "../common/api.js";
 import { join } from "../common/paths.js";
+import { MAX_NUMBER, numbered } from "../files/conflicts.js";
 import { Destination } from "./destination.js";
 import { discardItem, FileExists, isResumable, send } from "./sending.js";
 
@@ -12,6 +13,10 @@ const isOutage = ({ status }) => !status || [401, 429, 502, 503, 504].includes(s
 // Another request won a race, or the file is locked. A resumable upload also gets 423 until it is published.
 const isContention = ({ status, code }) => code === "CONFLICT" || status === 423;
 const MAX_CONTENDED_ATTEMPTS = 5;
+// tus also reports an outage as 423, and publishing takes longer for a larger file. Failing loses no progress.
+const MAX_RESUMABLE_ATTEMPTS = 8;
+const BYTES_PER_ATTEMPT = 500_000_000;
+const maxAttempts = (item) => (isResumable(item) ? MAX_RESUMABLE_ATTEMPTS + item.file.size / BYTES_PER_ATTEMPT : MAX_CONTENDED_ATTEMPTS);
 const SPEED_WINDOW_MS = 5000;
 
 /** Yield each dropped file as `{file, path}`. An empty folder has only a `path`. */
@@ -38,6 +43,19 @@ async function* filesBelow(entry, folder) {
   if (empty) yield { path };
 }
 
+function count(totals, { file }, sign = 1) {
+  totals.files += sign;
+  totals.bytes += sign * (file?.size ?? 0);
+}
+
+/** Give a file that is to be kept beside an existing one the next numbered name. Return false if none is left. */
+function renumber(item) {
+  item.original ??= item.path;
+  item.number = (item.number ?? 1) + 1;
+  Object.assign(item, { path: numbered(item.original, item.number), tried: false });
+  return item.number <= MAX_NUMBER;
+}
+
 export class Uploads {
   /** `changed` is called when the state changes. */
   constructor(changed) {
@@ -52,7 +70,10 @@ export class Uploads {
     this.conflicts = [];
     this.failed = [];
     this.total = { files: 0, bytes: 0 };
+    // `done` includes the files that failed or were refused, and `stored` does not.
     this.done = { files: 0, bytes: 0 };
+    this.stored = { files: 0, bytes: 0 };
+    this.skipped = 0;
     this.offline = false;
     this.paused = false;
     this.samples = [];
@@ -85,25 +106,32 @@ export class Uploads {
   /** Queue a file, or a folder if `file` is undefined. The `destination` supplies `privateFolder` if that is not known. */
   add({ path, file, destination, privateFolder, replace = false }) {
     this.waiting.push({ path, file, destination, privateFolder, replace, sent: 0 });
-    this.total.files += 1;
-    this.total.bytes += file?.size ?? 0;
+    count(this.total, { file });
     this.next();
   }
 
-  /** Overwrite the files that already existed. */
-  replaceConflicts() {
-    const conflicts = this.conflicts;
-    this.conflicts = [];
-    for (const item of conflicts) {
-      this.total.files -= 1;
-      this.total.bytes -= item.file.size;
-      this.add({ ...item, replace: true });
-    }
+  /** Queue the files that already existed again, with `replace` or `keepsBoth`. */
+  resolveConflicts(choice) {
+    const items = this.conflicts.splice(0);
+    if (choice.keepsBoth) items.forEach(renumber);
+    this.requeue(items, choice);
   }
 
   skipConflicts() {
-    this.conflicts = [];
+    this.skipped += this.conflicts.splice(0).length;
     this.changed();
+  }
+
+  retryFailed() {
+    this.requeue(this.failed.splice(0));
+  }
+
+  requeue(items, changes) {
+    for (const item of items) {
+      count(this.done, item, -1);
+      this.waiting.push({ ...item, ...changes });
+    }
+    this.next();
   }
 
   cancel() {
@@ -164,8 +192,11 @@ export class Uploads {
   async run(item, signal) {
     let wait = 500;
     let contended = 0;
-    const isTransient = (error) =>
-      isOutage(error) || (isContention(error) && (isResumable(item) || ++contended < MAX_CONTENDED_ATTEMPTS));
+    let confirmed = 0;
+    function isTransient(error) {
+      if (item.confirmed > confirmed) [confirmed, contended] = [item.confirmed, 0];
+      return isOutage(error) || (isContention(error) && ++contended < maxAttempts(item));
+    }
     while (!signal.aborted) {
       try {
         item.privateFolder ??= await item.destination?.privateAbove(item.path);
@@ -173,10 +204,12 @@ export class Uploads {
         await (item.file ? send(item) : createFolder(item.path, ifPrivate(item.privateFolder)));
         if (signal.aborted) return;
         this.offline = false;
+        count(this.stored, item);
       } catch (error) {
         if (signal.aborted) return;
-        if (error instanceof FileExists) this.conflicts.push(item);
-        else if (!isTransient(error)) this.failed.push({ ...item, error });
+        if (error instanceof FileExists && item.keepsBoth && renumber(item)) continue;
+        if (error instanceof FileExists) this.conflicts.push({ ...item, sent: 0, tried: false });
+        else if (!isTransient(error)) this.failed.push({ ...item, sent: 0, error });
         else {
           this.offline = !error.status || error.status > 423;
           this.changed();
@@ -186,8 +219,7 @@ export class Uploads {
         }
       }
       // Count the item as done even if it failed, so that the bar tracks the rest.
-      this.done.files += 1;
-      this.done.bytes += item.file?.size ?? 0;
+      count(this.done, item);
       item.sent = 0;
       return;
     }

@@ -3,6 +3,7 @@
 
 import { session } from "../account/session.js";
 import { ApiError, authorization, credential, etagOf, failure, ifPrivate, request, urlOf } from "../common/api.js";
+import { nameOf } from "../common/paths.js";
 
 // Small enough for proxies that buffer whole requests.
 const CHUNK_BYTES = 32 * 1024 * 1024;
@@ -16,8 +17,8 @@ const allSaved = () => JSON.parse(localStorage.getItem(STORAGE_KEY) ?? "[]").fil
 export const unfinished = () => allSaved().filter(({ user }) => user === session.value.me?.user);
 
 /** Return whether a file matches a saved upload. */
-export const matches = (file, { path, size, time }) =>
-  path.endsWith(`/${file.name}`) && file.size === size && file.lastModified === time;
+export const matches = (file, { path, name = nameOf(path), size, time }) =>
+  file.name === name && file.size === size && file.lastModified === time;
 
 function updateSaved(change) {
   const saved = change(allSaved());
@@ -39,7 +40,7 @@ export const discardItem = (item) => isResumable(item) && discard(findSaved(item
 
 export class FileExists extends Error {}
 
-/** Upload a file. `item.sent` tracks the progress, and `item.stop` aborts it. */
+/** Upload a file. `item.sent` tracks the progress, `item.confirmed` the part that the server has, and `item.stop` aborts it. */
 export async function send(item) {
   try {
     if (item.file.size <= LARGE_BYTES || !(await sendInChunks(item))) await sendWhole(item);
@@ -94,7 +95,7 @@ async function sendInChunks(item) {
     const headers = { "Content-Type": "application/offset+octet-stream", "Upload-Offset": start };
     try {
       const done = await transmit(item, "PATCH", url, headers, start, file.slice(start, start + CHUNK_BYTES));
-      item.sent = Number(done.getResponseHeader("Upload-Offset"));
+      item.sent = item.confirmed = Number(done.getResponseHeader("Upload-Offset"));
     } catch (error) {
       // The rejection is permanent.
       if ([400, 403, 404, 412, 413].includes(error.status)) removeSaved(url);
@@ -114,7 +115,7 @@ async function createUpload({ file, path, privateFolder, replace, stop }) {
   const headers = { ...ifPrivate(privateFolder), "Upload-Length": file.size, "Upload-Metadata": encoded.join() };
   const response = await request("POST", urlOf("", {}, "uploads"), { headers, signal: stop.signal });
   const url = new URL(response.headers.get("Location"), document.baseURI).href;
-  const upload = { url, user, path, privateFolder, size: file.size, time: file.lastModified, began: Date.now() };
+  const upload = { url, user, path, privateFolder, name: file.name, size: file.size, time: file.lastModified, began: Date.now() };
   updateSaved((all) => [...all, upload]);
   return url;
 }

@@ -1,0 +1,73 @@
+// A text field that suggests users and groups.
+
+import { get, urlOf } from "../common/api.js";
+import { useLoad } from "../common/hooks.js";
+import { Icon } from "../common/icons.js";
+import { html, useId, useLayoutEffect, useState } from "../common/preact.js";
+import { matcher } from "../common/words.js";
+
+const MAX_SUGGESTIONS = 8;
+
+/** Return `{users, groups}`, the names that the server suggests for a grant on a folder. */
+export const useSubjects = (path) => useLoad((signal) => get(urlOf(path, {}, "subjects"), signal), [path]).data ?? { users: [], groups: [] };
+
+/** Return the subjects that match a text. Not everybody is suggested, so the text itself is offered too. */
+function suggest({ users, groups }, text) {
+  const matches = matcher(text);
+  const known = [...groups.map((name) => ({ kind: "group", name })), ...users.map((name) => ({ kind: "user", name }))];
+  const found = known.filter(({ name }) => !text || matches(name)).sort((a, b) => (b.name === text) - (a.name === text));
+  const typed = !text || found[0]?.name === text ? [] : ["user", "group"].map((kind) => ({ kind, name: text, isTyped: true }));
+  return [...found.slice(0, MAX_SUGGESTIONS), ...typed];
+}
+
+/**
+ * A combo box. `value` is `{name}` while the user types, and `{name, kind}` once they have chosen.
+ * `kind` is "user" or "group".
+ */
+export function SubjectPicker({ label, subjects, value, onChange }) {
+  const id = useId();
+  const [isOpen, setOpen] = useState(false);
+  const [active, setActive] = useState(0);
+  const options = suggest(subjects, value.name.trim());
+  const isExpanded = isOpen && options.length > 0;
+  useLayoutEffect(() => void (isExpanded && document.getElementById(`${id}-list`).scrollIntoView({ block: "nearest" })), [isExpanded]);
+  function choose({ kind, name }) {
+    onChange({ kind, name });
+    setOpen(false);
+  }
+  function onInput({ target }) {
+    onChange({ name: target.value });
+    setActive(0);
+    setOpen(true);
+  }
+  function onKeyDown(event) {
+    const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
+    if (step && !isExpanded) setOpen(true);
+    else if (step) setActive((active + step + options.length) % options.length);
+    else if (event.key === "Enter" && isExpanded) choose(options[active] ?? options[0]);
+    else if (event.key === "Escape" && isExpanded) setOpen(false);
+    else return;
+    event.preventDefault();
+  }
+  const option = (each, index) => html`
+    <li id="${id}-${index}" role="option" aria-selected=${index === active} onClick=${() => choose(each)}>
+      <${Icon} name=${each.kind === "group" ? "people" : "user"} />
+      ${each.isTyped ? html`<span class="hint">The ${each.kind} “<bdi>${each.name}</bdi>”</span>` : html`<bdi>${each.name}</bdi>${each.kind === "group" && html` <small class="hint">group</small>`}`}
+    </li>
+  `;
+  // Pressing on a suggestion must not take the focus from the field, which would close the list before the click.
+  return html`
+    <div class="field picker">
+      <label for=${id}>${label}</label>
+      <input
+        id=${id} role="combobox" aria-autocomplete="list" aria-expanded=${isExpanded} aria-controls="${id}-list"
+        aria-activedescendant=${isExpanded ? `${id}-${active}` : undefined} value=${value.name} required
+        placeholder="Name" autocomplete="off" autocapitalize="none" spellcheck=${false}
+        onInput=${onInput} onKeyDown=${onKeyDown} onClick=${() => setOpen(true)} onBlur=${() => setOpen(false)}
+      />
+      <ul id="${id}-list" role="listbox" aria-label="Suggestions" hidden=${!isExpanded} onMouseDown=${(event) => event.preventDefault()}>
+        ${isExpanded && options.map(option)}
+      </ul>
+    </div>
+  `;
+}
