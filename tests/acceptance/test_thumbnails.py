@@ -13,7 +13,7 @@ from PIL import ExifTags, Image, ImageCms, ImageOps
 
 from callfs.fs.thumbnails.cache import FILE_NAME
 from tests.support.cluster import running_cluster
-from tests.support.images import decoded, encoded, photo, plain
+from tests.support.images import HEIC, decoded, encoded, photo, plain
 from tests.support.s3 import shared_server
 from tests.support.waiting import eventually
 
@@ -84,6 +84,48 @@ class TestImages:
             for corner in ((9, 9), (-9, 9), (9, -9), (-9, -9)):
                 assert is_near(image.getpixel(corner), expected.getpixel(corner))
 
+    def test_heic(self, alice, home):
+        path = alice.stored(f"{home}/picture", HEIC)
+        image = thumbnail(alice, path)
+        assert image.size == (64, 128)
+        assert is_near(image.getpixel((9, 9)), (215, 93, 31))
+        assert is_near(image.getpixel((9, -9)), (0, 0, 255))
+        assert b"SECRET" in HEIC
+        assert b"SECRET" not in alice.get(path, "thumbnail=320").body
+
+    @pytest.mark.parametrize(("transfer", "white"), [(16, 148), (18, 191)], ids=["PQ", "HLG"])
+    def test_hdr_is_not_gray(self, alice, home, transfer, white):
+        source = Image.new("RGBA", (64, 64), (white, white, white))
+        source.paste((white, white * 2 // 3, white * 2 // 3), (0, 0, 32, 32))
+        source.paste((0, 0, 0, 0), (32, 32, 64, 64))
+        data = encoded(source, "AVIF")
+        start = data.index(b"colrnclx") + 8
+        data = data[:start] + struct.pack(">HH", 9, transfer) + data[start + 4 :]
+        image = thumbnail(alice, alice.stored(f"{home}/picture", data))
+        assert is_near(image.getpixel((-9, 9)), (235, 235, 235, 255))
+        red, green, _, _ = image.getpixel((9, 9))
+        assert (red > 225, green < 130, image.getpixel((-9, -9))[3]) == (True, True, 0)
+
+    def test_a_square_is_the_middle_at_full_sharpness(self, alice, home):
+        panorama = Image.new("RGB", (6000, 1000), "blue")
+        panorama.paste("red", (2500, 0, 3500, 1000))
+        path = alice.stored(f"{home}/panorama", encoded(panorama))
+        assert thumbnail(alice, path).size == (320, 53)
+        image = thumbnail(alice, path, "square")
+        assert image.size == (320, 320)
+        assert all(is_near(image.getpixel(corner), (255, 0, 0)) for corner in ((9, 9), (-9, -9)))
+        assert thumbnail(alice, alice.stored(f"{home}/strip", plain((50, 900))), "square").size == (50, 320)
+
+    def test_a_truncated_jpeg_is_shown_as_far_as_it_goes(self, alice, home):
+        whole = photo(size=(800, 600))
+        expected = thumbnail(alice, alice.stored(f"{home}/whole", whole)).getpixel((9, 9))
+        for length in (-2, 50_000):
+            assert thumbnail(alice, alice.stored(f"{home}/part", whole[:length])).getpixel((9, 9)) == expected
+
+    def test_a_large_scan(self, alice, home):
+        scan = encoded(Image.new("1", (9921, 14_031), 1), "PNG")
+        assert thumbnail(alice, alice.stored(f"{home}/scan", scan)).size == (226, 320)
+
     def test_transparency(self, alice, home):
         source = Image.new("RGBA", (640, 640), (0, 0, 0, 0))
         source.paste("red", (0, 0, 320, 640))
@@ -118,9 +160,10 @@ class TestImages:
             (lambda: b"", "not a JPEG"),
             (lambda: b"%!PS-Adobe-3.0 EPSF-3.0\n%%BoundingBox: 0 0 9 9\n", "not a JPEG"),
             (lambda: plain(kind="TIFF"), "not a JPEG"),
-            (lambda: photo(size=(800, 600))[:50_000], "damaged"),
+            (lambda: photo(size=(800, 600))[:100], "damaged"),
+            (lambda: HEIC[:300], "damaged"),
             (lambda: b"GIF89a", "damaged"),
-            (lambda: png_header(9000, 9000), "too many pixels"),
+            (lambda: png_header(13_000, 13_000), "too many pixels"),
             (lambda: png_header(1 << 30, 1 << 30), "too many pixels"),
             (lambda: plain().ljust((64 << 20) + 1), "larger than 64 MiB"),
         ],
@@ -272,6 +315,7 @@ def assert_decoder_is_restricted(daemon):
     assert os.getpriority(os.PRIO_PROCESS, pid) == min(19, os.getpriority(os.PRIO_PROCESS, daemon.pid) + 10)
     assert "/PIL/" in (process / "maps").read_text()
     assert "/PIL/" not in Path(f"/proc/{daemon.pid}/maps").read_text()
+    assert "libheif" not in Path(f"/proc/{daemon.pid}/maps").read_text()
 
 
 class TestDecoder:

@@ -33,13 +33,15 @@ TIMEOUT_SECONDS = 120.0
 
 _PROGRAM = Path(__file__).with_name("decoder_main.py")
 _LOADER = "import runpy, sys; sys.path[:] = sys.argv[2:]; runpy.run_path(sys.argv[1], run_name='__main__')"
-_HEADER = struct.Struct("<II")
+_REQUEST, _REPLY = struct.Struct("<III"), struct.Struct("<II")
 _REFUSED = 0
 _NICENESS = 10
 _CONTENT_TYPES = {1: "image/jpeg", 2: "image/webp"}
 _MAX_REPLY_BYTES = 16 << 20
 _CHUNK_BYTES = 256 * 1024
-_SIGNATURE = re.compile(rb"\xff\xd8\xff|\x89PNG|GIF8|BM|RIFF....WEBP|....ftyp(avi[fs]|m[is]f1)", re.DOTALL)
+_SIGNATURE = re.compile(
+    rb"\xff\xd8\xff|\x89PNG|GIF8|BM|RIFF....WEBP|....ftyp(avi[fs]|m[is]f1|he[iv][cxms])", re.DOTALL
+)
 _CAUSED_BY_IMAGE = {
     -signal.SIGPROF: "the image takes too long to decode",
     **dict.fromkeys((-signal.SIGSEGV, -signal.SIGBUS, -signal.SIGABRT, -signal.SIGFPE), "the image is damaged"),
@@ -80,8 +82,8 @@ class _Process:
     def receive(self) -> Result:
         """Wait for the result of an image."""
         with self.socket.makefile("rb") as replies:
-            header = replies.read(_HEADER.size)
-            kind, length = _HEADER.unpack(header) if len(header) == _HEADER.size else (0, -1)
+            header = replies.read(_REPLY.size)
+            kind, length = _REPLY.unpack(header) if len(header) == _REPLY.size else (0, -1)
             if not 0 <= length <= _MAX_REPLY_BYTES:
                 raise ConnectionError((header + replies.read(4096)).decode(errors="replace") or "no reply")
             data = replies.read(length)
@@ -113,33 +115,34 @@ class Decoder:
         self._process: _Process | None = None
         self._idle_timer: IDelayedCall | None = None
 
-    async def render(self, source: IBlobReader, size: int, yields: bool = True) -> Result:
+    async def render(self, source: IBlobReader, size: int, is_cropped: bool = False, yields: bool = True) -> Result:
         """
         Return a thumbnail of a file's content. Raises the errors of the reader.
 
+        :param is_cropped: see :class:`callfs.fs.thumbnails.types.Order`.
         :param yields: see :class:`_Process`. It applies if a process has to be started.
         """
         chunk = await _read_chunk(source, 0)
         if not _SIGNATURE.match(chunk):
-            return NoThumbnail("unsupported", "the file is not a JPEG, PNG, GIF, WebP, AVIF or BMP image")
+            return NoThumbnail("unsupported", "the file is not a JPEG, PNG, GIF, WebP, AVIF, HEIC or BMP image")
         self._cancel_idle_timer()
         is_reused = self._process is not None
         try:
             if self._process is None:
                 self._process = await self._threads.run(_Process, yields)
             process = self._process
-            await self._threads.run(process.socket.sendall, _HEADER.pack(size, source.size) + chunk)
+            await self._threads.run(process.socket.sendall, _REQUEST.pack(size, is_cropped, source.size) + chunk)
             for offset in range(_CHUNK_BYTES, source.size, _CHUNK_BYTES):
                 await self._threads.run(process.socket.sendall, await _read_chunk(source, offset))
             result = await self._threads.run(process.receive)
         except OSError as error:
             if isinstance(error, TimeoutError) and self._process is not None and self._process.yields:
                 self.stop()
-                return await self.render(source, size, yields=False)
+                return await self.render(source, size, is_cropped, yields=False)
             status = await self.stop()
             if is_reused and isinstance(error, ConnectionError) and status != -signal.SIGPROF:
                 # The process may have been killed while it was idle, or corrupted by an earlier image.
-                return await self.render(source, size)
+                return await self.render(source, size, is_cropped)
             return _failure(status, error)
         except BaseException:
             self.stop()  # the process is waiting for the rest of the image

@@ -1,31 +1,35 @@
 """
 The program of a decoder process, which converts untrusted images to thumbnails. The server never imports it.
 
-Standard input is a socket. Each message starts with two little-endian 32-bit integers, the second of which is the
-length of the data that follows. A request has the thumbnail's size and the image. A reply has 1 and a JPEG image, 2
-and a WebP image, 0 and the reason why the image is refused, or 3 and an error that is not the image's fault.
+Standard input is a socket. Each message starts with little-endian 32-bit integers, the last of which is the length
+of the data that follows. A request has the thumbnail's size, 1 to crop it or 0, and the image. A reply has 1 and a
+JPEG image, 2 and a WebP image, 0 and the reason why the image is refused, or 3 and an error that is not the image's
+fault.
 """
 
 from __future__ import annotations
 
 import importlib
 import io
+import math
 import os
 import resource
 import signal
 import struct
 import warnings
 from contextlib import suppress
+from functools import cache
 
-from PIL import AvifImagePlugin, ExifTags, Image, ImageCms
+import pi_heif
+from PIL import AvifImagePlugin, ExifTags, Image, ImageCms, ImageFilter
 
-FORMATS = ("JPEG", "PNG", "GIF", "WEBP", "AVIF", "BMP")
-MAX_PIXELS = 64_000_000
-"""The maximum number of pixels to decode. A JPEG image can have more, because it is decoded at a smaller scale."""
+FORMATS = ("JPEG", "PNG", "GIF", "WEBP", "AVIF", "HEIF", "BMP")
+MAX_PIXELS = 150_000_000
+"""The most pixels to decode: an A4 page at 1200 dpi. JPEG can have more, as it is decoded at a smaller scale."""
 MAX_MEMORY_BYTES = 1 << 30
 MAX_CPU_SECONDS = 10
 
-_HEADER = struct.Struct("<II")
+_REQUEST, _REPLY = struct.Struct("<III"), struct.Struct("<II")
 _REFUSED, _JPEG, _WEBP, _FAILED = range(4)
 _QUALITY = 82
 _LAZY_IMPORTS = ("copy", *(f"PIL.{name}ImagePlugin" for name in ("Mpo", "WebP", "Tiff")))
@@ -41,6 +45,21 @@ _TURNS: dict[object, Image.Transpose] = {
 }
 """The correction for each EXIF orientation. ``exif_transpose`` also rewrites the EXIF data, which often fails."""
 _SRGB = ImageCms.createProfile("sRGB")
+_JPEG_START, _JPEG_END = b"\xff\xd8", b"\xff\xd9"
+
+# HEIF and AVIF can name their color space by the code points of ITU-T H.273 instead of by an ICC profile.
+_BT_709, _BT_2020, _DISPLAY_P3 = 1, 9, 12
+_PQ, _HLG = 16, 18
+_TO_SRGB = {
+    _BT_709: ((1.0, 0.0, 0.0), (0.0, 1.0, 0.0), (0.0, 0.0, 1.0)),
+    _BT_2020: ((1.6605, -0.5876, -0.0728), (-0.1246, 1.1329, -0.0083), (-0.0182, -0.1006, 1.1187)),
+    _DISPLAY_P3: ((1.2249, -0.2249, 0.0), (-0.0421, 1.0421, 0.0), (-0.0196, -0.0786, 1.0983)),
+}
+"""The matrix that converts linear light with each set of primaries."""
+_WHITE_NITS = 203
+"""The luminance of white paper in an HDR image (ITU-R BT.2408)."""
+_KNEE = 0.6
+"""The fraction of white above which the highlights of an HDR image are compressed."""
 
 
 def restrict_process() -> None:
@@ -48,8 +67,9 @@ def restrict_process() -> None:
     for name in _LAZY_IMPORTS:
         importlib.import_module(name)
     AvifImagePlugin.DEFAULT_MAX_THREADS = 1
+    pi_heif.register_heif_opener(decode_threads=1, thumbnails=False, depth_images=False, aux_images=False)
     Image.preinit()
-    Image.MAX_IMAGE_PIXELS = 4 * MAX_PIXELS
+    Image.MAX_IMAGE_PIXELS = MAX_PIXELS * 2
     warnings.simplefilter("ignore")
     with suppress(OSError), open("/proc/self/oom_score_adj", "wb") as score:
         score.write(b"1000")  # if the machine runs out of memory, the kernel kills this process first
@@ -59,33 +79,83 @@ def restrict_process() -> None:
             resource.setrlimit(kind, (limit, limit))
 
 
-def render(data: bytes, size: int) -> tuple[int, bytes]:
+def render(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
     """Return the kind and content of the thumbnail of an image's first frame."""
+    if data.startswith(_JPEG_START):
+        data += _JPEG_END  # like a browser, show as much of a truncated file as there is
     image: Image.Image = Image.open(io.BytesIO(data), formats=[each for each in FORMATS if each in Image.OPEN])
-    scale = min(1.0, size / max(image.size))
-    width, height = (max(1, round(side * scale)) for side in image.size)
-    image.draft(None, (width, height))
+    scale = min(1.0, size / (min(image.size) if is_cropped else max(image.size)))
+    full_width, full_height = (max(1, round(side * scale)) for side in image.size)
+    image.draft(None, (full_width, full_height))
     if image.width * image.height > MAX_PIXELS:
         raise MemoryError
     image.load()
     profile, is_transparent = image.info.get("icc_profile"), image.has_transparency_data
+    colors = _color_table(data) if image.format in ("AVIF", "HEIF") and not profile else None
     turn = _TURNS.get(_orientation(image))
+    mode = "RGBA" if is_transparent else "RGB"
     if image.mode.startswith("I"):
         image = image.point(lambda value: value / 257).convert("L")  # 16 bits
     if is_transparent or image.mode not in ("RGB", "L", "CMYK"):
-        image = _converted(image, "RGBA" if is_transparent else "RGB")
-    image = image.resize((width, height), Image.Resampling.LANCZOS, reducing_gap=3.0)
+        image = _converted(image, "L" if image.mode == "1" and not is_transparent else mode)
+    width, height = min(size, full_width), min(size, full_height)
+    left, top = image.width * (1 - width / full_width) / 2, image.height * (1 - height / full_height) / 2
+    middle = (left, top, image.width - left, image.height - top)
+    image = image.resize((width, height), Image.Resampling.LANCZOS, middle, reducing_gap=3.0)
     if turn is not None:
         image = image.transpose(turn)
-    mode = "RGBA" if is_transparent else "RGB"
     if profile:
         with suppress(ImageCms.PyCMSError):
             image = ImageCms.profileToProfile(image, io.BytesIO(profile), _SRGB, outputMode=mode) or image
     image = _converted(image, mode)
+    if colors is not None:
+        image = image.filter(colors)
     image.info = {}
     output = io.BytesIO()
     image.save(output, "WEBP" if is_transparent else "JPEG", quality=_QUALITY)
     return _WEBP if is_transparent else _JPEG, output.getvalue()
+
+
+def _color_table(data: bytes) -> ImageFilter.Color3DLUT | None:
+    """Return the filter that converts a HEIF or AVIF image to sRGB, if it needs one."""
+    try:
+        # Pillow does not report the color space of AVIF, but libheif reads the container of both formats.
+        space = pi_heif.open_heif(data).info["nclx_profile"]
+    except (KeyError, ValueError, EOFError, SyntaxError, RuntimeError):
+        return None
+    primaries = space["color_primaries"] if space["color_primaries"] in _TO_SRGB else _BT_709
+    transfer = space["transfer_characteristics"] if space["transfer_characteristics"] in (_PQ, _HLG) else None
+    return None if primaries == _BT_709 and transfer is None else _conversion(primaries, transfer)
+
+
+@cache
+def _conversion(primaries: int, transfer: int | None) -> ImageFilter.Color3DLUT:
+    """Return the filter from a color space to sRGB. A ``transfer`` of ``None`` stands for the curve of sRGB."""
+
+    def convert(*values: float) -> tuple[float, ...]:
+        red, green, blue = (_linear(each, transfer) for each in values)
+        if transfer == _HLG:
+            gain = (0.2627 * red + 0.678 * green + 0.0593 * blue) ** 0.2 * 1000 / _WHITE_NITS
+            red, green, blue = red * gain, green * gain, blue * gain
+        light = [max(0.0, r * red + g * green + b * blue) for r, g, b in _TO_SRGB[primaries]]
+        if transfer is not None and (peak := max(light)) > _KNEE:
+            compressed = _KNEE + (1 - _KNEE) * math.tanh((peak - _KNEE) / (1 - _KNEE))
+            light = [each * compressed / peak for each in light]
+        return tuple(12.92 * each if each < 0.0031308 else 1.055 * each ** (1 / 2.4) - 0.055 for each in light)
+
+    return ImageFilter.Color3DLUT.generate(33, convert)
+
+
+@cache
+def _linear(value: float, transfer: int | None) -> float:
+    """Return the light that a value from 0 to 1 encodes. The HDR curves are those of ITU-R BT.2100."""
+    if transfer == _PQ:
+        power = math.pow(value, 1 / 78.84375)
+        nits = 10_000 * math.pow(max(power - 0.8359375, 0) / (18.8515625 - 18.6875 * power), 1 / 0.1593017578125)
+        return nits / _WHITE_NITS
+    if transfer == _HLG:
+        return value**2 / 3 if value <= 0.5 else (math.exp((value - 0.55991073) / 0.17883277) + 0.28466892) / 12
+    return value / 12.92 if value <= 0.04045 else math.pow((value + 0.055) / 1.055, 2.4)
 
 
 def _orientation(image: Image.Image) -> object:
@@ -100,10 +170,10 @@ def _converted(image: Image.Image, mode: str) -> Image.Image:
     return image if image.mode == mode else image.convert(mode)
 
 
-def reply_to(data: bytes, size: int) -> tuple[int, bytes]:
+def reply_to(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
     """Return the kind and content of the reply to a request."""
     try:
-        return render(data, size)
+        return render(data, size, is_cropped)
     except (MemoryError, Image.DecompressionBombError):
         return _REFUSED, b"the image has too many pixels"
     except Exception as error:
@@ -119,11 +189,11 @@ def main() -> None:
         # on, a codec's warning would corrupt a reply.
         os.dup2(1, 2)
         restrict_process()
-        while len(header := requests.read(_HEADER.size)) == _HEADER.size:
-            size, length = _HEADER.unpack(header)
+        while len(header := requests.read(_REQUEST.size)) == _REQUEST.size:
+            size, is_cropped, length = _REQUEST.unpack(header)
             signal.setitimer(signal.ITIMER_PROF, MAX_CPU_SECONDS)  # the signal ends the process, even in C code
-            kind, content = reply_to(requests.read(length), size)
-            replies.write(_HEADER.pack(kind, len(content)) + content)
+            kind, content = reply_to(requests.read(length), size, bool(is_cropped))
+            replies.write(_REPLY.pack(kind, len(content)) + content)
             replies.flush()
 
 

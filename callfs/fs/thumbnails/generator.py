@@ -196,4 +196,4 @@ class Generator:
             decoder = await self._idle.get()
             cleanup.callback(self._idle.put, decoder)
             job.has_decoder = True
-            return await decoder.render(opened.reader, job.order.size)
+            return await decoder.render(opened.reader, job.order.size, job.order.is_cropped)

@@ -19,7 +19,7 @@ from callfs.runtime.ipc import Procedure
 _ERRORS = {"unsupported": UnsupportedMediaType, "unavailable": ServiceUnavailable, "lost": ContentLost}
 
 
-def order_for(inode: Inode, size: int, client: str) -> Order:
+def order_for(inode: Inode, size: int, client: str, is_cropped: bool = False) -> Order:
     """
     Return the order for a thumbnail of a file.
 
@@ -30,7 +30,7 @@ def order_for(inode: Inode, size: int, client: str) -> Order:
         raise NotAFile("a directory has no thumbnail")
     if inode.size > MAX_SOURCE_BYTES:
         raise UnsupportedMediaType(f"no thumbnail: the file is larger than {MAX_SOURCE_BYTES >> 20} MiB")
-    return Order(inode.id, inode.content_id, size, client)
+    return Order(inode.id, inode.content_id, size, client, is_cropped)
 
 
 class Thumbnails:

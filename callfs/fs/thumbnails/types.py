@@ -7,10 +7,15 @@ from typing import Literal
 import msgspec
 
 SMALL, LARGE = 320, 1600
-SIZES = (160, SMALL, 640, LARGE)
+SIZES = (160, SMALL, 640, LARGE, 2560, 4096)
 """The lengths of the longer side that clients can request, in pixels."""
 
+SQUARE = "square"
+"""The name by which clients request a cropped thumbnail of the size ``SMALL``."""
+
 MAX_SOURCE_BYTES = 64 << 20
+_REVISION = 2
+"""Increase this when the decoder's results change, so that nodes and browsers do not use cached ones."""
 
 
 class Thumbnail(msgspec.Struct, frozen=True, tag=True):
@@ -38,17 +43,19 @@ class Order(msgspec.Struct, frozen=True):
     A request for a thumbnail of the content that a file had when the caller's permission was checked.
 
     :param client: the user, or the address of an anonymous visitor. Clients are served in turn.
+    :param is_cropped: whether ``size`` applies to the shorter side, and the longer side is cropped to it.
     """
 
     inode_id: str
     content_id: str
     size: int
     client: str
+    is_cropped: bool = False
 
     @property
     def key(self) -> str:
         """The name of the thumbnail in the cache, and its entity tag."""
-        return f"{self.content_id}-{self.size}"
+        return f"{self.content_id}-{self.size}{'c' * self.is_cropped}-{_REVISION}"
 
 
 Result = Thumbnail | NoThumbnail

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.thumbnails.service import order_for
-from callfs.fs.thumbnails.types import SIZES
+from callfs.fs.thumbnails.types import SIZES, SMALL, SQUARE
 from callfs.model import Inode
 from callfs.web.messages import Policy, Request, Response
 from callfs.web.query import Parameter
@@ -16,11 +16,11 @@ from callfs.web.semantics import conditional
 
 THUMBNAIL = Parameter(
     "thumbnail",
-    "Return a thumbnail of an image, whose longer side has at most this many pixels.",
-    Annotated[int, documented(enum=list(SIZES))],
+    "Return a thumbnail of an image, whose longer side has at most this many pixels, or a square for a tile.",
+    Annotated[int, documented(enum=list(SIZES))] | Literal["square"],
     is_reserved=False,
 )
-_SIZES = {str(size): size for size in SIZES}
+_SIZES = {str(size): size for size in SIZES} | {SQUARE: SMALL}
 
 
 def is_thumbnail_request(request: Request) -> bool:
@@ -36,7 +36,8 @@ async def thumbnail_response(filesystem: Filesystem, request: Request, inode: In
 
     :param inode: the file, for which the caller has checked the permission to download.
     """
-    size = _SIZES.get(request.parameters[THUMBNAIL.name])
+    name = request.parameters[THUMBNAIL.name]
+    size = _SIZES.get(name)
     if size is None:
         raise BadRequest(f"thumbnail must be one of {', '.join(_SIZES)}")
     if "archive" in request.parameters or "manifest" in request.parameters:
@@ -44,7 +45,7 @@ async def thumbnail_response(filesystem: Filesystem, request: Request, inode: In
     if (thumbnails := filesystem.thumbnails) is None:
         raise BadRequest("thumbnails are disabled on this node; see thumbnails.enabled")
     user = request.principal.user
-    order = order_for(inode, size, f"user {user}" if user else request.client_address)
+    order = order_for(inode, size, f"user {user}" if user else request.client_address, name == SQUARE)
     # Browsers must revalidate, so that a revoked permission takes effect.
     headers = {"ETag": f'"{order.key}"', "Cache-Control": "private, no-cache"}
     if conditional.evaluate_read(request.headers, headers["ETag"], None) is conditional.ReadOutcome.NOT_MODIFIED:
