@@ -156,6 +156,46 @@ def test_markdown(unprotected, alice, home):
     assert {url.split("/")[2] for url in urls} == {page.url.split("/")[2]}
 
 
+def test_markdown_headings_and_front_matter(page, alice, home):
+    filler = "text\n\n" * 60
+    links = "[Here](#größe--more-1) [There](b.md#end)"
+    text = f"---\ntitle: <b>Plan</b>\n---\n{links}\n\n## Größe & more\n{filler}## Größe & more\n{filler}"
+    store(alice, f"{home}/a.md", text.encode())
+    store(alice, f"{home}/b.md", f"{filler}# End".encode())
+    entry(page, "a.md").click()
+    expect(page.locator("article pre")).to_have_text("title: <b>Plan</b>")
+    expect(page.locator("article h2")).to_have_count(2)
+    page.get_by_role("link", name="Here", exact=True).click()
+    expect(page.locator("article h2").last).to_be_in_viewport()
+    page.get_by_role("link", name="There").click()
+    expect(page.locator("article h1")).to_be_in_viewport()
+
+
+def test_text_is_recognized_by_its_content(page, alice, home):
+    types = {".env.local": "application/octet-stream", "a.php": "application/x-php", "b.ts": "video/mp2t"}
+    for name, content_type in (types | {"README": "application/octet-stream"}).items():
+        store(alice, f"{home}/{name}", f"{name} ü".encode(), content_type)
+    store(alice, f"{home}/z.dat", b"valid UTF-8\x01\x02", "application/octet-stream")
+    page.wait_for_selector("text=5 items")
+    for name in (*types, "README"):
+        page.evaluate("(hash) => (location.hash = hash)", f"{home}?view={home}/{name}")
+        expect(page.locator("#viewer pre")).to_have_text(f"{name} ü")
+        expect(button(page, "Edit")).to_be_visible()
+    button(page, "Next").click()
+    page.wait_for_selector("text=No preview is available")
+    assert button(page, "Edit").count() == 0
+
+
+@pytest.mark.parametrize("charset", ["us-ascii", "iso-8859-1"])
+def test_ascii_with_another_label_becomes_utf_8(page, alice, home, charset):
+    path = store(alice, f"{home}/a.txt", b"plain", f"text/plain; charset={charset}")
+    start_editing(page, "a.txt", "Grüße")
+    button(page, "Save").click()
+    expect(page.locator("#editor [role=status]")).to_have_text("Saved")
+    found = alice.get(path)
+    assert (found.body, found["Content-Type"]) == ("Grüße".encode(), "text/plain; charset=utf-8")
+
+
 def start_editing(page, name, text):
     entry(page, name).click()
     button(page, "Edit").click()

@@ -29,6 +29,7 @@ const PATHS = {
   close: "M6 6l12 12M18 6 6 18",
   previous: "M15 5l-7 7 7 7",
   next: "M9 5l7 7-7 7",
+  fullSize: "M4 9V4h5M15 4h5v5M20 15v5h-5M9 20H4v-5",
   play: "M8 5l11 7-11 7z",
   signOut: "M10 4H5v16h5M10 12h10M16 8l4 4-4 4",
 };

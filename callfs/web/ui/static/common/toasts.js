@@ -2,7 +2,7 @@
 
 import { sentence } from "./format.js";
 import { Store } from "./hooks.js";
-import { html } from "./preact.js";
+import { html, useEffect } from "./preact.js";
 import { Tool } from "./widgets.js";
 
 const VISIBLE_MS = 20_000;
@@ -39,6 +39,15 @@ function Toast({ toast }) {
   `;
 }
 
-export const Toasts = () => html`
+const List = () => html`
   <div id="toasts" aria-live="polite">${toasts.use().map((toast) => html`<${Toast} key=${toast} toast=${toast} />`)}</div>
 `;
+
+const isCovered = new Store(false);
+export const Toasts = () => !isCovered.use() && html`<${List} />`;
+
+/** Take over from `Toasts` inside a dialog that fills the window, because everything outside of it is inert. */
+export function DialogToasts() {
+  useEffect(() => (isCovered.set(true), () => isCovered.set(false)), []);
+  return html`<${List} />`;
+}

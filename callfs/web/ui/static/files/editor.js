@@ -9,7 +9,7 @@ import { html, useState } from "../common/preact.js";
 import { Action, Problem, useJob } from "../common/widgets.js";
 import { askName, markModified } from "./operations.js";
 import { stat } from "./stat.js";
-import { encodeText, readText } from "./text.js";
+import { encodeText, readText, typeFor } from "./text.js";
 
 // Sync tools record these facts about a file's content as user metadata, and would overwrite an edit that kept them.
 const CONTENT_FACT =
@@ -35,6 +35,7 @@ function Editor({ original, file, close }) {
     // A new file is private unless others could read the original.
     const condition = etag ? { "If-Match": etag } : { "If-None-Match": "*", "X-CallFS-Create-Mode": current?.mode ?? "0600" };
     const headers = { ...Object.fromEntries(attributes), ...condition };
+    if (headers["content-type"]) headers["content-type"] = typeFor(text, headers["content-type"]);
     const response = await request("PUT", urlOf(path), { headers, body: encodeText(text, file) });
     setSaved({ path, text, etag: etagOf(response.headers) });
     setConflict(false);

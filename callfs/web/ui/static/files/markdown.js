@@ -15,6 +15,7 @@ const RULES = {
   RETURN_DOM_FRAGMENT: true,
 };
 const TREE = "callfs://tree";
+const FRONT_MATTER = /^(---|\+\+\+)[ \t]*\n(?=\S)(.*?)\n(?:\1|\.\.\.)[ \t]*(?:\n|$)/s;
 
 marked.use({ renderer: { checkbox: ({ checked }) => (checked ? "☑ " : "☐ ") } });
 
@@ -30,14 +31,43 @@ function resolve(url, documentPath) {
   }
 }
 
+/** Return the anchor that GitHub gives to a heading. */
+const anchorOf = (text) => text.normalize().trim().toLowerCase().replace(/[^\p{L}\p{M}\p{N} _-]/gu, "").replaceAll(" ", "-");
+
+/** Return the decoded fragment of a URL, or undefined. */
+const fragmentOf = (url) => new URLSearchParams(`f=${url.split("#")[1] ?? ""}`).get("f") || undefined;
+
+/** Go to the heading of a rendered document that an anchor names, or else to its start. Headings have no IDs. */
+export function showHeading(article, anchor = "") {
+  const counts = new Map();
+  const heading = [...article.querySelectorAll("h1, h2, h3, h4, h5, h6")].find(({ textContent }) => {
+    const own = anchorOf(textContent);
+    const repeats = counts.get(own) ?? 0;
+    counts.set(own, repeats + 1);
+    return (repeats ? `${own}-${repeats}` : own) === anchorOf(anchor);
+  });
+  if (!heading) return article.scrollTo(0, 0);
+  Object.assign(heading, { tabIndex: -1 }).focus({ preventScroll: true });
+  heading.scrollIntoView();
+}
+
 /** Return the DOM fragment for the Markdown file at a path. */
 export function renderMarkdown(text, documentPath) {
+  const [frontMatter = "", , fields] = FRONT_MATTER.exec(text) ?? [];
   // The fragment belongs to an inert document, so its images are not requested yet.
-  const fragment = DOMPurify.sanitize(marked.parse(text), RULES);
+  const fragment = DOMPurify.sanitize(marked.parse(text.slice(frontMatter.length)), RULES);
+  if (fields) fragment.prepend(Object.assign(document.createElement("pre"), { textContent: fields }));
   for (const link of fragment.querySelectorAll("a[href]")) {
     const path = resolve(link.getAttribute("href"), documentPath);
+    const heading = fragmentOf(link.getAttribute("href"));
     if (path === null) Object.assign(link, { target: "_blank", rel: "noopener noreferrer" });
-    else link.href = path.endsWith("/") ? hrefOf(path) : hrefOf(parentOf(path), { view: path });
+    else link.href = path.endsWith("/") ? hrefOf(path) : hrefOf(parentOf(path), { view: path, heading });
+    if (path !== documentPath) continue;
+    link.addEventListener("click", (event) => {
+      if (event.ctrlKey || event.metaKey || event.shiftKey) return;
+      event.preventDefault();
+      showHeading(link.closest("article"), heading);
+    });
   }
   for (const image of fragment.querySelectorAll("img")) {
     const path = image.hasAttribute("src") ? resolve(image.getAttribute("src"), documentPath) : null;

@@ -1,40 +1,38 @@
 // The picture that stands for an entry.
 
-import { urlOf } from "../common/api.js";
+import { authorization, urlOf } from "../common/api.js";
+import { useLoad } from "../common/hooks.js";
 import { Icon } from "../common/icons.js";
-import { html, useLayoutEffect, useRef, useState } from "../common/preact.js";
-import { iconOf, kindOf, may } from "./kinds.js";
+import { html, useRef } from "../common/preact.js";
+import { iconOf, isVector, isWebImage, kindOf, may } from "./kinds.js";
+import { loadPoster, loadTile } from "./pictures.js";
 
-const MAX_LOADING_IMAGES = 8;
+// The largest original that stands in for a missing thumbnail.
+const MAX_ORIGINAL_BYTES = 8 << 20;
 
-// Images take turns, so that one that is scrolled past is never requested. Canceling its request instead would reset
-// an HTTP/2 stream, and servers and proxies treat many resets as an attack.
-const waitingImages = new Map();
-const loadingImages = new Set();
-
-function loadImages() {
-  for (const [image, src] of waitingImages) {
-    if (loadingImages.size >= MAX_LOADING_IMAGES) return;
-    waitingImages.delete(image);
-    loadingImages.add(image);
-    image.onload = image.onerror = () => loadingImages.delete(image) && loadImages();
-    image.src = src;
-  }
+function load(element, entry, signal) {
+  // The entity tag makes the URL change with the content.
+  const hrefWith = (query) => urlOf(entry.path, { ...query, etag: entry.etag }).href;
+  const options = { signal, headers: authorization() };
+  if (kindOf(entry) === "video") return loadPoster(element, hrefWith(), options);
+  const thumbnail = !isVector(entry) && hrefWith({ thumbnail: "square" });
+  const original = isWebImage(entry) && entry.size <= MAX_ORIGINAL_BYTES && hrefWith();
+  return loadTile(element, { thumbnail, original }, options);
 }
 
-/** The thumbnail of an image, or the icon for any other entry and for an image that has none. */
+/** The thumbnail of an image or a frame of a video. Any other entry, and one without a picture, has its icon. */
 export function Thumbnail({ entry }) {
-  const [failed, setFailed] = useState();
-  const image = useRef();
-  // The entity tag makes the URL change with the content.
-  const src = kindOf(entry) === "image" && may("read", entry) && urlOf(entry.path, { thumbnail: 320, etag: entry.etag }).href;
-  useLayoutEffect(() => {
-    const element = image.current;
-    if (!element) return;
-    waitingImages.set(element, src);
-    loadImages();
-    return () => waitingImages.delete(element);
-  }, [src]);
-  const picture = src && src !== failed && html`<img key=${src} ref=${image} alt="" onError=${() => setFailed(src)} />`;
-  return html`<span class="thumbnail">${picture || html`<${Icon} name=${iconOf(entry)} />`}</span>`;
+  const element = useRef();
+  const kind = kindOf(entry);
+  const key = ["image", "video"].includes(kind) && may("read", entry) && `${kind} ${entry.etag} ${entry.path}`;
+  const { data: isLoaded } = useLoad((signal) => key && load(element.current, entry, signal), [key]);
+  const shared = { key, ref: element, hidden: !isLoaded };
+  const picture = key && isLoaded !== false && (kind === "image" ? html`<img alt="" draggable=${false} ...${shared} />` : html`<canvas ...${shared} />`);
+  return html`
+    <span class="thumbnail">
+      ${picture}
+      ${isLoaded && kind === "video" && html`<span class="play-badge" />`}
+      ${!isLoaded && html`<${Icon} name=${iconOf(entry)} />`}
+    </span>
+  `;
 }

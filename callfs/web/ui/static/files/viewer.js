@@ -2,32 +2,33 @@
 
 import { request, urlOf } from "../common/api.js";
 import { Modal } from "../common/dialogs.js";
-import { sizeText } from "../common/format.js";
+import { numberText, sizeText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { Icon } from "../common/icons.js";
 import { nameOf } from "../common/paths.js";
 import { html, useLayoutEffect, useRef, useState } from "../common/preact.js";
-import { hrefOf, navigate } from "../common/router.js";
+import { hrefOf, navigate, route } from "../common/router.js";
+import { DialogToasts } from "../common/toasts.js";
 import { Loaded, Problem, Tool, useJob } from "../common/widgets.js";
+import { share } from "../sharing/share.js";
 import { edit } from "./editor.js";
 import { isFolder, isMarkdown, kindOf, may } from "./kinds.js";
+import { remove } from "./operations.js";
 import { stat } from "./stat.js";
 import { MAX_TEXT_BYTES, readText } from "./text.js";
+import { Picture, preload } from "./viewer-picture.js";
 
 const MAX_PDF_BYTES = 64 * 1024 * 1024;
 // Parsing blocks the page, so a larger document is shown as plain text.
 const MAX_MARKDOWN_BYTES = 300_000;
 const MIN_SWIPE_PIXELS = 50;
 const NEIGHBOR_WINDOW = 200;
+// The position in a longer listing includes its folders, because skipping them would load all of it.
+const MAX_COUNTED = 5000;
+
+const isViewable = (entry) => !isFolder(entry) && may("read", entry);
 
 const NoPreview = ({ entry }) => html`<p>No preview is available for this file (${sizeText(entry.size)}).</p>`;
-
-function Picture({ entry }) {
-  const [hasFailed, setFailed] = useState(false);
-  if (hasFailed) return html`<${NoPreview} entry=${entry} />`;
-  const src = urlOf(entry.path, { etag: entry.etag }).href;
-  return html`<img src=${src} alt=${entry.name} draggable=${false} onError=${() => setFailed(true)} />`;
-}
 
 function Player({ entry }) {
   const [hasFailed, setFailed] = useState(false);
@@ -35,14 +36,19 @@ function Player({ entry }) {
   return html`<${kindOf(entry)} src=${urlOf(entry.path).href} controls autoplay playsinline onError=${() => setFailed(true)} />`;
 }
 
-function Text({ entry }) {
-  const result = useLoad(async (signal) => {
-    const { text } = await readText(entry.path, signal);
-    if (!isMarkdown(entry) || entry.size > MAX_MARKDOWN_BYTES) return html`<pre tabindex="0">${text}</pre>`;
-    const fragment = (await import("./markdown.js")).renderMarkdown(text, entry.path);
-    return html`<article class="markdown" tabindex="0" ref=${(element) => element?.append(fragment)} />`;
-  });
-  return html`<${Loaded} result=${result}>${(content) => content}<//>`;
+/** Return `{content, isText}` for a text file or a file of an unknown kind. */
+async function loadText(entry, heading, signal) {
+  const isUnknown = kindOf(entry) !== "text";
+  const file = isUnknown && entry.size > MAX_TEXT_BYTES ? undefined : await readText(entry.path, signal);
+  if (isUnknown && (!file || file.looksBinary)) return { content: html`<${NoPreview} entry=${entry} />` };
+  if (!isMarkdown(entry) || entry.size > MAX_MARKDOWN_BYTES) return { content: html`<pre tabindex="0">${file.text}</pre>`, isText: true };
+  const { renderMarkdown, showHeading } = await import("./markdown.js");
+  const fragment = renderMarkdown(file.text, entry.path);
+  function fill(article) {
+    article?.append(fragment);
+    if (article && heading) showHeading(article, heading);
+  }
+  return { content: html`<article class="markdown" tabindex="0" ref=${fill} />`, isText: true };
 }
 
 function Pdf({ entry }) {
@@ -58,15 +64,25 @@ function Pdf({ entry }) {
   return html`<${Loaded} result=${result}>${(content) => content}<//>`;
 }
 
-const VIEWS = { image: Picture, video: Player, audio: Player, text: Text, pdf: Pdf };
+const PLAYERS = { video: Player, audio: Player, pdf: Pdf };
 
 /** Return the nearest readable file before (-1) or after (1) an index, if there is one. */
 async function neighbor(listing, index, step) {
   for (let edge = index; index >= 0 && edge >= 0 && edge < listing.count; edge += step * NEIGHBOR_WINDOW) {
     const entries = await (step > 0 ? listing.slice(edge + 1, edge + 1 + NEIGHBOR_WINDOW) : listing.slice(Math.max(edge - NEIGHBOR_WINDOW, 0), edge));
-    const found = entries[step > 0 ? "find" : "findLast"]((entry) => !isFolder(entry) && may("read", entry));
+    const found = entries[step > 0 ? "find" : "findLast"](isViewable);
     if (found) return found;
   }
+}
+
+/** Return the place of an index among the files that the viewer steps through: "3 of 120". */
+function usePosition(listing, index) {
+  const { data: skipped } = useLoad(async () => {
+    const entries = listing.count && listing.count <= MAX_COUNTED ? await listing.slice(0, listing.count) : [];
+    return entries.flatMap((entry, at) => (isViewable(entry) ? [] : [at]));
+  }, [listing, listing.count]);
+  if (!skipped || index < 0 || skipped.includes(index)) return "";
+  return `${numberText(index + 1 - skipped.filter((at) => at < index).length)} of ${numberText(listing.count - skipped.length)}`;
 }
 
 /** Return touch handlers that call `onSwipe` with -1 or 1. */
@@ -75,7 +91,7 @@ function useSwipe(onSwipe) {
   return {
     onTouchStart({ touches, target }) {
       // Pinching, panning a zoomed page, scrolling wide text and seeking are not swipes.
-      const isOther = touches.length > 1 || visualViewport.scale > 1 || target.closest("pre, table, audio");
+      const isOther = touches.length > 1 || visualViewport.scale > 1 || target.closest("pre, table, audio, .full-size");
       start.current = isOther ? undefined : touches[0];
     },
     onTouchEnd({ changedTouches: [end] }) {
@@ -92,10 +108,24 @@ export function Viewer({ listing, query }) {
   const index = listing.indexOf(path);
   const listed = index < 0 ? undefined : listing.at(index);
   const unlisted = useLoad((signal) => (listed ? undefined : stat(path, signal)), [path, Boolean(listed)]);
-  const entry = listed ?? unlisted.data;
+  // A file that is being deleted stays on the screen until the next one replaces it.
+  const [deleting, setDeleting] = useState();
+  const entry = listed ?? (deleting?.path === path ? deleting : unlisted.data);
+  const kind = entry && kindOf(entry);
+  const key = entry && entry.path + entry.etag;
+  const text = useLoad((signal) => ["text", "file"].includes(kind) && loadText(entry, query.heading, signal), [key]);
   const neighbors = useLoad(() => Promise.all([-1, 1].map((step) => neighbor(listing, index, step))), [index, listing.count]);
-  const [startEditing, , error] = useJob(() => edit(path));
-  const hrefAt = (view) => hrefOf(listing.folder, { ...query, view });
+  const position = usePosition(listing, index);
+  // These hold the key of a picture, so that they do not apply to the next one.
+  const [loaded, setLoaded] = useState();
+  const [enlarged, setEnlarged] = useState();
+  const isFullSize = kind === "image" && enlarged === key;
+  const direction = useRef(1);
+  const [run, , error] = useJob((job) => job());
+  const hrefAt = (view) => hrefOf(route.value.path, { ...query, view, heading: undefined }, route.value.page);
+  const show = (other) => navigate(hrefAt(other.path), { replace: true, state: history.state });
+  const upcoming = (kind !== "image" || loaded === key) && neighbors.data?.[(direction.current + 1) / 2];
+  useLayoutEffect(() => preload(upcoming), [upcoming]);
   // A Markdown link can lead to a folder.
   useLayoutEffect(() => void (entry && isFolder(entry) && navigate(hrefOf(path), { replace: true })), [entry]);
 
@@ -104,31 +134,60 @@ export function Viewer({ listing, query }) {
 
   async function go(step) {
     const other = await neighbor(listing, listing.indexOf(path), step);
-    if (other) navigate(hrefAt(other.path), { replace: true, state: history.state });
+    direction.current = step;
+    setEnlarged(undefined);
+    if (other) show(other);
   }
   const close = () => (history.state?.isViewer ? history.back() : navigate(hrefAt(undefined), { replace: true }));
+  async function removeAndAdvance() {
+    const other = (await neighbor(listing, index, 1)) ?? (await neighbor(listing, index, -1));
+    setDeleting(entry);
+    try {
+      // `remove` reports its own failure, after which the file is still there.
+      const isGone = (await remove([entry])) && (await stat(path).then(() => false, ({ status }) => status === 404));
+      if (isGone && route.value.query.view === path) other ? show(other) : close();
+    } finally {
+      setDeleting(undefined);
+    }
+  }
   function onKeyDown(event) {
     const step = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
     const scrollsOrSeeks = event.target.matches("video, audio") || event.target.scrollWidth > event.target.clientWidth;
     if (step && !event.altKey && !scrollsOrSeeks) go(step);
+    if (event.key === "Delete" && may("delete", entry)) run(removeAndAdvance);
   }
   const swipe = useSwipe(go);
   const arrow = (step, icon, label) => html`
-    <${Tool} class="compact" icon=${icon} label=${label} aria-disabled=${!neighbors.data?.[(step + 1) / 2]} onClick=${() => go(step)} />
+    <${Tool} class="compact ${icon}" icon=${icon} label=${label} aria-disabled=${!neighbors.data?.[(step + 1) / 2]} onClick=${() => go(step)} />
   `;
-  const isEditable = may("write", entry) && kindOf(entry) === "text" && entry.size <= MAX_TEXT_BYTES;
+  const toggleSize = () => kind === "image" && setEnlarged(isFullSize ? undefined : key);
   const tools = html`
+    <span class="position" role="status">${position}</span>
     ${arrow(-1, "previous", "Previous")}${arrow(1, "next", "Next")}
-    ${isEditable && html`<${Tool} icon="edit" label="Edit" onClick=${() => startEditing()} />`}
-    <a class="button tool" title="Download" href=${urlOf(path, { download: true }).href} download>
-      <${Icon} name="download" /><span>Download</span>
-    </a>
+    <div class="actions">
+      ${kind === "image" && html`<${Tool} icon="fullSize" label="Full size" aria-pressed=${isFullSize} onClick=${toggleSize} />`}
+      ${may("write", entry) && text.data?.isText && html`<${Tool} icon="edit" label="Edit" onClick=${() => run(() => edit(path))} />`}
+      ${may("read", entry) && html`<${Tool} icon="people" label="Share" onClick=${() => share(entry)} />`}
+      <a class="button tool" title="Download" href=${urlOf(path, { download: true }).href} download>
+        <${Icon} name="download" /><span>Download</span>
+      </a>
+      ${may("delete", entry) && html`<${Tool} icon="trash" label="Delete" onClick=${() => run(removeAndAdvance)} />`}
+    </div>
   `;
-  const content = (file) => html`<${VIEWS[kindOf(file)] ?? NoPreview} key=${file.path + file.etag} entry=${file} />`;
+  function content() {
+    if (PLAYERS[kind]) return html`<${PLAYERS[kind]} key=${key} entry=${entry} />`;
+    if (kind !== "image") return html`<${Loaded} key=${key} result=${text}>${(data) => data.content}<//>`;
+    const fallback = html`<${NoPreview} entry=${entry} />`;
+    return html`<${Picture} key=${key} ...${{ entry, isFullSize, fallback }} onLoaded=${() => setLoaded(key)} />`;
+  }
+  const classes = ["image", "video"].includes(kind) ? "full media" : "full";
   return html`
-    <${Modal} id="viewer" tabindex="-1" class="full" title=${nameOf(path)} tools=${tools} onClose=${close} onKeyDown=${onKeyDown}>
+    <${Modal} id="viewer" tabindex="-1" class=${classes} title=${nameOf(path)} tools=${tools} onClose=${close} onKeyDown=${onKeyDown}>
       ${error && html`<div class="banner"><${Problem} error=${error} /></div>`}
-      <div class="stage" ...${swipe}><${Loaded} result=${{ data: entry, error: unlisted.error }}>${content}<//></div>
+      <div class="stage ${isFullSize ? "full-size" : ""}" tabindex=${isFullSize ? 0 : undefined} onDblClick=${toggleSize} ...${swipe}>
+        <${Loaded} result=${{ data: entry, error: unlisted.error && !entry ? unlisted.error : undefined }}>${content}<//>
+      </div>
+      <${DialogToasts} />
     <//>
   `;
 }
