@@ -1,6 +1,8 @@
 """Thumbnails and players through links and in public directories: uses, passwords and rate limits."""
 
+import html
 import io
+import re
 import signal
 from zipfile import ZipFile
 
@@ -61,6 +63,43 @@ def test_a_limited_link_shows_pictures_only_on_request(alice, nobody, album, nam
     assert page(few) == page(few, "?preview=true") == (False, False)
     assert page(many) == page(many, "?preview=true", {"User-Agent": "WhatsApp/2"}) == (False, True)
     assert page(many, "?preview=true") == (True, False)
+
+
+def names_on(page):
+    """Return the names of the entries on a gallery's page."""
+    return re.findall(r"<bdi>(.+?)</bdi></a>", page.partition("</header>")[2])
+
+
+def test_order(alice, nobody, home):
+    for number, name in enumerate(("10.jpg", "Été.jpg", "2.jpg", "zoo.jpg", "day 2/a.jpg", "._2.jpg", ".DS_Store")):
+        alice.stored(f"{home}/{name}", bytes(100 - number))
+    link = share(alice, home)
+
+    def page(target):
+        return nobody.request("GET", target, None, HTML).body.decode()
+
+    assert names_on(page(link)) == ["day 2", "2.jpg", "10.jpg", "Été.jpg", "zoo.jpg"]
+    assert "4 files (394 bytes), plus 1 folder" in page(link)
+    assert names_on(page(f"{link}?sort=size")) == ["day 2", "zoo.jpg", "2.jpg", "Été.jpg", "10.jpg"]
+    target = f"{link}/?sort=mtime&order=desc&limit=3"
+    assert 'day%202/?sort=mtime&amp;order=desc"' in page(target)
+    names = names_on(page(target))
+    query = html.unescape(re.search(r'rel="next" href="[^?]*(.*?)"', page(target))[1])
+    assert names + names_on(page(f"{link}/{query}")) == ["day 2", "zoo.jpg", "2.jpg", "Été.jpg", "10.jpg"]
+    assert nobody.request("GET", f"{link}?sort=color", None, HTML).status == 400
+    assert len(nobody.request("GET", f"{link}/").json()["items"]) == 7
+
+
+def test_the_order_survives_the_password(alice, nobody, album):
+    link = share(alice, album, password="secret")
+    answer = nobody.request("POST", f"{link}?sort=mtime&order=desc", b"password=secret", HTML)
+    assert answer["Location"] == f"{link}?sort=mtime&order=desc"
+
+
+def test_a_link_with_one_use_says_why_it_shows_no_pictures(alice, nobody, album):
+    for max_uses, is_explained in ((1, True), (100, False), (0, False)):
+        page = nobody.request("GET", share(alice, album, max_uses=max_uses), None, HTML).body
+        assert (b"Pictures are not shown" in page) == is_explained
 
 
 def test_passwords_and_permissions_apply(alice, bob, nobody, album):

@@ -1,11 +1,13 @@
 """The pages of shared directories and files: the gallery, the viewer and the players."""
 
+import re
 from pathlib import Path
 from zipfile import ZipFile
 
 import pytest
 from playwright.sync_api import expect
 
+from callfs.web.ui.ordering import natural_key
 from tests.acceptance.test_link_previews import share, uses
 from tests.acceptance.test_permission_levels import call
 from tests.browser.samples import silence
@@ -65,7 +67,7 @@ def downloaded(page, link):
 def test_browse_and_download(blank, url):
     blank.goto(url)
     expect_loaded(tile(blank, "1.jpg").locator("img"), 320)
-    expect_loaded(tile(blank, HOSTILE).locator("img"), 240)
+    expect_loaded(tile(blank, HOSTILE).locator("img"), 320)
     expect(tile(blank, "3 damaged.png").locator("img")).to_have_count(0)
     assert downloaded(blank, tile(blank, "notes.txt")).read_bytes() == b"notes"
     assert downloaded(blank, tile(blank, f"Download {HOSTILE}")).read_bytes() == photo(2, (600, 800))
@@ -73,7 +75,24 @@ def test_browse_and_download(blank, url):
     expect_loaded(tile(blank, "5.jpg").locator("img"), 320)
     assert ZipFile(downloaded(blank, tile(blank, "Download all as ZIP"))).namelist() == ["day 2/", "day 2/5.jpg"]
     tile(blank, "Holiday").click()
-    expect(blank.get_by_text("1 folder and 5 files")).to_be_visible()
+    expect(blank.locator("header .quiet")).to_contain_text(re.compile(r"5 files \(.*\), plus 1 folder"))
+
+
+@pytest.mark.parametrize("viewport", [DESKTOP, PHONE], ids=["desktop", "phone"])
+def test_pictures_are_in_the_first_screen(browser, daemon, alice, album, viewport):
+    for number in range(15):
+        alice.stored(f"{album}/folder {number}/file")
+        alice.stored(f"{album}/{number}.txt")
+    with window(browser, viewport=viewport) as page:
+        page.goto(daemon.origin + share(alice, album))
+        assert tile(page, "1.jpg").bounding_box()["y"] < viewport["height"] * 0.4
+
+
+def test_the_order_is_that_of_the_browser(blank):
+    words = "10 2 02a a a_b a-b a.b a(1) a1 a10 a9 ab A2 Äb ac æon af e\u0301z Ey øl om ß st Z _x Ωμ ωλ ж 日本 ❤x"
+    names = [*words.split(), "a b", "a (2).jpg", "a (10).jpg", "a.jpg", "IMG_0010.jpg", "IMG_9.JPG", "a\u2013b"]
+    collate = "(names) => names.sort(new Intl.Collator('en', { numeric: true, sensitivity: 'base' }).compare)"
+    assert sorted(names, key=natural_key) == blank.evaluate(collate, names)
 
 
 def test_viewer(blank, url):

@@ -14,7 +14,7 @@ from callfs.cli.files.prompts import read_secret
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.undo import quoted
 from callfs.cli.quantities import Duration
-from callfs.client import Client, LinkNotFound, OwnLink
+from callfs.client import CallFSError, Client, LinkNotFound, OwnLink
 
 _UNLIMITED = 0
 _CREATION_OPTIONS = {"seconds": "--for", "uses": "--uses", "has_password": "--password", "upload": "--upload"}
@@ -68,7 +68,7 @@ def share(
     Create a share link, which works without an API key.
 
     By default the link allows one download; --uses allows more. A directory can be browsed, or downloaded as
-    a ZIP archive.
+    a ZIP archive. Use --uses 0 to show its pictures as a gallery.
     """
     with report_failures("share") as failures:
         _check_options(path is not None, listed, end, link_id is not None, all_users)
@@ -94,6 +94,14 @@ def share(
             count = {None: "one use", 1: "one use", _UNLIMITED: "unlimited uses"}.get(uses, f"{uses} uses")
             uses_text = "" if upload and uses is None else f"for {count} "
             click.echo(f"The link is valid {uses_text}until {local_time(link.expires_at)}.", err=True)
+            if uses is None and not upload and _is_directory(client, remote.path):
+                click.echo("That allows one download and no previews. For a gallery, add --uses 0.", err=True)
+
+
+def _is_directory(client: Client, path: str) -> bool:
+    with suppress(CallFSError):  # the link has been created, so the command must not fail
+        return client.stat(path).is_directory
+    return False
 
 
 def _explain_no_links(remote: RemotePath, all_users: bool) -> str:

@@ -6,12 +6,12 @@ Listings show only names, sizes and times, and are free. Each file, archive or t
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Literal
+from typing import Annotated, Literal
 
 from klein import Klein
-from msgspec import UNSET, Struct, UnsetType
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from callfs import paths
 from callfs.errors import FileNotFound, NotFound, PermissionDenied
@@ -29,6 +29,7 @@ from callfs.web.links.gate import (
     UNCHANGED,
     LinkGate,
     is_embedded,
+    ordering_of,
     wants_page,
 )
 from callfs.web.links.guard import LinkLimits
@@ -37,20 +38,32 @@ from callfs.web.messages import Request, Response
 from callfs.web.query import Parameter
 from callfs.web.responses import json_response
 from callfs.web.rest.files import directory_archive
-from callfs.web.rest.files.cursors import CURSOR, DEFAULT_LIMIT, LIMIT, encode_cursor, position
+from callfs.web.rest.files.cursors import CURSOR, DEFAULT_LIMIT, LIMIT, MAX_LIMIT, encode_cursor, position
 from callfs.web.rest.files.download import RANGE_HEADERS
 from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import BYTES, DateTime
 from callfs.web.semantics.dates import rfc3339
 from callfs.web.semantics.representation import JSON
+from callfs.web.ui import gallery
 
 PATTERN = "/download/{token}/{path}"
 
+ListEntries = Callable[[str, int], Awaitable[list[Inode]]]
+"""A function that returns a number of entries whose names follow a name."""
+
+_OFFSET = Parameter(
+    "offset",
+    "The number of entries that a page for browsers skips.",
+    Annotated[int, Meta(ge=0, le=MAX_LIMIT)],
+    False,
+    0,
+)
 PARAMETERS = (
     *READ_PARAMETERS,
     Parameter("archive", "Return a directory as an archive instead of listing it.", Literal["zip"]),
     LIMIT,
     CURSOR,
+    _OFFSET,
 )
 
 
@@ -151,27 +164,39 @@ class BrowseResource:
         if request.directory_expected and not inode.is_directory:
             raise missing
         if inode.is_directory and not directory_archive.is_requested(request) and not is_embedded(request):
-            entries, cursor = await read_page(request, partial(self._links.list_entries, found, chain))
+            list_entries = partial(self._links.list_entries, found, chain)
             if wants_page(request):
-                return pages.directory_page(request, found, entries, cursor, self._has_thumbnails)
-            return listing_response(request, entries, cursor)
+                return pages.directory_page(
+                    request, found, await read_batch(request, list_entries), self._has_thumbnails
+                )
+            return await listing_response(request, list_entries)
         if wants_page(request) and not inode.is_directory:
             return pages.file_page(request, found, inode, self._has_thumbnails)
         return await self._transfers.send(request, found, inode)
 
 
-def listing_response(request: Request, entries: Sequence[Inode], cursor: str | None) -> Response:
+async def listing_response(request: Request, list_entries: ListEntries) -> Response:
     """Return a page of a listing as JSON."""
+    entries, cursor = await _read_entries(request, list_entries, _limit_of(request))
     items = [_Entry(paths.name(each.path), each.type, each.size, rfc3339(each.mtime)) for each in entries]
     listing = _Listing(request.path, items, cursor or UNSET)
     return json_response(request, listing, headers={"Vary": "Accept", **NO_STORE})
 
 
-async def read_page(
-    request: Request, list_entries: Callable[[str, int], Awaitable[list[Inode]]]
-) -> tuple[list[Inode], str | None]:
+async def read_batch(request: Request, list_entries: ListEntries) -> gallery.Batch:
+    """Return the sorted entries for a page for browsers. A very large directory is sorted in parts."""
+    ordering, offset, limit = ordering_of(request), _OFFSET.of(request), _limit_of(request)
+    entries, cursor = await _read_entries(request, list_entries, MAX_LIMIT)
+    shown = ordering.sorted(each for each in entries if not gallery.is_system_file(each))
+    return gallery.Batch(shown, CURSOR.of(request), cursor, offset, limit)
+
+
+def _limit_of(request: Request) -> int:
+    return LIMIT.of(request) if request.query("limit") else DEFAULT_LIMIT
+
+
+async def _read_entries(request: Request, list_entries: ListEntries, limit: int) -> tuple[list[Inode], str | None]:
     """Return the requested entries and the next cursor. A cursor is readable, so it holds only a listed name."""
-    limit = LIMIT.of(request) if request.query("limit") else DEFAULT_LIMIT
     after = position(request, request.path, recursive=False)
     entries = await list_entries(after and paths.valid_name(after), limit + 1)
     if len(entries) <= limit:

@@ -18,7 +18,7 @@ from callfs.fs.types import FoundLink
 from callfs.model import LinkKind
 from callfs.telemetry.metrics import Metrics
 from callfs.web.links import pages
-from callfs.web.links.browse import read_page
+from callfs.web.links.browse import read_batch
 from callfs.web.links.gate import (
     HTML,
     NO_STORE,
@@ -118,8 +118,8 @@ class DownloadResource:
             return await self._transfers.send(request, found, found.inode)
         if found.inode.is_directory:
             chain = await self._links.locate(found, paths.ROOT)
-            entries, cursor = await read_page(request, partial(self._links.list_entries, found, chain))
-            return pages.directory_page(request, found, entries, cursor, self._has_thumbnails)
+            batch = await read_batch(request, partial(self._links.list_entries, found, chain))
+            return pages.directory_page(request, found, batch, self._has_thumbnails)
         return pages.file_page(request, found, found.inode, self._has_thumbnails)
 
 

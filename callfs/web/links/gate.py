@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
+from typing import Literal
 from urllib.parse import parse_qs, quote
 
 from msgspec import Struct
@@ -30,14 +31,21 @@ from callfs.web.query import Parameter
 from callfs.web.rest.files.thumbnail import THUMBNAIL, is_thumbnail_request
 from callfs.web.semantics import representation
 from callfs.web.ui import link_page
+from callfs.web.ui.ordering import Ordering
 
 HTML = "text/html"
 NO_STORE = {"Cache-Control": "no-store"}
+_SORT = Parameter(
+    "sort", "The order of a directory's page for browsers.", Literal["name", "size", "mtime"], False, "name"
+)
+_ORDER = Parameter("order", "The direction of that order.", Literal["asc", "desc"], False, "asc")
 READ_PARAMETERS = (
     Parameter("download", "Return the file instead of the landing page, even to a browser."),
     THUMBNAIL,
     Parameter("embedded", "Return the file for a player or an image on a page.", bool, is_reserved=False),
     Parameter("preview", "Show pictures and players on the page.", bool, is_reserved=False),
+    _SORT,
+    _ORDER,
 )
 
 _TOKEN = re.compile(r"[A-Za-z0-9_-]{1,128}\.[A-Za-z0-9_-]{1,128}")
@@ -122,7 +130,8 @@ class LinkGate:
         headers = {"Set-Cookie": cookie + "; Secure" * request.secure, **NO_STORE}
         if _is_browser(request):
             below = "" if request.path == paths.ROOT else quote(request.path)
-            return Response(status=303, headers={**headers, "Location": path + below})
+            query = "&".join(ordering_of(request).parameters)
+            return Response(status=303, headers={**headers, "Location": path + below + (query and f"?{query}")})
         response = await handler(request, found)
         # With the cookie, a program can continue to upload or browse without the cost of the password.
         is_directory = found.inode.is_directory
@@ -153,6 +162,11 @@ def wants_page(request: Request) -> bool:
 def wants_previews(request: Request) -> bool:
     """Return whether a visitor has asked for a page with previews. A bot's request for that URL does not count."""
     return parse_boolean("preview", request.query("preview")) and not _is_preview_bot(request)
+
+
+def ordering_of(request: Request) -> Ordering:
+    """Return the order in which a page is to show a directory."""
+    return Ordering(_SORT.of(request), _ORDER.of(request) == "desc")
 
 
 def is_embedded(request: Request) -> bool:

@@ -13,7 +13,7 @@ from urllib.parse import quote
 from callfs import paths
 from callfs.fs.types import FoundLink
 from callfs.model import UNLIMITED_USES, Inode
-from callfs.web.links.gate import html_response, site_root, wants_previews
+from callfs.web.links.gate import html_response, ordering_of, site_root, wants_previews
 from callfs.web.messages import Request, Response
 from callfs.web.ui import gallery
 
@@ -21,12 +21,10 @@ SPARE_USES = 10
 """The number of uses that must remain for downloads if all previews of a page are loaded."""
 
 
-def directory_page(
-    request: Request, found: FoundLink, entries: Sequence[Inode], cursor: str | None, has_thumbnails: bool
-) -> Response:
+def directory_page(request: Request, found: FoundLink, batch: gallery.Batch, has_thumbnails: bool) -> Response:
     """Return the page that lists a directory."""
-    options = _presentation(request, found, entries, has_thumbnails, is_free=False)
-    return html_response(gallery.directory_page(options, _trail(request, found), entries, cursor))
+    options = _presentation(request, found, batch.shown, has_thumbnails, is_free=False)
+    return html_response(gallery.directory_page(options, _trail(request, found), batch))
 
 
 def file_page(request: Request, found: FoundLink, inode: Inode, has_thumbnails: bool) -> Response:
@@ -51,19 +49,24 @@ def _presentation(
 
     :param is_free: whether a page that shows the media transfers nothing when it is opened.
     """
-    terms, root = found.link.terms, site_root(request)
+    terms, root, ordering = found.link.terms, site_root(request), ordering_of(request)
     if terms.max_uses == UNLIMITED_USES:
-        return gallery.Presentation(root=root, has_thumbnails=has_thumbnails)
+        return gallery.Presentation(root=root, has_thumbnails=has_thumbnails, ordering=ordering)
     remaining, kinds = terms.max_uses - terms.uses, [gallery.media_kind(each) for each in entries]
     can_afford = remaining >= kinds.count(gallery.IMAGE) + SPARE_USES
     shows_media = can_afford and (wants_previews(request) or is_free)
     note = "This link can be used once." if remaining == 1 else f"This link can be used {remaining:,} more times."
     note += " Each download of a file or a ZIP archive is one use." * found.inode.is_directory
     note += " Each preview is one use." * (can_afford and any(kinds))
+    if gallery.IMAGE in kinds and not can_afford and found.inode.is_directory:
+        note += (
+            " Pictures are not shown, because each would be a use too. For a gallery, ask for an unlimited link."
+        )
     return gallery.Presentation(
         root=root,
         has_thumbnails=has_thumbnails,
         shows_media=shows_media,
         offers_previews=can_afford and not shows_media,
         note=note,
+        ordering=ordering,
     )

@@ -18,8 +18,8 @@ from callfs.grants import ANYONE, settings_of
 from callfs.model import Inode, Principal
 from callfs.permissions import may_read_entry
 from callfs.publishing import VISITOR
-from callfs.web.links.browse import PARAMETERS, listing_response, read_page
-from callfs.web.links.gate import html_response, wants_page
+from callfs.web.links.browse import PARAMETERS, listing_response, read_batch
+from callfs.web.links.gate import html_response, ordering_of, wants_page
 from callfs.web.links.guard import LinkLimits
 from callfs.web.messages import Policy, Request, Response
 from callfs.web.parameters import parse_boolean
@@ -45,7 +45,6 @@ class PublicResource:
         self._limits = limits
         self._filesystem = filesystem
         self._root = base_path.rstrip("/") + "/"
-        self._presentation = gallery.Presentation(root=self._root, has_thumbnails=filesystem.thumbnails is not None)
 
     @route(router, "/public/{path}", methods=("GET", "HEAD"), access=Access.PUBLIC, parameters=PARAMETERS)
     @Operation(
@@ -68,7 +67,7 @@ class PublicResource:
             if is_thumbnail_request(request):
                 return await self._thumbnail(request, inode)
             if parse_boolean("preview", request.query("preview")) and wants_page(request):
-                return html_response(gallery.file_page(self._presentation, inode, self._trail(chain)))
+                return html_response(gallery.file_page(self._presentation(request), inode, self._trail(chain)))
             return await self._file(request, inode)
         except (FileNotFound, PermissionDenied, NotADirectory, NotAFile):
             raise FileNotFound(f"{request.path} does not exist or is not public") from None
@@ -122,10 +121,14 @@ class PublicResource:
                         break
             return found[:limit]
 
-        entries, cursor = await read_page(request, readable_entries)
         if not wants_page(request):
-            return listing_response(request, entries, cursor)
-        return html_response(gallery.directory_page(self._presentation, self._trail(chain), entries, cursor))
+            return await listing_response(request, readable_entries)
+        batch = await read_batch(request, readable_entries)
+        return html_response(gallery.directory_page(self._presentation(request), self._trail(chain), batch))
+
+    def _presentation(self, request: Request) -> gallery.Presentation:
+        has_thumbnails = self._filesystem.thumbnails is not None
+        return gallery.Presentation(root=self._root, has_thumbnails=has_thumbnails, ordering=ordering_of(request))
 
     def _trail(self, chain: Sequence[Inode]) -> gallery.Trail:
         """Return the way from the deepest grant, or else from the highest directory that visitors can list."""

@@ -55,8 +55,8 @@ def page_files() -> dict[str, PageFile]:
 
 
 def link_files() -> dict[str, PageFile]:
-    """Read the assets of the link page: its own files and the icon."""
-    return _files("link", "*.*") | _files("static", "icon.svg")
+    """Read the assets of the link page: its own files, and those that it shares with the web UI."""
+    return _files("link", "*.*") | _files("static", "icon.svg") | _files("static", "files/pictures.js")
 
 
 def _files(directory: str, pattern: str) -> dict[str, PageFile]:

@@ -8,25 +8,32 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from html import escape
 from urllib.parse import quote
 
 from callfs import paths
-from callfs.fs.thumbnails.types import LARGE, MAX_SOURCE_BYTES, SMALL
+from callfs.fs.thumbnails.types import LARGE, MAX_SOURCE_BYTES, SQUARE
 from callfs.model import Inode
 from callfs.web.ui.link_page import render_page, size_text
+from callfs.web.ui.ordering import Ordering
 
-SCRIPT = "gallery.js"
+VIEWER_SCRIPT, PREVIEWS_SCRIPT = "gallery.js", "previews.js"
 IMAGE, VIDEO, AUDIO = "image", "video", "audio"
 
 _EXTENSIONS = {
-    IMAGE: re.compile(r"\.(jpe?g|png|gif|webp|avif|bmp)\Z", re.IGNORECASE),
+    IMAGE: re.compile(r"\.(jpe?g|png|gif|webp|avif|bmp|hei[cf]|hif)\Z", re.IGNORECASE),
     VIDEO: re.compile(r"\.(mp4|m4v|mov|webm)\Z", re.IGNORECASE),
     AUDIO: re.compile(r"\.(mp3|m4a|aac|ogg|opus|flac|wav)\Z", re.IGNORECASE),
 }
-_IMAGE_TYPES = re.compile(r"image/(jpeg|png|gif|webp|avif|bmp|svg\+xml)")
+_IMAGE_TYPES = re.compile(r"image/(jpeg|png|gif|webp|avif|bmp|hei[cf]|svg\+xml)")
+_HEIF = re.compile(r"[./](hei[cf]|hif)\Z", re.IGNORECASE)
+_MAY_BE_ANIMATED = re.compile(r"[./](gif|webp|avif)\Z", re.IGNORECASE)
+_SYSTEM_FILE = re.compile(r"\._.*|\.DS_Store|Thumbs\.db|desktop\.ini", re.IGNORECASE | re.DOTALL)
+_MAX_ORIGINAL_BYTES = 8 << 20
+"""The largest original that stands in for a missing thumbnail in a tile."""
+_ORIGINAL = "?embedded=true"
 _ICONS = {
     IMAGE: "M4 5h16v14H4zM4 16l5-5 4 4 2-2 5 5M15.5 9h.01",
     VIDEO: "M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18zM10 8.5v7l5.5-3.5z",
@@ -50,6 +57,7 @@ class Presentation:
     :param shows_media: whether to load pictures and to show players.
     :param offers_previews: whether to show a button that turns ``shows_media`` on.
     :param note: a sentence about the link's remaining uses. It is empty if transfers are not counted.
+    :param ordering: the order of a directory's entries, which the links to other pages keep.
     """
 
     root: str
@@ -57,6 +65,37 @@ class Presentation:
     shows_media: bool = True
     offers_previews: bool = False
     note: str = ""
+    ordering: Ordering = field(default_factory=Ordering)
+
+
+@dataclass(frozen=True)
+class Batch:
+    """
+    The entries of a directory that are sorted together, and the part of them that a page shows.
+
+    :param cursor: the cursor at which the entries begin, unless they are the directory's first.
+    :param next_cursor: the cursor of the next batch, if there is one.
+    :param offset: the number of sorted entries on earlier pages.
+    :param limit: the number of entries on a page.
+    """
+
+    entries: Sequence[Inode]
+    cursor: str | None
+    next_cursor: str | None
+    offset: int
+    limit: int
+
+    @property
+    def shown(self) -> Sequence[Inode]:
+        """The entries on the page."""
+        return self.entries[self.offset : self.offset + self.limit]
+
+    @property
+    def next_parameters(self) -> list[str]:
+        """The query parameters of the next page. The last page has none."""
+        if (end := self.offset + self.limit) < len(self.entries):
+            return [f"cursor={self.cursor}"] * bool(self.cursor) + [f"offset={end}"]
+        return [f"cursor={self.next_cursor}"] * bool(self.next_cursor)
 
 
 @dataclass(frozen=True)
@@ -88,12 +127,20 @@ def media_kind(inode: Inode) -> str | None:
     return next((kind for kind, pattern in _EXTENSIONS.items() if pattern.search(inode.path)), None)
 
 
+def is_system_file(inode: Inode) -> bool:
+    """Return whether a file holds only the bookkeeping of macOS or Windows."""
+    return not inode.is_directory and _SYSTEM_FILE.fullmatch(paths.name(inode.path)) is not None
+
+
 def file_page(options: Presentation, inode: Inode, trail: Trail | None) -> bytes:
     """Render the page of a file. ``trail`` is ``None`` unless the file is in a shared directory."""
     name, kind = paths.name(inode.path), media_kind(inode)
     media = ""
     if options.shows_media and kind == IMAGE:
-        media = f'<img class="media" src="{_view_query(options, inode)}" alt="{escape(name)}">'
+        source, *others = _view_queries(options, inode)
+        fallback = f' data-original="{_ORIGINAL}"' * (_ORIGINAL in others)
+        media = f'<img class="media" src="{source}"{fallback} alt="{escape(name)}">'
+        media += _script(options, PREVIEWS_SCRIPT) * bool(fallback)
     elif options.shows_media and kind is not None:
         preload = "none" if options.note else "metadata"
         media = f'<{kind} class="media" src="?embedded=true" controls playsinline preload="{preload}"></{kind}>'
@@ -107,46 +154,50 @@ def file_page(options: Presentation, inode: Inode, trail: Trail | None) -> bytes
     return render_page(options.root, name, content, layout="wide" if media and kind != AUDIO else "")
 
 
-def directory_page(options: Presentation, trail: Trail, entries: Sequence[Inode], cursor: str | None) -> bytes:
-    """
-    Render one page of a directory's entries: a table, and a grid of the pictures and videos.
-
-    :param cursor: the cursor of the next page, if there is one.
-    """
-    here = trail.directory_url(len(trail.names) - 1)
-    rows, tiles = [], []
-    for entry in sorted(entries, key=lambda each: not each.is_directory):
-        if options.shows_media and media_kind(entry) in (IMAGE, VIDEO):
+def directory_page(options: Presentation, trail: Trail, batch: Batch) -> bytes:
+    """Render one page of a directory. Its pictures and videos form a grid above the table of the other files."""
+    here, entries = trail.directory_url(len(trail.names) - 1), batch.shown
+    has_grid = options.shows_media and any(media_kind(each) in (IMAGE, VIDEO) for each in entries)
+    folders, tiles, rows = [], [], []
+    for entry in entries:
+        if has_grid and entry.is_directory:
+            folders.append(_folder(options, here, entry))
+        elif has_grid and media_kind(entry) in (IMAGE, VIDEO):
             tiles.append(_tile(options, here, entry))
         else:
             rows.append(_row(options, here, entry))
-    table = f"""<table>
+    table = f"""{"<h2>Other files</h2>" * has_grid}<table>
 <thead><tr><th scope="col">Name</th><th scope="col">Size</th><th scope="col">Modified</th></tr></thead>
 <tbody>{"".join(rows)}</tbody>
 </table>"""
     has_media = any(map(media_kind, entries))
-    offer = '<a class="other" href="?preview=true">Show previews</a>' * (has_media and options.offers_previews)
-    more = f'<p><a class="other" rel="next" href="{here}{_query(options, f"cursor={cursor}")}">Next page</a></p>'
-    content = f"""{_navigation(options, trail)}
+    offer = f'<a class="other" href="{_query(options, "preview=true")}">Show previews</a>'
+    more = (
+        f'<p><a class="other" rel="next" href="{here}{_query(options, *batch.next_parameters)}">Next page</a></p>'
+    )
+    header = f"""<div>{_navigation(options, trail)}
 <h1><bdi>{escape(trail.names[-1])}</bdi></h1>
-<p>{_summary(entries, cursor)}</p>
-<p class="actions"><a class="main" href="{here}?archive=zip&amp;download=true">Download all as ZIP</a> {offer}</p>
-<p class="quiet">{escape(options.note)}</p>
+<p class="quiet">{_summary(batch)}</p></div>
+{offer if has_media and options.offers_previews else ""}
+<a class="main" href="{here}?archive=zip&amp;download=true">Download all as ZIP</a>"""
+    content = f"""{f'<p class="quiet">{escape(options.note)}</p>' if options.note else ""}
+{f'<ul class="folders" aria-label="Folders">{"".join(folders)}</ul>' if folders else ""}
+{f'<ul class="grid">{"".join(tiles)}</ul>{_script(options, PREVIEWS_SCRIPT)}' if tiles else ""}
 {table if rows else ""}
-{f'<ul class="grid">{"".join(tiles)}</ul>' if tiles else ""}
-{more if cursor else ""}
+{more if batch.next_parameters else ""}
 {_viewer(options) if has_media and options.shows_media else ""}"""
-    return render_page(options.root, trail.names[-1], content, layout="wide")
+    return render_page(options.root, trail.names[-1], content, layout="folder", header=header)
 
 
-def _summary(entries: Sequence[Inode], cursor: str | None) -> str:
-    if not entries:
-        return "This folder is empty."
-    folders = sum(each.is_directory for each in entries)
-    counts = ((folders, "folder"), (len(entries) - folders, "file"))
-    parts = [f"{count:,} {noun}{'s' * (count > 1)}" for count, noun in counts if count]
-    size = f" ({size_text(sum(each.size for each in entries))})" if len(entries) > folders else ""
-    return " and ".join(parts) + size + (" on this page" if cursor else "")
+def _summary(batch: Batch) -> str:
+    """Count the entries. The size is stated with the files, because it does not include the subdirectories."""
+    sizes = [each.size for each in batch.entries if not each.is_directory]
+    files, folders = len(sizes), len(batch.entries) - len(sizes)
+    parts = [f"{files:,} file{'s' * (files > 1)} ({size_text(sum(sizes))})"] * bool(files)
+    parts += [f"{folders:,} folder{'s' * (folders > 1)}"] * bool(folders)
+    if batch.cursor or batch.next_cursor:
+        return f"{', plus '.join(parts) or 'Nothing'} in this part of the folder"
+    return ", plus ".join(parts) or "This folder is empty."
 
 
 def _navigation(options: Presentation, trail: Trail | None) -> str:
@@ -173,13 +224,26 @@ def _row(options: Presentation, directory_url: str, entry: Inode) -> str:
     return f'\n<tr><th scope="row"><div>{link}</div></th><td>{size}</td><td><time>{day}</time></td></tr>'
 
 
-def _tile(options: Presentation, directory_url: str, entry: Inode) -> str:
+def _folder(options: Presentation, directory_url: str, entry: Inode) -> str:
     name = paths.name(entry.path)
-    url, picture = directory_url + quote(name), ""
+    url = f"{directory_url}{quote(name)}/{_query(options)}"
+    return f'\n<li><a href="{url}">{_icon("folder")}<bdi>{escape(name)}</bdi></a></li>'
+
+
+def _tile(options: Presentation, directory_url: str, entry: Inode) -> str:
+    name, kind = paths.name(entry.path), media_kind(entry) or IMAGE
+    url, image = directory_url + quote(name), ""
+    # A link with limited uses spends them only on thumbnails, and on what the visitor opens.
+    original = "" if options.note else url + _ORIGINAL
+    stands_in = original and kind == IMAGE and entry.size <= _MAX_ORIGINAL_BYTES and not _has_format(_HEIF, entry)
     if _has_thumbnail(options, entry):
-        picture = f'<img src="{url}?thumbnail={SMALL}" alt="" loading="lazy">'
+        fallback = f' data-original="{original}"' if stands_in else ""
+        image = f'<img src="{url}?thumbnail={SQUARE}"{fallback} alt="" loading="lazy">'
+    elif stands_in and _is_vector(entry):
+        image = f'<img src="{original}" alt="" loading="lazy">'
+    poster = f' data-video="{original}"' if original and kind == VIDEO else ""
     return f"""
-<li><a {_viewer_link(options, url, entry)}><span class="picture">{_icon(media_kind(entry) or IMAGE)}{picture}</span>
+<li><a {_viewer_link(options, url, entry)}><span class="picture"{poster}>{_icon(kind)}{image}</span>
 <bdi>{escape(name)}</bdi></a>
 <span class="quiet">{size_text(entry.size)}</span>
 <a class="tool" href="{url}?download=true" aria-label="Download {escape(name)}">{_icon("download")}</a></li>"""
@@ -187,7 +251,8 @@ def _tile(options: Presentation, directory_url: str, entry: Inode) -> str:
 
 def _viewer_link(options: Presentation, url: str, entry: Inode) -> str:
     """Return the attributes of a link to a file's page, with the data that the viewer needs."""
-    return f'href="{url}?preview=true" data-kind="{media_kind(entry)}" data-view="{_view_query(options, entry)}"'
+    queries = " ".join(_view_queries(options, entry))
+    return f'href="{url}{_query(options, "preview=true")}" data-kind="{media_kind(entry)}" data-view="{queries}"'
 
 
 def _viewer(options: Presentation) -> str:
@@ -199,24 +264,41 @@ def _viewer(options: Presentation) -> str:
 <button class="tool" id="viewer-previous" aria-label="Previous">{_icon("previous")}</button>
 <button class="tool" id="viewer-next" aria-label="Next">{_icon("next")}</button>
 </dialog>
-<script src="{options.root}page/{SCRIPT}" type="module"></script>"""
+{_script(options, VIEWER_SCRIPT)}"""
+
+
+def _script(options: Presentation, name: str) -> str:
+    return f'<script src="{options.root}page/{name}" type="module"></script>'
 
 
 def _query(options: Presentation, *parameters: str) -> str:
-    """Return the query of another directory page. It keeps the previews of a limited link on."""
-    everything = [*parameters, *["preview=true"] * bool(options.note and options.shows_media)]
+    """Return the query of another page. It keeps the order, and keeps the previews of a limited link on."""
+    previews = ["preview=true"] * bool(options.note and options.shows_media)
+    everything = dict.fromkeys([*parameters, *previews, *options.ordering.parameters])
     return "?" + "&amp;".join(everything) if everything else ""
 
 
-def _view_query(options: Presentation, inode: Inode) -> str:
-    """Return the query of the content to show in full size. The thumbnail of a GIF would not be animated."""
-    is_gif = _media_type(inode) == "image/gif" or inode.path.lower().endswith(".gif")
-    return f"?thumbnail={LARGE}" if _has_thumbnail(options, inode) and not is_gif else "?embedded=true"
+def _view_queries(options: Presentation, inode: Inode) -> list[str]:
+    """Return the queries to try for showing a file, the best one first. A thumbnail is never animated."""
+    rendition = f"?thumbnail={LARGE}"
+    if not _has_thumbnail(options, inode):
+        return [_ORIGINAL]
+    if options.note and _has_format(_HEIF, inode):
+        return [rendition]  # the original would be a use, although only Safari can show it
+    return [_ORIGINAL, rendition] if _has_format(_MAY_BE_ANIMATED, inode) else [rendition, _ORIGINAL]
 
 
 def _has_thumbnail(options: Presentation, inode: Inode) -> bool:
-    is_bitmap = media_kind(inode) == IMAGE and _media_type(inode) != "image/svg+xml"
+    is_bitmap = media_kind(inode) == IMAGE and not _is_vector(inode)
     return options.has_thumbnails and is_bitmap and inode.size <= MAX_SOURCE_BYTES
+
+
+def _is_vector(inode: Inode) -> bool:
+    return _media_type(inode) == "image/svg+xml"
+
+
+def _has_format(pattern: re.Pattern[str], inode: Inode) -> bool:
+    return bool(pattern.search(_media_type(inode)) or pattern.search(inode.path))
 
 
 def _media_type(inode: Inode) -> str:

@@ -69,8 +69,14 @@ def error_page(root: str, problem: str, advice: str) -> bytes:
     return render_page(root, problem, f'<h1>{escape(problem)}</h1>\n<p class="quiet">{escape(advice)}</p>')
 
 
-def render_page(root: str, title: str, content: str, layout: str = "") -> bytes:
-    """Render a complete page around HTML content. ``layout`` is the CSS class of its main element."""
+def render_page(root: str, title: str, content: str, layout: str = "", header: str = "") -> bytes:
+    """
+    Render a complete page around HTML content.
+
+    :param layout: the CSS class of the main element.
+    :param header: the HTML content beside the logo, if any.
+    """
+    logo = f'<img src="{root}page/{ICON}" alt="" width="48" height="48">'
     return f"""<!doctype html>
 <html lang="en">
 <head>
@@ -84,7 +90,7 @@ def render_page(root: str, title: str, content: str, layout: str = "") -> bytes:
 </head>
 <body>
 <main class="{layout}">
-<img src="{root}page/{ICON}" alt="" width="48" height="48">
+{f"<header>{logo}{header}</header>" if header else logo}
 {content}
 </main>
 </body>

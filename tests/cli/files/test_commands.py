@@ -249,6 +249,8 @@ def test_share(run: Run, folder: Path, home: str) -> None:
     run("put", "f", f"{home}/f")
     assert re.fullmatch(r"http://\S+/download/\S+\n", run("share", f"{home}/f").stdout)
     assert "valid for unlimited uses" in run("share", f"{home}/f", "--for", "1y", "--uses", "0").stderr
+    assert "gallery" not in run("share", f"{home}/f").stderr + run("share", home, "--uses", "0").stderr
+    assert "For a gallery, add --uses 0" in run("share", home).stderr
     assert "download  unlimited" in run("share", home, "--list").stdout
 
 

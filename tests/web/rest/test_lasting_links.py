@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import base64
+import html
 import io
+import re
+from unittest import mock
 from zipfile import ZipFile
 
 from msgspec.structs import replace
@@ -214,6 +217,19 @@ class TestBrowsing(LinkCase):
         assert base64.urlsafe_b64decode(cursor + "==")[8:] == b"a <b>.txt"
         rest = (await self.fetch(self.link, f"/?limit=1&cursor={cursor}")).json()
         assert ([each["name"] for each in rest["items"]], "next_cursor" in rest) == (["sub"], False)
+
+    async def test_a_very_large_directory_is_sorted_in_parts(self):
+        for number in range(8, 13):
+            await self.upload(f"/d/many/{number}", b"x")
+        query, pages = "?limit=2", []
+        with mock.patch("callfs.web.links.browse.MAX_LIMIT", 3):
+            while query:
+                page = (await self.fetch(self.link, f"/many/{query}", **HTML)).body.decode()
+                assert "in this part of the folder" in page
+                pages.append(re.findall(r"<bdi>(\d+)</bdi>", page))
+                following = re.search(r'rel="next" href="[^?]*(.*?)"', page)
+                query = following and html.unescape(following[1])
+        assert pages == [["10", "11"], ["12"], ["8", "9"]]
 
     async def test_unreadable_entries_look_like_missing_ones(self):
         for name in ("bob-file", "bob-dir", "bob-dir/inner", "missing", "a%20%3Cb%3E.txt/"):

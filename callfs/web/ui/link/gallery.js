@@ -1,5 +1,7 @@
 // The viewer of a shared directory. The URL's fragment names the open file, so that Back closes the viewer.
 
+import { screenRendition } from "./files/pictures.js";
+
 const viewer = document.getElementById("viewer");
 const stage = document.getElementById("stage");
 const part = (name) => document.getElementById(`viewer-${name}`);
@@ -10,6 +12,10 @@ const PLAYER_CONTROLS_PIXELS = 80;
 let position = -1;
 
 const fragmentOf = (link) => `#${link.pathname.split("/").pop()}`;
+
+/** Return the URLs to try for a file, the best one first. */
+const sourcesOf = (link) =>
+  link.dataset.view.split(" ").map((query) => link.pathname + query.replace(/thumbnail=\d+/, `thumbnail=${screenRendition()}`));
 
 /** Show the file that the URL names, or close the viewer. */
 function render() {
@@ -29,7 +35,7 @@ function render() {
   }
   const name = link.querySelector("bdi").textContent;
   part("name").firstChild.textContent = name;
-  part("position").textContent = `${position + 1} / ${links.length}`;
+  part("position").textContent = `${position + 1} of ${links.length}`;
   part("download").href = `${link.pathname}?download=true`;
   part("previous").ariaDisabled = position === 0;
   part("next").ariaDisabled = position === links.length - 1;
@@ -38,15 +44,17 @@ function render() {
   if (!viewer.open) viewer.showModal();
   if (hadFocus) part("close").focus();
   const next = links[position + 1];
-  if (!isCounted && next?.dataset.view.includes("thumbnail")) new Image().src = next.pathname + next.dataset.view;
+  if (!isCounted && next?.dataset.view.startsWith("?thumbnail")) new Image().src = sourcesOf(next)[0];
 }
 
 function mediaOf(link, name) {
   const isImage = link.dataset.kind === "image";
   const media = document.createElement(isImage ? "img" : link.dataset.kind);
   const properties = isImage ? { alt: name, draggable: false } : { controls: true, autoplay: true, playsInline: true };
-  Object.assign(media, properties, { src: link.pathname + link.dataset.view });
+  const sources = sourcesOf(link);
+  Object.assign(media, properties, { src: sources.shift() });
   media.addEventListener("error", () => {
+    if (sources.length && media.isConnected) return void (media.src = sources.shift());
     const message = document.createElement("p");
     message.role = "alert";
     message.textContent = "This file can't be shown here. Try downloading it.";
@@ -100,9 +108,4 @@ stage.addEventListener("touchend", ({ changedTouches: [end] }) => {
   if (Math.abs(across) > Math.max(MIN_SWIPE_PIXELS, Math.abs(down))) step(across < 0 ? 1 : -1);
 });
 
-// A tile without a thumbnail shows the icon behind it.
-for (const picture of document.querySelectorAll(".grid img")) {
-  if (picture.complete && picture.currentSrc && !picture.naturalWidth) picture.remove();
-  picture.addEventListener("error", () => picture.remove());
-}
 render();
