@@ -94,7 +94,7 @@ function Sections({ entry }) {
     shown.current = entry;
   }, [entry]);
   const sections = (full) => html`
-    ${kindOf(entry) === "image" && html`<${Thumbnail} entry=${entry} />`}
+    ${["image", "video"].includes(kindOf(entry)) && html`<${Thumbnail} entry=${entry} />`}
     <${Facts} entry=${full} />
     ${!isFolder(entry) && html`<${Tags} entry=${entry} tags=${full.tags} onChanged=${attributes.reload} />`}
     ${!isFolder(entry) && may("write", entry) && html`<${Versions} entry=${entry} />`}
