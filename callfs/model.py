@@ -445,6 +445,11 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
         )
 
     @property
+    def needs_format_4(self) -> bool:
+        """Whether the terms have a field that versions up to format 3 would drop."""
+        return self.closed is not None or self.salt is not None
+
+    @property
     def is_plain(self) -> bool:
         """Whether older versions, which predate link terms, also support this link."""
         return self.kind is LinkKind.FILE and self.max_uses == 1 and self.password is None

@@ -617,7 +617,7 @@ class IssueLink(Command[Link], frozen=True, kw_only=True, tag="issue_link"):
     def required_feature(self) -> Feature:
         if isinstance(self.more, msgspec.UnsetType):
             return Feature.FORMAT_1
-        if self.more.closed is not None or self.more.salt is not None:
+        if self.more.needs_format_4:
             return Feature.FORMAT_4
         return Feature.FORMAT_3 if self.more.needs_format_3 else Feature.FORMAT_2
 

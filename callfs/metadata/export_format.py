@@ -137,7 +137,7 @@ def feature_of(record: Record) -> Feature:
             return Feature.FORMAT_4
         case TableRecord():
             return Feature.FORMAT_3
-        case LinkRecord() if record.link.terms.closed is not None:
+        case LinkRecord() if record.link.terms.needs_format_4:
             return Feature.FORMAT_4
         case LinkRecord() if record.link.more is not msgspec.UNSET:
             return Feature.FORMAT_3 if record.link.terms.needs_format_3 else Feature.FORMAT_2

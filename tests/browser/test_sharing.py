@@ -35,9 +35,12 @@ def test_grants(page, browser, daemon, alice, bob, admin, home):
 
     picker = page.get_by_label("Add a person or group")
     picker.fill("nobody-at-all")
-    for _ in range(2):
-        page.keyboard.press("Enter")
+    page.keyboard.press("Enter")
     expect(dialog(page).get_by_role("alert")).to_have_text("There is no user named nobody-at-all.")
+    picker.fill("bo")
+    page.get_by_role("option", name="bob", exact=True).wait_for()
+    page.keyboard.press("Enter")
+    expect(dialog(page).get_by_role("alert")).to_have_text("There is no user named bo.")
     picker.fill(group[2:].upper())
     assert_accessible(page)
     page.get_by_role("option", name=f"{group} group").click()

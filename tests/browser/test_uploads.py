@@ -68,14 +68,16 @@ def test_upload_and_replace(page, alice, home, folder):
 
 
 @pytest.mark.parametrize("size", [4, 9_000_000], ids=["small", "resumable"])
-def test_keep_both(page, alice, home, tmp_path, size):
+def test_keep_both(page, alice, bob, home, tmp_path, size):
     for name in ("a.txt", "a (2).txt"):
         alice.stored(f"{home}/{name}", b"old")
+    alice.patch(f"{home}/a.txt", mode="0600")
     (tmp_path / "a.txt").write_bytes(bytes(size))
     page.set_input_files("#pick-files", str(tmp_path / "a.txt"))
     expect(page.locator("#uploads")).to_contain_text(re.compile("1 file not uploaded yet.*0 of 1"))
     button(page, "Keep both").click()
     expect(page.locator("#uploads")).to_contain_text(re.compile("Uploads finished.*1 of 1"))
+    assert bob.get(f"{home}/a (3).txt").status == 403
     assert [alice.content(f"{home}/a{suffix}.txt") for suffix in ("", " (2)", " (3)")] == [
         b"old",
         b"old",

@@ -77,6 +77,7 @@ class SharedLinks:
         self.lifetime = context.link_lifetime
         # Hash one password at a time, so that the other threads stay free for disk I/O.
         self._hashing = DeferredLock()
+        self._sorting = DeferredLock()
 
     @property
     def counts_uses(self) -> bool:
@@ -201,6 +202,11 @@ class SharedLinks:
     async def list_entries(self, found: FoundLink, chain: Sequence[Inode], after: str, limit: int) -> list[Inode]:
         """See :func:`callfs.fs.links.browsing.list_entries`."""
         return await browsing.list_entries(self._context, found, chain, after, limit)
+
+    async def sort_entries(self, sort: Callable[[list[Inode]], list[Inode]], entries: list[Inode]) -> list[Inode]:
+        """Run ``sort`` in a thread, for one visitor at a time. It takes seconds for thousands of unusual names."""
+        ordered: list[Inode] = await self._sorting.run(self._context.jobs.run, sort, entries)
+        return ordered
 
     async def has_entry(self, found: FoundLink, inode: Inode) -> bool:
         """See :func:`callfs.fs.links.browsing.has_entry`."""

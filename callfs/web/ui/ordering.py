@@ -57,6 +57,8 @@ class Ordering:
         return [f"sort={self.by}"] * (self.by != "name") + ["order=desc"] * self.is_descending
 
     def sorted(self, entries: Iterable[Inode]) -> list[Inode]:
-        """Return entries in this order. Equal ones keep theirs."""
+        """Return entries in this order. Those of equal size or time are in the order of their names."""
+        if self.by != "name":
+            entries = sorted(entries, key=_KEYS["name"])
         ordered = sorted(entries, key=_KEYS[self.by], reverse=self.is_descending)
         return sorted(ordered, key=lambda each: not each.is_directory)

@@ -3,6 +3,7 @@
 import msgspec
 
 from callfs.fs.links.tokens import parse_token, token_hash
+from callfs.metadata.export_format import LinkRecord, feature_of
 from callfs.metadata.features import Feature
 from callfs.model import Level
 from tests.support.engine import ADMIN, ALICE, BOB
@@ -61,7 +62,9 @@ class TestAddresses(LinkCase):
     async def test_the_store_alone_yields_no_address(self):
         token = await self.token()
         random, signature = parse_token(token)
-        stored = msgspec.msgpack.encode(await self.store.get_link(token_hash(random)))
+        link = await self.store.get_link(token_hash(random))
+        assert feature_of(LinkRecord(link=link)) is Feature.FORMAT_4
+        stored = msgspec.msgpack.encode(link)
         assert not any(part in stored for part in (random, signature, token.encode()[:20]))
         self.filesystem.replace_link_secrets((b"a new secret", SECRET))
         assert (await self.recall(token)).json()["token"] == token

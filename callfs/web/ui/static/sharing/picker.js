@@ -15,7 +15,10 @@ export const useSubjects = (path) => useLoad((signal) => get(urlOf(path, {}, "su
 function suggest({ users, groups }, text) {
   const matches = matcher(text);
   const known = [...groups.map((name) => ({ kind: "group", name })), ...users.map((name) => ({ kind: "user", name }))];
-  const found = known.filter(({ name }) => !text || matches(name)).sort((a, b) => (b.name === text) - (a.name === text));
+  const found = known.filter(({ name }) => !text || matches(name));
+  // The first exact match is the subject that the text stands for unless another is chosen.
+  const rank = ({ kind, name }) => (name !== text ? 2 : kind === "user" ? 0 : 1);
+  found.sort((a, b) => rank(a) - rank(b));
   const typed = !text || found[0]?.name === text ? [] : ["user", "group"].map((kind) => ({ kind, name: text, isTyped: true }));
   return [...found.slice(0, MAX_SUGGESTIONS), ...typed];
 }
@@ -27,26 +30,28 @@ function suggest({ users, groups }, text) {
 export function SubjectPicker({ label, subjects, value, onChange }) {
   const id = useId();
   const [isOpen, setOpen] = useState(false);
-  const [active, setActive] = useState(0);
+  const [active, setActive] = useState(-1);
   const options = suggest(subjects, value.name.trim());
   const isExpanded = isOpen && options.length > 0;
   useLayoutEffect(() => void (isExpanded && document.getElementById(`${id}-list`).scrollIntoView({ block: "nearest" })), [isExpanded]);
   function choose({ kind, name }) {
     onChange({ kind, name });
+    setActive(-1);
     setOpen(false);
   }
   function onInput({ target }) {
     onChange({ name: target.value });
-    setActive(0);
+    setActive(-1);
     setOpen(true);
   }
   function onKeyDown(event) {
     const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
-    if (step && !isExpanded) setOpen(true);
-    else if (step) setActive((active + step + options.length) % options.length);
-    else if (event.key === "Enter" && isExpanded) choose(options[active] ?? options[0]);
+    if (step) {
+      setOpen(true);
+      setActive(Math.min(Math.max(active + step, 0), options.length - 1));
+    } else if (event.key === "Enter" && isExpanded && options[active]) choose(options[active]);
     else if (event.key === "Escape" && isExpanded) setOpen(false);
-    else return;
+    else return void (event.key === "Enter" && setOpen(false));
     event.preventDefault();
   }
   const option = (each, index) => html`
@@ -61,10 +66,11 @@ export function SubjectPicker({ label, subjects, value, onChange }) {
       <label for=${id}>${label}</label>
       <input
         id=${id} role="combobox" aria-autocomplete="list" aria-expanded=${isExpanded} aria-controls="${id}-list"
-        aria-activedescendant=${isExpanded ? `${id}-${active}` : undefined} value=${value.name} required
+        aria-activedescendant=${isExpanded && options[active] ? `${id}-${active}` : undefined} value=${value.name} required
         placeholder="Name" autocomplete="off" autocapitalize="none" spellcheck=${false}
         onInput=${onInput} onKeyDown=${onKeyDown} onClick=${() => setOpen(true)} onBlur=${() => setOpen(false)}
       />
+      ${value.kind === "group" && html`<small class="hint">Everyone in this group</small>`}
       <ul id="${id}-list" role="listbox" aria-label="Suggestions" hidden=${!isExpanded} onMouseDown=${(event) => event.preventDefault()}>
         ${isExpanded && options.map(option)}
       </ul>

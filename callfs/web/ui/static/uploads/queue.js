@@ -104,8 +104,8 @@ export class Uploads {
   }
 
   /** Queue a file, or a folder if `file` is undefined. The `destination` supplies `privateFolder` if that is not known. */
-  add({ path, file, destination, privateFolder, replace = false }) {
-    this.waiting.push({ path, file, destination, privateFolder, replace, sent: 0 });
+  add({ path, file, destination, privateFolder, isPrivate }) {
+    this.waiting.push({ path, file, destination, privateFolder, isPrivate, replace: false, sent: 0 });
     count(this.total, { file });
     this.next();
   }
@@ -208,7 +208,8 @@ export class Uploads {
       } catch (error) {
         if (signal.aborted) return;
         if (error instanceof FileExists && item.keepsBoth && renumber(item)) continue;
-        if (error instanceof FileExists) this.conflicts.push({ ...item, sent: 0, tried: false });
+        // A file that is kept beside a private one is probably an edited copy of it.
+        if (error instanceof FileExists) this.conflicts.push({ ...item, sent: 0, tried: false, isPrivate: error.isPrivate });
         else if (!isTransient(error)) this.failed.push({ ...item, sent: 0, error });
         else {
           this.offline = !error.status || error.status > 423;

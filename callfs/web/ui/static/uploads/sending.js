@@ -4,6 +4,7 @@
 import { session } from "../account/session.js";
 import { ApiError, authorization, credential, etagOf, failure, ifPrivate, request, urlOf } from "../common/api.js";
 import { nameOf } from "../common/paths.js";
+import { isPrivate } from "../files/kinds.js";
 
 // Small enough for proxies that buffer whole requests.
 const CHUNK_BYTES = 32 * 1024 * 1024;
@@ -38,7 +39,16 @@ export function discard(upload) {
 export const isResumable = (item) => Boolean(item.file && findSaved(item));
 export const discardItem = (item) => isResumable(item) && discard(findSaved(item));
 
-export class FileExists extends Error {}
+export class FileExists extends Error {
+  /** `headers` are those of the existing file. */
+  constructor(headers) {
+    super();
+    this.isPrivate = isPrivate({ mode: headers.get("X-CallFS-Mode") });
+  }
+}
+
+/** Return the headers that say where a new file may be, and who may read it. */
+const privacyOf = (item) => ({ ...ifPrivate(item.privateFolder), ...(item.isPrivate && !item.replace && { "X-CallFS-Create-Mode": "0600" }) });
 
 /** Upload a file. `item.sent` tracks the progress, `item.confirmed` the part that the server has, and `item.stop` aborts it. */
 export async function send(item) {
@@ -46,7 +56,8 @@ export async function send(item) {
     if (item.file.size <= LARGE_BYTES || !(await sendInChunks(item))) await sendWhole(item);
   } catch (error) {
     // The status is the same if the private folder is gone.
-    throw error.status === 412 && !item.replace && (await headOf(item.path, item.stop.signal)) ? new FileExists() : error;
+    const existing = error.status === 412 && !item.replace && (await headOf(item.path, item.stop.signal));
+    throw existing ? new FileExists(existing) : error;
   }
 }
 
@@ -56,10 +67,10 @@ async function sendWhole(item) {
     const existing = await headOf(path, stop.signal);
     // The response to an earlier attempt may have been lost.
     if (existing && item.tried && (await isSame(existing, item))) return;
-    if (existing) throw new FileExists();
+    if (existing) throw new FileExists(existing);
   }
   item.tried = true;
-  const headers = { ...ifPrivate(item.privateFolder), "X-CallFS-Set-MTime": new Date(file.lastModified).toISOString() };
+  const headers = { ...privacyOf(item), "X-CallFS-Set-MTime": new Date(file.lastModified).toISOString() };
   await transmit(item, "PUT", urlOf(path), replace ? headers : { ...headers, "If-None-Match": "*" }, 0, file);
 }
 
@@ -108,14 +119,15 @@ async function sendInChunks(item) {
   return true;
 }
 
-async function createUpload({ file, path, privateFolder, replace, stop }) {
+async function createUpload(item) {
+  const { file, path, privateFolder, isPrivate: isPrivateFile, replace, stop } = item;
   const user = session.value.me?.user;
   const metadata = { path, filetype: file.type, mtime: `${file.lastModified}`, overwrite: `${replace}` };
   const encoded = Object.entries(metadata).map(([name, value]) => `${name} ${btoa(unescape(encodeURIComponent(value)))}`);
-  const headers = { ...ifPrivate(privateFolder), "Upload-Length": file.size, "Upload-Metadata": encoded.join() };
+  const headers = { ...privacyOf(item), "Upload-Length": file.size, "Upload-Metadata": encoded.join() };
   const response = await request("POST", urlOf("", {}, "uploads"), { headers, signal: stop.signal });
   const url = new URL(response.headers.get("Location"), document.baseURI).href;
-  const upload = { url, user, path, privateFolder, name: file.name, size: file.size, time: file.lastModified, began: Date.now() };
+  const upload = { url, user, path, privateFolder, isPrivate: isPrivateFile, name: file.name, size: file.size, time: file.lastModified, began: Date.now() };
   updateSaved((all) => [...all, upload]);
   return url;
 }
