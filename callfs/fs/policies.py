@@ -19,6 +19,7 @@ from callfs.metadata.storage.layout import BUCKET, Layout
 from callfs.metadata.storage.policy import (
     DEFAULT_MIN_SURVIVE,
     DEFAULT_SHARDS_FROM,
+    NEW_STORE_POLICY,
     StoragePolicy,
     own_policy,
     policy_of,
@@ -297,11 +298,12 @@ def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster, now: i
         for part, quota in quotas_along(chain)
         if permissions.Access.along(principal, part).level_at(part[-1].path) >= Level.READ
     }
+    is_initial = effective["survive"] == EffectiveValue(NEW_STORE_POLICY.survive, paths.ROOT)
     publishers = publication_of(chain[1]).publishers if len(chain) > 1 else None
     return PolicyView(
         own_policy(chain[-1]),
         effective,
-        shortcomings(policy, cluster),
+        shortcomings(policy, cluster, is_initial),
         own_quota(chain[-1]),
         quotas,
         others_may_create,
@@ -330,11 +332,16 @@ def _history_view(chain: Sequence[Inode], now: int) -> HistoryView:
     return HistoryView(own, effective, held, warnings)
 
 
-def shortcomings(policy: StoragePolicy, cluster: Cluster) -> list[str]:
-    """Return the parts of an effective policy that the cluster is too small for."""
+def shortcomings(policy: StoragePolicy, cluster: Cluster, is_initial: bool = False) -> list[str]:
+    """
+    Return the parts of an effective policy that the cluster is too small for.
+
+    :param is_initial: whether ``survive`` is that of a new store. It only prepares a single node for a second one.
+    """
     topology, found = cluster.topology, []
     zones, target = topology.zone_count, topology.target(policy.survive or 0)
-    if zones and policy.survive is not None and target < policy.survive:
+    is_expected = is_initial and len(cluster.nodes) == 1
+    if zones and policy.survive is not None and target < policy.survive and not is_expected:
         found.append(
             f"survive {policy.survive} needs {policy.survive + 1} zones and the cluster has {zones}; the target is "
             f"{target} until you add nodes"
