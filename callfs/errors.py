@@ -88,6 +88,16 @@ class NotSignedIn(AuthenticationFailed):
     challenge = 'Basic realm="CallFS", charset="UTF-8"'
 
 
+class CodeRequired(AuthenticationFailed):
+    """The password or invitation is correct, but the user also has a second factor."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "this account also needs a code from its authenticator app; programs must use an API key instead",
+            needs_code=True,
+        )
+
+
 class PermissionDenied(CallFSError):
     """The principal is authenticated but is not allowed to perform the operation."""
 

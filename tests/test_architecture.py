@@ -99,7 +99,9 @@ KNOW_THE_UPGRADE_LEVEL = {
     ),
     "a request must be refused although its commands would succeed, or before it has any effect": (
         "cli.metadata.commands",
+        "fs.accounts.invitations",
         "fs.accounts.keys",
+        "fs.accounts.second_factors",
         "fs.imports.service",
         "fs.links.shared",
         "fs.publishing",

@@ -7,11 +7,11 @@ from contextlib import contextmanager
 
 from twisted.logger import Logger
 
-from callfs.auth.passwords import Passwords
+from callfs.auth.passwords import Passwords, check_length
 from callfs.auth.rate_limit import RateLimiter
 from callfs.auth.root_password import RootPassword
-from callfs.errors import AuthenticationFailed, PermissionDenied, RateLimited
-from callfs.fs.accounts.keys import NewKey
+from callfs.errors import AuthenticationFailed, CodeRequired, PermissionDenied, RateLimited
+from callfs.fs.accounts.keys import NewKey, SessionTerms
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import User
 from callfs.metadata.features import Feature, require
@@ -65,12 +65,14 @@ class Attempts:
         :raises RateLimited: too many attempts have failed. The block does not run.
         """
         require(self._metadata, Feature.FORMAT_3, "signing in without an API key")
-        name_key = f"user {(name or '')[:_MAX_NAME_LENGTH]}"
         self._take(self._by_address, address, "from this address")
         if name is not None:
-            self._take(self._by_name, name_key, "for this user")
+            self._take(self._by_name, _name_key(name), "for this user")
         try:
             yield
+        except CodeRequired:
+            self._refund(address, name)  # the first step of a sign-in has succeeded
+            raise
         except (AuthenticationFailed, PermissionDenied) as error:
             self._metrics.auth_failure()
             _log.warn(
@@ -80,9 +82,12 @@ class Attempts:
                 reason=error.message,
             )
             raise
+        self._refund(address, name)
+
+    def _refund(self, address: str, name: str | None) -> None:
         self._by_address.refund(address)
         if name is not None:
-            self._by_name.refund(name_key)
+            self._by_name.refund(_name_key(name))
 
     def _take(self, limiter: RateLimiter, key: str, scope: str) -> None:
         if wait_seconds := limiter.take(key, self._seconds()):
@@ -91,36 +96,79 @@ class Attempts:
                 f"too many failed sign-ins {scope}; try again later", retry_after_seconds=wait_seconds
             )
 
-    async def sign_in_with_password(self, address: str, name: str, password: str) -> NewKey:
+    async def sign_in_with_password(
+        self, terms: SessionTerms, name: str, password: str, code: str | None = None
+    ) -> NewKey:
         """
         Exchange a user's password, or the root password, for a session.
 
-        :raises AuthenticationFailed: the name or the password is wrong. Both take equally long to detect.
+        :param code: a code of the user's second factor.
+        :raises CodeRequired: the password is correct, but the code is missing.
+        :raises AuthenticationFailed: the name, the password or the code is wrong. The first two take equally long
+            to detect.
         """
-        with self.counted(address, name):
+        with self.counted(terms.address, name):
+            tag = None
             if self._root.matches(name, password):
                 # An older node would keep accepting the session after a change of the password.
                 require(self._metadata, Feature.FORMAT_4, "signing in with the root password")
                 tag = self._root.tags[0]  # before a reload can replace it
-                root = await self._accounts.ensure_record(name)
-                return await self.open_session(address, name, root, "password", tag)
-            user = await self._users.record(name)
-            is_correct = await self._passwords.matches(password, None if user is None else user.password)
-            if user is None or not is_correct:
-                raise AuthenticationFailed("incorrect user name or password")
-            return await self.open_session(address, name, user, "password")
+                user = await self._accounts.ensure_record(name)
+            else:
+                found = await self._users.record(name)
+                is_correct = await self._passwords.matches(password, None if found is None else found.password)
+                if found is None or not is_correct:
+                    raise AuthenticationFailed("incorrect user name or password")
+                user = found
+            await self._check_second_factor(name, user, code)
+            return await self.open_session(terms, name, user, "password", tag)
+
+    async def sign_in_with_invitation(
+        self, terms: SessionTerms, token: str, password: str, code: str | None = None
+    ) -> NewKey:
+        """
+        Use up an invitation to set a user's password, and return a session.
+
+        :raises CodeRequired: the invitation is valid, but the code is missing.
+        :raises AuthenticationFailed: the invitation or the code is not valid. The password is unchanged.
+        """
+        check_length(password)
+        with self.counted(terms.address):
+            name, user = await self._accounts.invitations.find(token)
+            password_hash = await self._passwords.hash(password)
+            await self._check_second_factor(name, user, code)
+            user = await self._accounts.invitations.accept(name, token, password_hash)
+            return await self.open_session(terms, name, user, "invitation")
+
+    async def check_current_password(self, address: str, name: str, user: User, password: str) -> None:
+        """Raise :class:`PermissionDenied` unless a user who is already authenticated has given their password."""
+        with self.counted(address, name):
+            if not await self._passwords.matches(password, user.password):
+                raise PermissionDenied("the current password is incorrect")
+
+    async def _check_second_factor(self, name: str, user: User, code: str | None) -> None:
+        # Enabling a factor after the record was read also ends the session or invitation that rests on the record.
+        if user.second_factor is None:
+            return
+        if not code:
+            raise CodeRequired
+        await self._accounts.second_factors.verify(name, code)
 
     async def open_session(
-        self, address: str, name: str, verified: User, method: str, root_tag: bytes | None = None
+        self, terms: SessionTerms, name: str, verified: User, method: str, root_tag: bytes | None = None
     ) -> NewKey:
         """Create a session for the user whose record was just verified."""
-        session = await self._accounts.keys.create_session(name, verified, root_tag)
+        session = await self._accounts.keys.create_session(name, verified, root_tag, terms)
         _log.info(
             "{user} signed in from {client_address}",
             event="signed_in",
             user=name,
             method=method,
             key_id=session.id,
-            client_address=address,
+            client_address=terms.address,
         )
         return session
+
+
+def _name_key(name: str) -> str:
+    return f"user {name[:_MAX_NAME_LENGTH]}"

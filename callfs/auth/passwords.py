@@ -22,6 +22,12 @@ MAX_CONCURRENT = 2
 MAX_WAITING = 50
 
 
+def check_length(password: str) -> None:
+    """Raise :class:`BadRequest` if a new password is too short or too long."""
+    if not MIN_LENGTH <= len(password) <= MAX_LENGTH:
+        raise BadRequest(f"a password must be {MIN_LENGTH} to {MAX_LENGTH} characters long")
+
+
 class Passwords:
     """
     A hasher that works in threads, :data:`MAX_CONCURRENT` at a time.
@@ -40,8 +46,7 @@ class Passwords:
 
         :raises BadRequest: the password is too short or too long.
         """
-        if not MIN_LENGTH <= len(password) <= MAX_LENGTH:
-            raise BadRequest(f"a password must be {MIN_LENGTH} to {MAX_LENGTH} characters long")
+        check_length(password)
         return await self._run(_hash, password)
 
     async def matches(self, password: str, stored: str | None) -> bool:

@@ -24,7 +24,7 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 ``status.py``            The health of the server and its nodes
 ``usage.py``             :class:`Usage`, :class:`UsageByUser` and their methods
 ``accounts.py``          Users, groups and keys: :class:`Account`, :class:`Key` and their methods
-``sign_in.py``           Passwords and identities: :class:`Login` and its methods
+``sign_in.py``           Signing in: :class:`Login`, :class:`Invitation`, :class:`Session` and their methods
 ``grants.py``            :class:`Access`, :class:`Grant` and their methods
 ``shares.py``            The method that sets up a directory for a team
 ``arguments.py``         Validates paths, modes and times
@@ -101,7 +101,7 @@ from callfs.client.grants import Access, AccessLink, Grant, Owner, PrivateEntry,
 from callfs.client.history import HistoryItem, Loss, Purged, Restored, Retention, Rollback, RollbackStep
 from callfs.client.policies import Policy, PolicyPreview
 from callfs.client.servers import connect
-from callfs.client.sign_in import Login
+from callfs.client.sign_in import Invitation, Login, Session
 from callfs.client.sync_state import SyncState
 from callfs.client.usage import HistoryUsage, Usage, UsageByUser
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
@@ -140,6 +140,7 @@ __all__ = [
     "InternalError",
     "InvalidLogin",
     "InvalidPath",
+    "Invitation",
     "Key",
     "Link",
     "LinkExpired",
@@ -177,6 +178,7 @@ __all__ = [
     "Rollback",
     "RollbackStep",
     "ServiceUnavailable",
+    "Session",
     "ShardNotFound",
     "SharedDirectory",
     "SkippedMessage",

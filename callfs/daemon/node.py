@@ -33,8 +33,8 @@ from callfs.daemon.settings import (
     engine_settings,
     load_keys,
     load_root_password,
+    master_secrets,
     scrub_settings,
-    webhook_secrets,
 )
 from callfs.daemon.space import build_early_purge, connect_writes, disk_low_bytes
 from callfs.daemon.storage import (
@@ -108,9 +108,12 @@ from callfs.web.links.resource import LinkResource
 from callfs.web.links.upload import LinkUploadResource
 from callfs.web.login.front_end import PasswordFrontEnd
 from callfs.web.login.identities import Identities
+from callfs.web.login.invitation_routes import InvitationResource
 from callfs.web.login.oidc_routes import OidcResource
 from callfs.web.login.password_routes import PasswordResource
 from callfs.web.login.provider import Provider
+from callfs.web.login.second_factor_routes import SecondFactorResource
+from callfs.web.login.session_routes import SessionListResource
 from callfs.web.rest.accounts.groups import GroupResource
 from callfs.web.rest.accounts.keys import KeyResource
 from callfs.web.rest.accounts.users import UserResource
@@ -184,11 +187,23 @@ class SignIn:
         passwords = Passwords(storage.jobs, storage.background)
         self._attempts = Attempts(storage.metadata, filesystem, passwords, root, storage.metrics, time.monotonic)
         self._oidc = OidcResource(filesystem, Identities(filesystem), self._attempts)
-        self.resources = (PasswordResource(filesystem, passwords, self._attempts), self._oidc)
+        self._second_factors = filesystem.accounts.second_factors
+        url = config.external_url
+        self.resources = (
+            PasswordResource(filesystem, passwords, self._attempts),
+            # A colon would end the issuer in an authenticator app's label.
+            SecondFactorResource(
+                filesystem, self._attempts, root, (urlsplit(url).hostname or "").replace(":", "-")
+            ),
+            InvitationResource(filesystem, self._attempts, f"{url}/" if config.server.page else None),
+            SessionListResource(filesystem),
+            self._oidc,
+        )
         self.reload(config)
 
     def reload(self, config: Config) -> None:
-        """Apply the provider and the rate limit of a configuration."""
+        """Apply the provider, the rate limit and the secrets of a configuration."""
+        self._second_factors.masters = master_secrets(config)
         self._attempts.set_limit(config.limits.auth_failures)
         oidc, web_ui = config.auth.oidc, f"{config.external_url}/"
         self._oidc.provider = None if oidc.issuer is None else Provider(self._reactor, oidc.issuer, oidc, web_ui)
@@ -453,7 +468,7 @@ def build(
     credentials = RequestAuthenticator(authenticator, needs_account)
     feed = filesystem.changes
     guard = AddressGuard(reactor, config.webhooks.allowed_networks)
-    sender = Sender(reactor, guard, webhook_secrets(config), CLOCK.likeliest, rfc3339)
+    sender = Sender(reactor, guard, master_secrets(config), CLOCK.likeliest, rfc3339)
     dispatcher = Dispatcher(
         DeliveryContext(
             instance_id=instance_id,

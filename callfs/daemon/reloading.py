@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from callfs.config.schema import Config
 from callfs.daemon.node import Node, site_settings
-from callfs.daemon.settings import configured_users, encode_secrets, load_keys, load_root_password, webhook_secrets
+from callfs.daemon.settings import configured_users, encode_secrets, load_keys, load_root_password, master_secrets
 from callfs.web.links.guard import embedded_limit
 
 
@@ -17,7 +17,7 @@ def apply_config(node: Node, config: Config) -> None:
     node.peer_clients.client.replace_secrets(config.auth.internal_proxy_secret)
     node.internal_secrets[:] = encode_secrets(config.auth.internal_proxy_secret)
     node.filesystem.replace_link_secrets(encode_secrets(config.auth.single_use_link_secret))
-    node.webhook_sender.masters = webhook_secrets(config)
+    node.webhook_sender.masters = master_secrets(config)
     node.webhook_sender.guard.allowed_networks = config.webhooks.allowed_networks
     node.sign_in.reload(config)
     node.enrollment.config = config

@@ -87,8 +87,8 @@ def load_root_password(root: RootPassword, users: Users, config: Config) -> None
     users.root_tags = root.tags
 
 
-def webhook_secrets(config: Config) -> list[bytes]:
-    """Return the secrets from which those of the webhooks are derived."""
+def master_secrets(config: Config) -> list[bytes]:
+    """Return the secrets from which those of the webhooks are derived, and that encrypt second factors."""
     # A configuration from an earlier version has no key secret. Its link secret is also the same on all nodes.
     return encode_secrets((*config.auth.key_secret, *config.auth.single_use_link_secret))
 

@@ -39,6 +39,39 @@ class Identity(msgspec.Struct, frozen=True):
         return hashlib.sha256(msgspec.json.encode((self.issuer, self.subject))).hexdigest()
 
 
+class SecondFactor(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """
+    The TOTP secret and the recovery codes of a user; see :mod:`callfs.fs.accounts.codes`.
+
+    :param sealed_secret: the secret, encrypted with one from the configuration.
+    :param last_step: the time step of the last accepted code. Only later ones are accepted.
+    :param recovery_digests: the digests of the unused recovery codes.
+    :param failures: the number of wrong TOTP codes since the last accepted code.
+    :param failed_at: the time of the last of them.
+    """
+
+    sealed_secret: bytes
+    last_step: int
+    recovery_digests: tuple[bytes, ...]
+    failures: int = 0
+    failed_at: int = 0
+
+
+class Invitation(msgspec.Struct, frozen=True):
+    """
+    The permission to set a user's password once.
+
+    :param digest: the SHA-256 of the token.
+    """
+
+    digest: bytes
+    expires_at: int
+
+    def is_expired(self, now: int) -> bool:
+        """Return whether the invitation has expired."""
+        return self.expires_at <= now
+
+
 class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
     A stored user, or the additions to a user in the configuration. The name of the record is the user's name.
@@ -53,6 +86,7 @@ class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param ssh_keys: the ID of the newest key with each :attr:`Key.ssh_fingerprint`, to find it at sign-in.
     :param password: the password hash.
     :param session_epoch: incremented to end all sessions.
+    :param second_factor: required with the password or an invitation. It needs format 4, like ``invitation``.
     """
 
     id: str
@@ -69,10 +103,12 @@ class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     session_epoch: int = 0
     joined_at: dict[str, int] = {}
     ssh_keys: dict[str, str] = {}
+    second_factor: SecondFactor | None = None
+    invitation: Invitation | None = None
 
     def without_sessions(self) -> User:
-        """Return the record that ends all of the user's sessions."""
-        return msgspec.structs.replace(self, session_epoch=self.session_epoch + 1)
+        """Return the record that ends all of the user's sessions, and the invitation that could start one."""
+        return msgspec.structs.replace(self, session_epoch=self.session_epoch + 1, invitation=None)
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -101,6 +137,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         valid only on nodes that have the same password. It needs format 4.
     :param ssh_fingerprint: for an SSH key, the :func:`callfs.ssh_keys.fingerprint` of the public key. The key
         itself is not stored, because the client sends it. It needs format 4.
+    :param client_address: for a session, the address that signed in. ``label`` then describes the device.
     """
 
     user: str
@@ -116,6 +153,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_s3: bool = False
     root_tag: bytes | None = None
     ssh_fingerprint: str | None = None
+    client_address: str = ""
 
     def is_expired(self, now: int) -> bool:
         """Return whether the key has expired."""

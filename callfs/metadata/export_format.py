@@ -133,7 +133,7 @@ def feature_of(record: Record) -> Feature:
     if isinstance(record, InodeRecord):
         return _feature_of_inode(record.inode)
     match record:
-        case TableRecord() if _is_ssh_key(record):
+        case TableRecord() if _needs_format_4(record):
             return Feature.FORMAT_4
         case TableRecord():
             return Feature.FORMAT_3
@@ -146,11 +146,10 @@ def feature_of(record: Record) -> Feature:
     return Feature.FORMAT_1
 
 
-def _is_ssh_key(record: TableRecord) -> bool:
+def _needs_format_4(record: TableRecord) -> bool:
+    fields = {"key": {"ssh_fingerprint"}, "user": {"second_factor", "invitation"}}.get(record.key.partition("/")[0])
     try:
-        return record.key.startswith("key/") and "ssh_fingerprint" in msgspec.msgpack.decode(
-            record.value, type=dict
-        )
+        return fields is not None and not fields.isdisjoint(msgspec.msgpack.decode(record.value, type=dict))
     except ValueError:
         return False  # the record is damaged, which no format changes
 

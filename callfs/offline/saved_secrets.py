@@ -1,5 +1,5 @@
 """
-The secrets without which restored links, S3 keys and webhooks do not work. Functions block.
+The secrets without which restored links, S3 keys, webhooks and second factors do not work. Functions block.
 
 They are saved only on request, because they give a reader of the backup access to the running server. The link
 secret and a stored key's digest yield a browser session, and the key secret yields the secrets of all S3 keys.
@@ -19,9 +19,10 @@ from callfs.config.files import read_file, read_text
 from callfs.config.loader import LoadedConfig, load
 from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
+from callfs.fs.accounts.codes import unseal
 from callfs.fs.accounts.s3_keys import derive_secret
 from callfs.fs.webhooks.signing import fingerprint
-from callfs.metadata.accounts import KEYS, digest_of
+from callfs.metadata.accounts import KEYS, USERS, digest_of
 from callfs.metadata.export_format import LinkRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.catalog import Inventory
@@ -109,7 +110,7 @@ def _usable_links(generation: Path, keys: BackupKeys, now: int) -> int:
 async def secret_problems(
     store: IMetadataStore, config: Config, generation: Path, keys: BackupKeys, now: int
 ) -> list[str]:
-    """Return which links and S3 keys of a restored store are known not to work with a configuration."""
+    """Return which links, S3 keys and second factors of a restored store do not work with a configuration."""
     problems, saved = [], read_secrets(generation, keys) or SavedSecrets()
     lacks_secret = set(saved.link_fingerprints) - set(secrets_of(config, False).link_fingerprints)
     if lacks_secret and (links := _usable_links(generation, keys, now)):
@@ -126,4 +127,14 @@ async def secret_problems(
         broken += key.value.is_s3 and digests.isdisjoint(key.value.digests)
     if broken:
         problems.append(f"{count_text(broken, 'S3 key')} will not work until you add the original auth.key_secret")
+    masters += [each.reveal().encode() for each in config.auth.single_use_link_secret]
+    unreadable = 0
+    async for user in USERS.read_all(store):
+        factor = user.value.second_factor
+        unreadable += factor is not None and unseal(masters, user.value.id, factor.sealed_secret) is None
+    if unreadable:
+        problems.append(
+            f"{count_text(unreadable, 'second factor')} will accept only recovery codes until you add the original "
+            "auth.key_secret and auth.single_use_link_secret"
+        )
     return problems

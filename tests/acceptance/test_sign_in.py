@@ -1,4 +1,4 @@
-"""Passwords, sessions and OpenID Connect on a node with several workers."""
+"""Passwords, second factors, invitations, sessions and OpenID Connect on a node with several workers."""
 
 from __future__ import annotations
 
@@ -6,8 +6,12 @@ import itertools
 import json
 import signal
 import sys
+import time
+from base64 import b64encode
 from contextlib import closing
+from datetime import datetime
 
+import pyotp
 import pytest
 
 from callfs.client import Client as ApiClient
@@ -19,6 +23,14 @@ from tests.support.waiting import eventually
 
 ADDRESSES = (f"192.0.2.{number}" for number in itertools.count(1))
 MAX_FAILURES = 4
+PASSWORD = "long enough"
+AUDIT_LOG = "sign-in-audit.log"
+SECOND_FACTOR_ROUTES = ("secret", "enable", "disable", "recovery-codes")
+SESSION_REQUESTS = (
+    ("GET", "users/bob/sessions"),
+    ("DELETE", "users/bob/sessions"),
+    ("DELETE", "users/bob/sessions/s1"),
+)
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +50,10 @@ def settings(provider, **oidc):
 
 @pytest.fixture(scope="module")
 def node(provider, tmp_path_factory):
-    with closing(Daemon(tmp_path_factory.mktemp("sign-in"), settings(provider, create_users=True))) as daemon:
+    audit = {"log": {"audit_path": str(tmp_path_factory.getbasetemp() / AUDIT_LOG)}}
+    with closing(
+        Daemon(tmp_path_factory.mktemp("sign-in"), settings(provider, create_users=True) | audit)
+    ) as daemon:
         yield daemon.start()
 
 
@@ -110,12 +125,17 @@ def test_enabling_a_user_does_not_revive_sessions(node, provider):
 
 def test_who_may_manage_credentials(node):
     limited = call(node, "POST", "keys", node.keys["bob"], level="write").json()["key"]
+    expiring = call(node, "POST", "keys", node.keys["carol"], level="manage", expiry_seconds=3600).json()["key"]
     for key, method, route, body in (
         (limited, "PUT", "users/bob/password", {"password": "long enough"}),
         (node.keys["alice"], "PUT", "users/bob/password", {"password": "long enough"}),
         (node.keys["alice"], "GET", "users/bob/login", {}),
         (node.keys["bob"], "DELETE", "users/bob/password", {}),
         (node.keys["bob"], "PUT", "users/bob/identity", {"subject": "1"}),
+        (limited, "POST", "me/password", {}),
+        *((limited, "POST", f"me/second-factor/{each}", {}) for each in SECOND_FACTOR_ROUTES),
+        *((key, *request, {}) for key in (limited, node.keys["alice"]) for request in SESSION_REQUESTS),
+        (expiring, "POST", "users/bob/invitation", {"expiry_seconds": 60}),
     ):
         assert call(node, method, route, key, **body).status == 403, route
 
@@ -125,6 +145,173 @@ def test_passwords_need_tls(node):
     assert login(node, "alice", "anything", scheme="http").status == 403
     refused = call(node, "PUT", "users/bob/password", node.keys["carol"], scheme="http", password="long enough")
     assert refused.status == 403
+    routes = ("login/invitation", "login/invitation/accept", "users/bob/invitation", "me/password")
+    for route in (*routes, *(f"me/second-factor/{each}" for each in SECOND_FACTOR_ROUTES)):
+        assert "plain HTTP" in call(node, "POST", route, node.keys["carol"], scheme="http").json()["message"], route
+
+
+def session_of(node, admin, name, **options):
+    """Add a user with a password, and return their session."""
+    admin.add_user(name)
+    admin.set_password(name, PASSWORD)
+    return login(node, name, PASSWORD, **options).json()
+
+
+def enable_factor(node, key, password=PASSWORD):
+    """Return the user's authenticator app and the server's response."""
+    app = pyotp.parse_uri(call(node, "POST", "me/second-factor/secret", key).json()["uri"])
+    order = {"secret": app.secret, "code": app.now(), "current_password": password}
+    return app, call(node, "POST", "me/second-factor/enable", key, **order)
+
+
+def on_node(node, *arguments):
+    return callfs("user", *arguments, "-c", str(node.config_path))
+
+
+def hours_left(session):
+    return round((datetime.fromisoformat(session["expires_at"]).timestamp() - time.time()) / 3600)
+
+
+def test_a_second_factor(node, admin):
+    first = session_of(node, admin, "tess", stay_signed_in=True)
+    assert enable_factor(node, first["key"], "wrong")[1].status == 403
+    app, enabled = enable_factor(node, first["key"])
+    codes, session = enabled.json()["recovery_codes"], enabled.json()["session"]
+    assert [call(node, "GET", "me", each["key"]).status for each in (first, session)] == [401, 200]
+    assert hours_left(session) == 30 * 24
+
+    refused = login(node, "tess", PASSWORD)
+    assert (refused.status, refused.json()["needs_code"], "API key" in refused.json()["message"]) == (
+        401,
+        True,
+        True,
+    )
+    with closing(Client(node.address, None)) as client:
+        basic = {"Authorization": "Basic " + b64encode(f"tess:{PASSWORD}".encode()).decode()}
+        refused = client.request("PROPFIND", "/dav/", None, basic)
+    assert (refused.status, b"use an API key" in refused.body) == (401, True)
+    assert login(node, "tess", PASSWORD, code=app.at(time.time() + 30)).status == 201
+
+    for route, status in (("recovery-codes", 200), ("disable", 204)):
+        answers = [
+            call(node, "POST", f"me/second-factor/{route}", session["key"], current_password=each).status
+            for each in ("wrong", PASSWORD)
+        ]
+        assert answers == [403, status]
+    assert login(node, "tess", PASSWORD).status == 201
+    assert not [secret for secret in (app.secret, *codes) if secret in node.log_text()]
+
+
+def test_the_command_line_asks_for_the_code_and_resets_the_factor(node, admin, tmp_path, audit_lines):
+    enabled = enable_factor(node, session_of(node, admin, "uma")["key"])[1].json()
+    environment = child_environment({"XDG_CONFIG_HOME": str(tmp_path)})
+
+    def command(*arguments, given=""):
+        return run(
+            [sys.executable, "-m", "callfs", *arguments],
+            given=given.encode(),
+            environment=environment,
+            folder=tmp_path,
+        )
+
+    refused = command("login", node.origin, "--user", "uma", given=f"{PASSWORD}\nwrong\n")
+    assert (refused.returncode, "code is incorrect" in refused.stderr) == (4, True)
+    done = command("login", node.origin, "--user", "uma", given=f"{PASSWORD}\n{enabled['recovery_codes'][0]}\n")
+    assert done.returncode == 0, done.stderr
+    assert command("whoami").stdout.startswith("uma on")
+    assert len(admin.sessions("uma")) == 1
+
+    assert "Recovery codes left: 9" in on_node(node, "second-factor", "uma").stdout
+    assert on_node(node, "second-factor", "uma", "--reset").stdout == "uma has no second factor.\n"
+    assert call(node, "GET", "me", enabled["session"]["key"]).status == 401
+    assert login(node, "uma", PASSWORD).status == 201
+    lines = eventually(lambda: [each for each in audit_lines() if each["route"].endswith("}/second-factor")])
+    assert [(each["method"], each["subject"], each["status"]) for each in lines] == [("DELETE", "user:uma", 204)]
+
+
+@pytest.fixture
+def audit_lines(tmp_path_factory):
+    path = tmp_path_factory.getbasetemp() / AUDIT_LOG
+    return lambda: [json.loads(line) for line in path.read_text().splitlines()]
+
+
+def test_the_provider_signs_in_without_the_code(node, provider, admin):
+    enable_factor(node, session_of(node, admin, "vera")["key"])
+    admin.set_identity("vera", "v")
+    assert through(provider, node, sub="v").status == 201
+
+
+def test_the_root_user_has_no_second_factor(start_daemon):
+    node = start_daemon({"auth": {"root_user": "boss", "root_password": "the-root-password"}})
+    assert call(node, "PUT", "users/boss/password", node.keys["carol"], password=PASSWORD).status == 204
+    session = login(node, "boss", PASSWORD).json()["key"]
+    order = {"secret": "A" * 32, "code": pyotp.TOTP("A" * 32).now(), "current_password": PASSWORD}
+    for route, body in (("secret", {}), ("enable", order)):
+        assert (
+            "also an API key" in call(node, "POST", f"me/second-factor/{route}", session, **body).json()["message"]
+        )
+
+
+def test_changing_the_password_replaces_the_session(node, admin):
+    old = session_of(node, admin, "walt")["key"]
+    change = {"password": "the second one", "current_password": PASSWORD}
+    assert call(node, "POST", "me/password", old, password="the second one").status == 403
+    assert call(node, "POST", "me/password", node.keys["bob"], **change).status == 400
+    new = call(node, "POST", "me/password", old, **change).json()
+    assert [call(node, "GET", "me", each).status for each in (old, new["key"])] == [401, 200]
+    assert hours_left(new) == 12
+
+
+def test_an_ended_session_loses_its_cookie(node, admin):
+    own = session_of(node, admin, "xena", address="198.51.100.7")["key"]
+    other = login(node, "xena", PASSWORD).json()["key"]
+    with closing(Client(node.address, other)) as browser:
+        cookie = {"Cookie": browser.request("POST", "/v1/session").get("set-cookie").partition(";")[0]}
+    newer, older = call(node, "GET", "users/xena/sessions", own).json()["sessions"]
+    assert (newer["is_current"], older["is_current"], older["client_address"]) == (False, True, "198.51.100.7")
+    with closing(Client(node.address, None)) as browser:
+        assert browser.request("GET", "/v1/files/home/xena/", None, cookie).status == 200
+        assert call(node, "DELETE", f"users/xena/sessions/{newer['id']}", own).status == 204
+        assert browser.request("GET", "/v1/files/home/xena/", None, cookie).status == 401
+    assert "198.51.100.7" in on_node(node, "sessions", "xena").stdout
+    assert on_node(node, "sessions", "xena", "--end-all", "--json").stdout == ""
+    assert call(node, "GET", "me", own).status == 401
+
+
+def test_staying_signed_in(node, provider, admin):
+    assert hours_left(session_of(node, admin, "yara")) == 12
+    assert hours_left(login(node, "yara", PASSWORD, stay_signed_in=True).json()) == 30 * 24
+    for stay, groups, hours in ((False, [], 12), (True, [], 30 * 24), (True, ["staff"], 12)):
+        started = call(node, "POST", "oidc/start").json()
+        callback = provider.authorize(started["url"], sub="z", preferred_username="zoe", groups=groups)
+        session = call(node, "POST", "oidc/finish", flow=started["flow"], stay_signed_in=stay, **callback).json()
+        assert hours_left(session) == hours
+
+
+def test_an_invitation(node, admin, audit_lines):
+    admin.add_user("ivy.b")
+
+    def invite():
+        url, _, token = (
+            on_node(node, "invite", "ivy.b", "--expires", "1h").stdout.strip().partition("#invitation?token=")
+        )
+        assert url == "https://files.example/"
+        assert call(node, "POST", "login/invitation", token=token).json() == {"user": "ivy.b", "needs_code": False}
+        return token
+
+    for end in (
+        lambda: on_node(node, "invite", "ivy.b", "--revoke"),
+        lambda: admin.set_password("ivy.b", PASSWORD),
+        lambda: [admin.set_user("ivy.b", disabled=each) for each in (True, False)],
+    ):
+        token = invite()
+        end()
+        assert call(node, "POST", "login/invitation/accept", token=token, password="her own one").status == 401
+    token = invite()
+    session = call(node, "POST", "login/invitation/accept", token=token, password="her own one").json()
+    assert call(node, "GET", "me", session["key"]).json()["user"] == "ivy.b"
+    assert login(node, "ivy.b", "her own one").status == 201
+    assert token.rpartition(".")[2] not in node.log_text() + str(audit_lines())
 
 
 @pytest.mark.parametrize("by", ["address", "name"])

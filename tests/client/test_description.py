@@ -29,6 +29,8 @@ CALLS = {
     "create_key": lambda client: client.create_key(),
     "keys": lambda client: client.keys("bob"),
     "login_of": lambda client: client.login_of("bob"),
+    "invite": lambda client: client.invite("bob", expiry_seconds=60),
+    "sessions": lambda client: client.sessions("bob"),
     "list": lambda client: list(client.list("/d", recursive=True, details=True)),
     "sync_state": lambda client: client.sync_state("/d") or True,
     "find": lambda client: list(

@@ -8,6 +8,7 @@ from dataclasses import asdict, replace
 
 import click
 
+from callfs.cli.accounts.sign_in import invite, second_factor, sessions
 from callfs.cli.accounts.target import Target, connected
 from callfs.cli.accounts.user_file import UserChangeError, UserFile
 from callfs.cli.administrator import server_options
@@ -403,3 +404,6 @@ def _print_table(accounts: Sequence[Account]) -> None:
 
 user.add_command(passwd)
 user.add_command(identity)
+user.add_command(invite)
+user.add_command(second_factor)
+user.add_command(sessions)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import socket
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,7 +15,7 @@ from callfs.cli.files.failures import STATUS_HELP, UsageFailure, hint, report_fa
 from callfs.cli.files.prompts import read_secret
 from callfs.cli.files.remote_paths import RemotePath, Servers
 from callfs.cli.options import selected_server, server_option
-from callfs.client import NotFound, servers
+from callfs.client import AuthenticationFailed, CallFSError, NotFound, PermissionDenied, servers
 
 
 @click.command(epilog=STATUS_HELP)
@@ -23,14 +25,17 @@ from callfs.client import NotFound, servers
 @click.option(
     "--ca-file", type=click.Path(exists=True, dir_okay=False), help="Additional CA certificates to trust for TLS."
 )
+@click.option("--user", metavar="NAME", help="Sign in with this user's password, and create the API key to save.")
 @click.option("--forget", is_flag=True, help="Remove the named server and its key.")
 @json_option
-def login(url: str | None, name: str | None, ca_file: str | None, forget: bool, as_json: bool) -> None:
+def login(
+    url: str | None, name: str | None, ca_file: str | None, user: str | None, forget: bool, as_json: bool
+) -> None:
     """
     Save a server's URL and API key. Without URL, list the saved servers.
 
     The key is prompted for, or read from standard input. It is stored in ~/.config/callfs/servers.json, which only
-    you can read.
+    you can read. With --user, the password is read instead, followed by a code if the user has a second factor.
     """
     name = (selected_server() or servers.DEFAULT_NAME) if name is None else name and selected_server(name)
     with report_failures("login"):
@@ -40,6 +45,8 @@ def login(url: str | None, name: str | None, ca_file: str | None, forget: bool, 
             raise UsageFailure("--forget takes no URL; select the server with --name, as listed by 'callfs login'")
         if ca_file is not None and url is None:
             raise UsageFailure("--ca-file requires the server's URL: callfs login --ca-file FILE URL")
+        if user is not None and url is None:
+            raise UsageFailure("--user requires the server's URL: callfs login --user NAME URL")
         if forget:
             if known.pop(name, None) is None:
                 raise UsageFailure(f"unknown server {name}; 'callfs login' lists the saved ones")
@@ -63,12 +70,38 @@ def login(url: str | None, name: str | None, ca_file: str | None, forget: bool, 
             server = servers.Server(url.rstrip("/"), "placeholder", trusted)
             # Check the URL and the CA file before asking for the key.
             server.client()
-            server = replace(server, key=servers.clean_key(read_secret("API key")))
+            key = servers.clean_key(read_secret("API key")) if user is None else _create_key(server, user)
+            server = replace(server, key=key)
             with server.client() as client:
                 client.stat("/")
             # Reload the file, since other servers may have been saved while this command waited for the key.
             servers.save(path, {**servers.load(path), name: server})
             click.echo(f"Saved {server.url} as {name}.", err=True)
+
+
+def _sign_in(server: servers.Server, user: str) -> str:
+    """Ask for a user's password, and for a code if the server wants one. Return the key of a session."""
+    password, code = read_secret("Password"), None
+    with server.client() as client:
+        while True:
+            try:
+                return client.sign_in(user, password, code=code)
+            except AuthenticationFailed as error:
+                if code is not None or not error.details.get("needs_code"):
+                    raise PermissionDenied(str(error)) from None  # without the advice to enter a key again
+            code = read_secret("Authenticator or recovery code")
+
+
+def _create_key(server: servers.Server, user: str) -> str:
+    """Sign in with a password, and return a new API key with all of the user's permissions."""
+    with replace(server, key=_sign_in(server, user)).client() as client:
+        try:
+            new = client.create_key(level="manage", label=f"callfs login on {socket.gethostname()}"[:100])
+        finally:
+            with suppress(CallFSError):  # nobody has the session's key, and it expires
+                client.sign_out()
+    click.echo(f"Created key {new.id} for {printable(user)}; 'callfs key revoke {new.id}' revokes it.", err=True)
+    return new.key or ""
 
 
 @click.command(epilog=STATUS_HELP)

@@ -19,6 +19,7 @@ from callfs.ssh_keys import SshPublicKey, fingerprint
 from callfs.storage.context import MICROSECONDS
 
 SESSION_SECONDS = 12 * 3600
+LONG_SESSION_SECONDS = 30 * 86_400
 MAX_KEY_SECONDS = 100 * 365 * 86_400
 MAX_LABEL_LENGTH = 100
 
@@ -36,6 +37,18 @@ class NewKey:
     id: str
     key: Key
     token: str
+
+
+@dataclass(frozen=True)
+class SessionTerms:
+    """The client that signs in, and the lifetime of its session."""
+
+    address: str = ""
+    device: str = ""
+    seconds: int = SESSION_SECONDS
+
+
+_DEFAULT_TERMS = SessionTerms()
 
 
 def _new_token(context: FileContext, key_id: str) -> str:
@@ -189,7 +202,9 @@ class Keys:
 
         await commit(self._context, plan)
 
-    async def create_session(self, name: str, verified: User, root_tag: bytes | None = None) -> NewKey:
+    async def create_session(
+        self, name: str, verified: User, root_tag: bytes | None = None, terms: SessionTerms = _DEFAULT_TERMS
+    ) -> NewKey:
         """
         Create a session, and delete all expired ones.
 
@@ -204,9 +219,10 @@ class Keys:
 
         async def plan() -> Change[NewKey]:
             now = context.now()
-            expires_at = now + SESSION_SECONDS * MICROSECONDS
+            expires_at = now + terms.seconds * MICROSECONDS
             new = new_key(context, name, verified, _session_prefix(expires_at) + context.token_bytes(8).hex())
             key = replace(new.key, expires_at=expires_at, session_epoch=verified.session_epoch, root_tag=root_tag)
+            key = replace(key, label=terms.device, client_address=terms.address)
             expired: Write = DropRecords(SESSIONS.prefix, SESSIONS.prefix + _session_prefix(context.earliest()))
             return Change(NewKey(new.id, key, new.token), (expired, SESSIONS.create(new.id, key)), False)
 

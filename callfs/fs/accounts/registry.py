@@ -11,7 +11,10 @@ from twisted.logger import Logger
 from callfs.errors import CallFSError, Conflict, ServiceUnavailable
 from callfs.fs.accounts.groups import Groups
 from callfs.fs.accounts.homes import HOMES, create_home
+from callfs.fs.accounts.invitations import Invitations
 from callfs.fs.accounts.keys import Keys, first_key
+from callfs.fs.accounts.second_factors import SecondFactors
+from callfs.fs.accounts.sessions import Sessions
 from callfs.fs.accounts.writer import (
     Account,
     Change,
@@ -76,6 +79,9 @@ class Accounts:
         self._on_removed = on_removed
         self.groups = Groups(context)
         self.keys = Keys(context)
+        self.sessions = Sessions(context, self.keys)
+        self.second_factors = SecondFactors(context)
+        self.invitations = Invitations(context)
 
     async def get(self, name: str) -> User:
         """Return a user's record. Raises the errors of :func:`callfs.fs.accounts.writer.read_account`."""
@@ -181,7 +187,8 @@ class Accounts:
         async def disable() -> Change[str]:
             stored = await self._read(name)
             if stored is not None and stored.value.configured_on is None:
-                return Change(stored.value.id, (stored.replace(replace(stored.value, is_disabled=True)),))
+                disabled = replace(stored.value, is_disabled=True, invitation=None)
+                return Change(stored.value.id, (stored.replace(disabled),))
             if self._context.users.configured(name) is None:
                 raise no_such_user(name)
             raise Conflict(f"{name} is defined in the configuration; run 'callfs user remove' on each node")

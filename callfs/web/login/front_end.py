@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import re
+
 from callfs.errors import PermissionDenied
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.messages import Response
 from callfs.web.server.http.front_end import Incoming, Upgraded
 from callfs.web.server.http.request_head import RequestHead
 from callfs.web.webdav.front_end import is_confidential
+
+_CONFIDENTIAL = {
+    "GET": re.compile("/v1/login"),
+    "PUT": re.compile("/v1/users/.*/password", re.DOTALL),
+    "POST": re.compile("/v1/(login(/.*)?|me/password|me/second-factor/.*|users/.*/invitation)", re.DOTALL),
+}
 
 
 class PasswordFrontEnd(RestFrontEnd):
@@ -21,10 +29,9 @@ class PasswordFrontEnd(RestFrontEnd):
         self._basic_over_http = basic_over_http
 
     def claims(self, head: RequestHead) -> bool:
-        """Claim the requests with a password, and the one that asks whether a password may be sent."""
-        if head.path == "/v1/login":
-            return head.method in ("GET", "POST")
-        return head.method == "PUT" and head.path.startswith("/v1/users/") and head.path.endswith("/password")
+        """Claim the requests with a password, a code or an invitation, and the check whether one may be sent."""
+        pattern = _CONFIDENTIAL.get(head.method)
+        return pattern is not None and pattern.fullmatch(head.path) is not None
 
     async def respond(self, incoming: Incoming) -> Response | Upgraded:
         """See :class:`FrontEnd`."""

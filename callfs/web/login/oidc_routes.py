@@ -21,11 +21,11 @@ from msgspec.structs import replace
 from callfs.auth.attempts import Attempts
 from callfs.errors import AuthenticationFailed, Conflict
 from callfs.fs.filesystem import Filesystem
-from callfs.metadata.accounts import Identity, User
+from callfs.metadata.accounts import Identity, User, is_oidc_group
 from callfs.web.bodies import JsonBody, read_json
 from callfs.web.login.id_tokens import MAX_SUBJECT_LENGTH
 from callfs.web.login.identities import Identities, with_claimed_groups
-from callfs.web.login.password_routes import NewSession, session_response
+from callfs.web.login.new_sessions import NewSession, session_response, terms_of
 from callfs.web.login.provider import Flow, Provider
 from callfs.web.messages import Request, Response
 from callfs.web.routing import Access, Operation, route
@@ -35,9 +35,15 @@ _MANAGE = "attach or detach an identity"
 
 
 class _Callback(JsonBody, frozen=True):
+    """
+    :param stay_signed_in: whether the session lasts 30 days instead of 12 hours. It does not if the user has groups
+        from the provider, or if auth.oidc.allowed_groups is set.
+    """
+
     flow: str
     state: str
     code: str
+    stay_signed_in: bool = False
 
 
 class _Subject(JsonBody, frozen=True):
@@ -108,8 +114,11 @@ class OidcResource:
                 )
             claims = await provider.redeem(flow, given.code)
             name, user = await self._identities.user_of(provider.issuer, claims, provider.settings)
-            session = await self._attempts.open_session(request.client_address, name, user, "oidc")
-        return session_response(request, name, session)
+            # Only the next sign-in reveals that the provider has removed the user from a group.
+            uses_groups = bool(provider.settings.allowed_groups) or any(map(is_oidc_group, user.groups))
+            terms = terms_of(request, given.stay_signed_in and not uses_groups)
+            session = await self._attempts.open_session(terms, name, user, "oidc")
+        return session_response(request, session)
 
     @route(router, _IDENTITY, methods=("PUT",), access=Access.ADMIN, action=_MANAGE, subject="user")
     @Operation("attachIdentity", "sign-in", "The identity is attached.", errors=(404, 409))

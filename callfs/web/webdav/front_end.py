@@ -93,7 +93,7 @@ class WebdavFrontEnd(RestFrontEnd):
             raise NotSignedIn("sign in with your user ID as the name and your API key as the password")
         principal = await self._authenticator.verify_key(*credentials, address)
         if principal is None:
-            raise NotSignedIn("incorrect user ID or API key")
+            raise NotSignedIn("incorrect user ID or API key; use an API key, not the password of the web UI")
         return principal
 
 

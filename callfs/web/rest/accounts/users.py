@@ -39,7 +39,9 @@ class UserChange(JsonBody, frozen=True, kw_only=True):
 
     def apply(self, user: UserRecord) -> UserRecord:
         """Return the record with these settings."""
-        flags = {name: value for name, value in asdict(self).items() if isinstance(value, bool)}
+        flags = {
+            name: value for name, value in asdict(self).items() if name.startswith("is_") and value is not UNSET
+        }
         quota = changed_quota(user.quota or NO_QUOTA, self.quota)
         return replace(user, **flags, quota=None if quota == NO_QUOTA else quota)
 
@@ -49,9 +51,11 @@ class UserOrder(UserChange, frozen=True, kw_only=True):
     A new user. With auth.restrict_new_users, is_restricted defaults to true, except for an administrator.
 
     :param user: 1 to 64 of A-Z a-z 0-9 . _ @ -
+    :param create_key: whether the user gets an API key. A person who only uses the web UI needs none.
     """
 
     user: str
+    create_key: bool = True
 
 
 class Rotation(JsonBody, frozen=True):
@@ -133,7 +137,7 @@ class NewUser(Account):
     """
     The user and their first key.
 
-    :param key: the API key. It is shown only once.
+    :param key: the API key. It is shown only once. It is empty if create_key was false.
     :param warning: why the user has no home.
     """
 
@@ -201,7 +205,7 @@ class UserResource:
         record_subject(request, "user", body.user)
         if body.is_restricted is UNSET and body.is_admin is not True:
             body = replace(body, is_restricted=self._accounts.restricts_new_users)
-        new = await self._accounts.add(body.user, body.apply)
+        new = await self._accounts.add(body.user, body.apply, with_key=body.create_key)
         account = self._describe(body.user, new.user)
         return NewUser(**asdict(account), key=new.token or "", home=new.home, warning=new.warning)
 
