@@ -15,7 +15,7 @@ from callfs.client import Client
 from callfs.ssh_keys import fingerprint
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.support.accessibility import assert_accessible
-from tests.support.browser import PHONE, button, dialog, entry, sign_in, wait_for
+from tests.support.browser import PHONE, button, dialog, enter_key, entry, sign_in, wait_for
 from tests.support.daemon import Daemon
 from tests.support.http import Client as HttpClient
 from tests.support.ports import free_port
@@ -68,17 +68,15 @@ def test_key(page, node):
     """Scripts cannot read the cookie, and signing out removes it and the key."""
     page.goto(node.origin)
     for wrong in ("wrong", "schlüssel ✓"):
-        page.fill("#key", wrong)
-        page.keyboard.press("Enter")
+        enter_key(page, wrong)
         page.wait_for_selector("text=Invalid API key.")
     assert_accessible(page)
-    page.fill("#key", node.keys["alice"])
-    page.keyboard.press("Enter")
+    enter_key(page, node.keys["alice"])
     expect(page.locator("#account")).to_have_text("alice")
     (cookie,) = page.context.cookies(f"{node.origin}/v1/files/")
     assert (cookie["httpOnly"], cookie["sameSite"], cookie["path"]) == (True, "Strict", "/v1/files")
     page.click("#sign-out")
-    page.wait_for_selector("#key")
+    page.wait_for_selector("#sign-in")
     assert page.context.cookies() == []
     assert page.evaluate("sessionStorage.length + localStorage.length") == 0
 
@@ -92,7 +90,7 @@ def test_tabs_share_the_session(page, node):
     other.click("#account")
     button(other, "New API key").click()
     page.click("#sign-out")
-    other.wait_for_selector("#key")
+    other.wait_for_selector("#sign-in")
     assert (other.evaluate("sessionStorage.length"), other.locator("dialog").count()) == (0, 0)
 
 
@@ -103,16 +101,15 @@ def test_sign_out_holds_for_a_tab_that_missed_it(page, node):
     other.wait_for_selector("#menu")
     other.goto(f"{node.origin}/health")
     page.click("#sign-out")
-    page.wait_for_selector("#key")
+    page.wait_for_selector("#sign-in")
     other.go_back()
-    other.wait_for_selector("#key")
+    other.wait_for_selector("#sign-in")
 
 
 def test_stay_signed_in(page, node):
     page.goto(node.origin)
     page.check("#stay")
-    page.fill("#key", node.keys["alice"])
-    page.keyboard.press("Enter")
+    enter_key(page, node.keys["alice"])
     page.wait_for_selector("#menu")
     page.goto("about:blank")
     other = page.context.new_page()
@@ -124,6 +121,7 @@ def test_password(page, node, admin):
     admin.add_user("dana", restricted=True)
     admin.set_password("dana", "the first one")
     page.goto(node.origin)
+    page.click("#use-password")
     page.fill("#user", "dana")
     for password, result in (("wrong", "Incorrect user name or password"), ("the first one", "folder is empty")):
         page.fill("#password", password)
@@ -147,7 +145,7 @@ def test_password(page, node, admin):
     entry(page, "home").wait_for()
     session = page.evaluate("sessionStorage['callfs-key']")
     page.click("#sign-out")
-    page.wait_for_selector("#user")
+    page.wait_for_selector("#sign-in")
     with closing(HttpClient(node.address, session)) as ended:
         assert ended.request("GET", "/v1/whoami").status == 401
 
@@ -157,6 +155,7 @@ def test_sign_out_waits_for_the_server(page, node, admin):
     admin.add_user("fay")
     admin.set_password("fay", "her password")
     page.goto(f"{node.origin}/#shared")
+    page.click("#use-password")
     page.fill("#user", "fay")
     page.fill("#password", "her password")
     page.keyboard.press("Enter")
@@ -170,7 +169,7 @@ def test_sign_out_waits_for_the_server(page, node, admin):
     page.wait_for_selector(".problem")
     assert page.is_visible("#menu")
     sign_out.fulfill(response=response)
-    page.wait_for_selector("#user")
+    page.wait_for_selector("#sign-in")
     assert page.locator(".problem").count() == 0
 
 
@@ -201,7 +200,7 @@ def test_usage_and_quota(page, node, admin):
     page.wait_for_selector("table")
     assert_accessible(page)
     button(page, "Sign out").click()
-    page.wait_for_selector("#key")
+    page.wait_for_selector("#sign-in")
 
 
 def run(script):
@@ -309,8 +308,7 @@ def test_limited_key(page, node, admin):
     admin.write("/reports/a.txt", b"text")
     key = admin.create_key(level="read", path="/reports")
     page.goto(node.origin)
-    page.fill("#key", key.key)
-    page.keyboard.press("Enter")
+    enter_key(page, key.key)
     entry(page, "a.txt").wait_for()
     assert page.locator("#menu a").all_inner_texts() == ["Files", "Shared", "Links", "carol"]
     page.click("#account")

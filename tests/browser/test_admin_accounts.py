@@ -49,7 +49,7 @@ def test_adding_editing_and_removing_a_user(blank, node, api):
     sign_in(blank, node.origin, node.keys["carol"], "admin/users")
     button(blank, "Add user").click()
     dialog(blank).get_by_label("User name").fill("alice")
-    dialog(blank).get_by_label("Restricted").check()
+    dialog(blank).get_by_label("Signs in with").select_option("key")
     for ambiguous in ("5", "10.000 B"):
         dialog(blank).get_by_label("Maximum size").fill(ambiguous)
         button(dialog(blank), "Add").click()
@@ -60,7 +60,7 @@ def test_adding_editing_and_removing_a_user(blank, node, api):
     assert_accessible_at_both_widths(blank)
     dialog(blank).get_by_label("User name").fill("dana")
     submit(blank, "Add")
-    key = dialog(blank).get_by_label("API key").input_value()
+    key = dialog(blank).get_by_label("API key", exact=True).input_value()
     assert_accessible_at_both_widths(blank)
     submit(blank, "Done")
     found = me(node, key).json()
@@ -152,7 +152,7 @@ def test_the_password_and_keys_of_another_user(blank, node, api):
     dialog(blank).get_by_label("Folder").fill("/photos")
     dialog(blank).get_by_label("Expires").select_option(label="in 30 days")
     submit(blank, "Create")
-    key = dialog(blank).get_by_label("API key").input_value()
+    key = dialog(blank).get_by_label("API key", exact=True).input_value()
     blank.keyboard.press("Escape")
     found = me(node, key).json()
     assert (found["user"], found["level"], found["path"]) == ("dana@example.org", "read", "/photos")
@@ -208,15 +208,17 @@ def test_groups(blank, node, api):
     expect(row(blank, "bob")).not_to_contain_text("family")
 
 
-def test_the_restriction_of_new_users_is_preselected(blank, start_daemon):
-    node = start_daemon({"auth": {"restrict_new_users": True}})
+def test_the_restriction_of_new_users_is_preselected(blank, node):
     sign_in(blank, node.origin, node.keys["carol"], "admin/users")
     for name, click in (("dana", None), ("erin", "Restricted"), ("fred", "Administrator")):
         button(blank, "Add user").click()
         expect(dialog(blank).get_by_label("Restricted")).to_be_checked()
         dialog(blank).get_by_label("User name").fill(name)
+        dialog(blank).get_by_label("Signs in with").select_option("key")
         if click:
             dialog(blank).get_by_label(click).click()
         submit(blank, "Add")
-        assert me(node, dialog(blank).get_by_label("API key").input_value()).json()["is_restricted"] == (not click)
+        assert me(node, dialog(blank).get_by_label("API key", exact=True).input_value()).json()[
+            "is_restricted"
+        ] == (not click)
         submit(blank, "Done")

@@ -12,7 +12,7 @@ import pytest
 from tests.acceptance.test_webdav import LOCK, asked
 from tests.browser.samples import picture
 from tests.support.accessibility import assert_accessible
-from tests.support.browser import button, entry, select, sign_in, wait_for, window
+from tests.support.browser import button, enter_key, entry, select, sign_in, wait_for, window
 from tests.support.daemon import callfs
 from tests.support.tcpswitch import TcpSwitch
 
@@ -325,8 +325,7 @@ def test_expired_session_pauses_uploads(blank, daemon, alice, admin, home, folde
     blank.wait_for_selector("main :is(table, p:has-text('No folders'))")
     admin.revoke_key(key.id)
     held[0].continue_()
-    blank.fill("#key", daemon.keys["alice"])
-    blank.keyboard.press("Enter")
+    enter_key(blank, daemon.keys["alice"])
     button(blank, "Resume").click()
     blank.wait_for_selector("text=Uploads finished")
     assert alice.content(f"{home}/holiday/picture.png") == picture()
@@ -342,7 +341,6 @@ def test_interrupted_upload_is_shown_only_to_its_user(page, daemon, tmp_path):
     page.reload()
     page.wait_for_selector("text=film was interrupted")
     page.click("#sign-out")
-    page.fill("#key", daemon.keys["bob"])
-    page.keyboard.press("Enter")
+    enter_key(page, daemon.keys["bob"])
     page.wait_for_selector("#list")
     assert page.locator("#uploads").count() == 0

@@ -5,7 +5,7 @@ from playwright.sync_api import expect
 
 from tests.browser.samples import picture
 from tests.support.accessibility import assert_accessible
-from tests.support.browser import PHONE, button, dialog, entry, sign_in, wait_for, window
+from tests.support.browser import PHONE, button, dialog, enter_key, entry, sign_in, wait_for, window
 
 
 def store(client, path, content, content_type="text/plain", **headers):
@@ -242,8 +242,7 @@ def test_unsaved_text_survives_an_expired_session(blank, daemon, alice, admin, h
     button(blank, "Save").click()
     with blank.context.expect_page() as opened:
         blank.get_by_role("link", name="Sign in in a new tab").click()
-    opened.value.fill("#key", daemon.keys["alice"])
-    opened.value.keyboard.press("Enter")
+    enter_key(opened.value, daemon.keys["alice"])
     expect(blank.locator("#editor [role=alert]")).to_have_count(0)
     button(blank.locator("#editor"), "Save").click()
     expect(blank.locator("#editor [role=status]")).to_have_text("Saved")

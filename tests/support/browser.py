@@ -56,9 +56,16 @@ def window(browser, **options):
 def sign_in(page, origin, key, fragment=""):
     """Sign in with a key at a URL fragment, such as ``/photos`` or ``admin/users``."""
     page.goto(f"{origin}/#{quote(fragment)}")
+    enter_key(page, key)
+    page.wait_for_selector("#menu")
+
+
+def enter_key(page, key):
+    """Submit a key on the sign-in page."""
+    if page.locator("#key, #use-key").get_attribute("id") == "use-key":
+        page.click("#use-key")
     page.fill("#key", key)
     page.keyboard.press("Enter")
-    page.wait_for_selector("#menu")
 
 
 def button(scope, name):

@@ -1,7 +1,7 @@
 // The web UI's entry point: the menu, and the choice of page.
 
 import { firstFolder, resume, session, signOut } from "./account/session.js";
-import { returnFromProvider, SignIn } from "./account/sign-in.js";
+import { Invitation, returnFromProvider, SignIn } from "./account/sign-in.js";
 import { closeDialogs } from "./common/dialogs.js";
 import { useLoad } from "./common/hooks.js";
 import { Icon } from "./common/icons.js";
@@ -68,6 +68,7 @@ function Shell({ me }) {
 
 function App() {
   const state = session.use();
+  if (route.use().page === "invitation") return html`<${Invitation} />`;
   if (!state) return null;
   return state.me ? html`<${Shell} key=${state.me.user} me=${state.me} />` : html`<${SignIn} problem=${state.problem} />`;
 }

@@ -1,22 +1,24 @@
-// My account: who is signed in, their usage, and their password.
+// My account: who is signed in, their usage, and how they sign in.
 
 import { get, urlOf } from "../common/api.js";
 import { showForm } from "../common/dialogs.js";
 import { countText, numberText, sizeText } from "../common/format.js";
 import { useLoad, useTitle } from "../common/hooks.js";
-import { html } from "../common/preact.js";
+import { html, useState } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
 import { Field, Loaded, Meter } from "../common/widgets.js";
 import { Keys } from "./keys.js";
+import { usageText } from "./quota.js";
+import { SecondFactor } from "./second-factor.js";
 import { changePassword, signOut } from "./session.js";
+import { Sessions } from "./sessions.js";
 
 function Usage({ usage: { bytes, files, quota, history, accuracy } }) {
-  const of = (limit, format) => (limit === null ? "" : ` of ${format(limit)}`);
   const meter = (label, used, limit) => limit !== null && html`<${Meter} label=${label} used=${used} limit=${limit} />`;
   return html`
     <dl class="facts narrow">
-      <dt>Space</dt><dd>${sizeText(bytes)}${of(quota.bytes, sizeText) || ", no limit"}${meter("Space", bytes, quota.bytes)}</dd>
-      <dt>Files</dt><dd>${numberText(files)}${of(quota.files, numberText)}${meter("Files", files, quota.files)}</dd>
+      <dt>Space</dt><dd>${usageText(bytes, quota.bytes)}${quota.bytes === null && ", no limit"}${meter("Space", bytes, quota.bytes)}</dd>
+      <dt>Files</dt><dd>${numberText(files)}${quota.files !== null && ` of ${numberText(quota.files)}`}${meter("Files", files, quota.files)}</dd>
       ${history && html`
         <dt>Trash and versions</dt>
         <dd>${history.complete ? "" : "At least "}${sizeText(history.bytes)} in ${countText(history.files, "file")}</dd>
@@ -26,11 +28,17 @@ function Usage({ usage: { bytes, files, quota, history, accuracy } }) {
   `;
 }
 
-function Password({ user }) {
+function Security({ me }) {
+  const { user } = me;
+  const [revision, setRevision] = useState(0);
   const result = useLoad(async (signal) => {
     const refusal = await get("login", signal).catch((error) => (error.status === 403 ? error : Promise.reject(error)));
     return { needsHttps: refusal !== null, ...(await get(urlOf(`/${user}/login`, {}, "users"), signal)) };
   });
+  function onChanged() {
+    result.reload();
+    setRevision((count) => count + 1);
+  }
   async function submit({ current, wanted, repeated }) {
     if (wanted !== repeated) throw new Error("The new passwords differ.");
     await changePassword(user, wanted, current);
@@ -44,16 +52,22 @@ function Password({ user }) {
     ];
     if (!(await showForm(title, fields, { label: "Save", submit }))) return;
     notify("Password saved. Your other sessions have ended.");
-    result.reload();
+    onChanged();
   }
-  function content({ needsHttps, has_password: hasPassword, identity }) {
+  function content(login) {
+    const { needsHttps, has_password: hasPassword, identity } = login;
     const title = hasPassword ? "Change password" : "Set a password";
+    const state = needsHttps ? "Managing your password requires HTTPS." : hasPassword ? "A password is set." : "No password is set.";
     return html`
-      ${identity && html`<p>You can sign in through ${identity.issuer}.</p>`}
-      ${needsHttps ? html`<p>Setting a password requires HTTPS.</p>` : html`<button onClick=${() => change(title, hasPassword)}>${title}</button>`}
+      ${identity && html`<div class="setting"><div><h3>Single sign-on</h3><p>You can sign in through ${identity.issuer}.</p></div></div>`}
+      <div class="setting">
+        <div><h3>Password</h3><p>${state}</p></div>
+        ${!needsHttps && html`<button onClick=${() => change(title, hasPassword)}>${title}</button>`}
+      </div>
+      ${hasPassword && !needsHttps && html`<${SecondFactor} user=${user} login=${login} onChanged=${onChanged} />`}
     `;
   }
-  return html`<h2>Password</h2><${Loaded} result=${result}>${content}<//>`;
+  return html`<h2>Signing in</h2><${Loaded} result=${result}>${content}<//><${Sessions} me=${me} revision=${revision} />`;
 }
 
 export function AccountPage({ me }) {
@@ -71,8 +85,8 @@ export function AccountPage({ me }) {
       <h2>Usage</h2>
       <${Loaded} result=${usage}>${(data) => html`<${Usage} usage=${data} />`}<//>
       ${isLimited
-        ? html`<p>You signed in with a key that is limited to ${me.level} in ${me.path}, so you cannot manage your password or keys.</p>`
-        : html`<${Password} user=${me.user} /><${Keys} me=${me} />`}
+        ? html`<p>You signed in with a key that is limited to ${me.level} in ${me.path}, so you cannot manage your password, sessions or keys.</p>`
+        : html`<${Security} me=${me} /><${Keys} me=${me} />`}
     </div>
   `;
 }

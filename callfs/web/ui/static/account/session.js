@@ -47,8 +47,6 @@ function keepInTab(key, id) {
 
 const isCurrent = () => localStorage.getItem(SIGN_IN_ID) !== null && localStorage.getItem(SIGN_IN_ID) === sessionStorage.getItem(SIGN_IN_ID);
 
-export const sessionKeyFor = async (user, password) => (await call("POST", "login", { user, password })).key;
-
 /** Forget the key in this tab, and in the browser unless another tab has stored a newer one. */
 function forget(state = {}, key = credential.value) {
   credential.set(null);
@@ -83,14 +81,18 @@ export async function signOut() {
   navigate(location.pathname, { replace: true });
 }
 
-/** Change the password. This ends all sessions, so a tab that uses one signs in again. */
-export async function changePassword(user, password, current) {
+/** Run a request that ends all sessions. `job` resolves to the session that replaces this tab's, if it has one. */
+export function replacingSession(job) {
   const stay = staysSignedIn();
-  const json = { password, current_password: current || null };
-  await revoking(async () => {
-    await request("PUT", urlOf(`/${user}/password`, {}, "users"), { json });
-    if (isSession()) await sessionKeyFor(user, password).then((key) => signIn(key, stay)).catch(() => expire());
+  return revoking(async () => {
+    const next = await job();
+    if (next) await signIn(next.key, stay).catch(() => expire());
   });
+}
+
+export function changePassword(user, password, current) {
+  const json = { password, current_password: current || null };
+  return replacingSession(() => (isSession() ? call("POST", "me/password", json) : call("PUT", urlOf(`/${user}/password`, {}, "users"), json)));
 }
 
 /** Continue with a stored key. Without one, ask the other tabs for theirs. */

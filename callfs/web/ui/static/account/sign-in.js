@@ -1,11 +1,11 @@
-// The sign-in page: with a password, an OpenID Connect provider or an API key.
+// The sign-in page: with a password, an OpenID Connect provider, an API key or an invitation.
 
 import { call, get } from "../common/api.js";
 import { useLoad, useTitle } from "../common/hooks.js";
-import { html, useLayoutEffect, useRef } from "../common/preact.js";
-import { navigate } from "../common/router.js";
+import { html, useLayoutEffect, useState } from "../common/preact.js";
+import { navigate, route } from "../common/router.js";
 import { Action, Check, Field, Form, Problem } from "../common/widgets.js";
-import { sessionKeyFor, signIn } from "./session.js";
+import { signIn } from "./session.js";
 
 const FLOW_KEY = "callfs-sign-in";
 
@@ -25,7 +25,7 @@ export async function returnFromProvider() {
   navigate(location.pathname + hash, { replace: true });
   if (!flow) throw new Error("This sign-in was not started here. Try again.");
   if (!query.has("code")) throw new Error(`The provider refused the sign-in: ${query.get("error")}`);
-  const { key } = await call("POST", "oidc/finish", { flow, state: query.get("state"), code: query.get("code") });
+  const { key } = await call("POST", "oidc/finish", { flow, state: query.get("state"), code: query.get("code"), stay_signed_in: stay });
   await signIn(key, stay);
 }
 
@@ -35,33 +35,109 @@ async function loadMethods() {
   return { hasPassword: refusal === null, needsHttps: refusal?.status === 403, provider: name };
 }
 
+const Card = ({ title, children }) => html`
+  <main id="sign-in">
+    <p class="brand"><img src="page/icon.svg" alt="" width="40" height="40" /> CallFS</p>
+    <div class="card"><h1>${title}</h1>${children}</div>
+  </main>
+`;
+
+const codeField = () => html`
+  <${Field} id="code" name="code" label="Code" hint="From your authenticator app, or one of your recovery codes" autocomplete="one-time-code" required />
+`;
+const stayField = (attributes) => html`<${Check} id="stay" name="stay" label="Stay signed in on this device" ...${attributes} />`;
+
+/** Focus the first control of the page whenever `inputs` change. */
+const useFocus = (inputs) => useLayoutEffect(() => document.querySelector("#sign-in :is(button.main, input:not([type=checkbox], [readonly]))")?.focus(), inputs);
+
 export function SignIn({ problem }) {
   useTitle("Sign in");
   const { data: methods } = useLoad(loadMethods);
-  const page = useRef();
-  useLayoutEffect(() => page.current?.querySelector("button, input").focus(), [methods]);
+  const [chosen, setChosen] = useState();
+  // The user and password that the server has accepted, while it waits for a code.
+  const [accepted, setAccepted] = useState(null);
+  const [stay, setStay] = useState(false);
+  useFocus([methods, chosen, accepted]);
   if (!methods) return null;
 
-  const stay = () => page.current.querySelector("#stay").checked;
-  const byPassword = async ({ user, password }) => signIn(await sessionKeyFor(user.trim(), password), stay());
+  async function byPassword({ user, password, code }) {
+    const credentials = accepted ?? { user: user.trim(), password };
+    try {
+      await signIn((await call("POST", "login", { ...credentials, code, stay_signed_in: stay })).key, stay);
+    } catch (error) {
+      if (!error.details?.needs_code) throw error;
+      setAccepted(credentials);
+    }
+  }
   const byKey = ({ key }) =>
-    signIn(key.trim(), stay()).catch((error) => Promise.reject(error.status === 401 ? new Error("Invalid API key.") : error));
-  return html`
-    <main id="sign-in" ref=${page}>
-      <h1><img src="page/icon.svg" alt="" width="40" height="40" /> CallFS</h1>
-      <${Problem} error=${problem} />
-      ${methods.provider && html`<${Action} class="main" run=${() => goToProvider(stay())}>Sign in with ${methods.provider}<//>`}
-      ${methods.hasPassword && html`
-        <${Form} label="Sign in" submit=${byPassword}>
-          <${Field} id="user" name="user" label="User name" autocomplete="username" required />
-          <${Field} id="password" name="password" label="Password" type="password" autocomplete="current-password" required />
-        <//>
-      `}
-      ${methods.needsHttps && html`<p class="hint">Signing in with a password requires HTTPS.</p>`}
-      <${Form} label="Sign in with a key" submit=${byKey}>
-        <${Field} id="key" name="key" label="API key" type="password" autocomplete="off" required />
+    signIn(key.trim(), stay).catch((error) => Promise.reject(error.status === 401 ? new Error("Invalid API key.") : error));
+
+  if (accepted) {
+    return html`
+      <${Card} title="Enter your code">
+        <${Form} key="code" label="Sign in" submit=${byPassword}>${codeField()}<//>
+        <p class="other-methods"><button onClick=${() => setAccepted(null)}>Back</button></p>
       <//>
-      <${Check} id="stay" label="Stay signed in on this device" />
-    </main>
+    `;
+  }
+  const { provider, hasPassword, needsHttps } = methods;
+  const offered = [provider && "provider", hasPassword && "password", "key"].filter(Boolean);
+  const method = chosen ?? offered[0];
+  const stayChoice = stayField({ initial: stay, onChange: ({ target }) => setStay(target.checked) });
+  const forms = {
+    provider: html`${stayChoice}<${Action} class="main" run=${() => goToProvider(stay)}>Sign in with ${provider}<//>`,
+    password: html`
+      <${Form} key="password" label="Sign in" submit=${byPassword}>
+        <${Field} id="user" name="user" label="User name" autocomplete="username" required />
+        <${Field} id="password" name="password" label="Password" type="password" autocomplete="current-password" required />
+        ${stayChoice}
+      <//>
+    `,
+    key: html`
+      <${Form} key="key" label="Sign in" submit=${byKey}>
+        <${Field} id="key" name="key" label="API key" type="password" autocomplete="off" required />
+        ${stayChoice}
+      <//>
+    `,
+  };
+  const labels = { provider: `Use ${provider}`, password: "Use a password", key: "Use an API key" };
+  const choice = (other) => html`<button key=${other} id="use-${other}" onClick=${() => setChosen(other)}>${labels[other]}</button>`;
+  return html`
+    <${Card} title="Sign in">
+      <${Problem} error=${problem} />
+      ${forms[method]}
+      ${needsHttps && html`<p class="hint">Signing in with a password requires HTTPS.</p>`}
+      ${offered.length > 1 && html`<p class="other-methods">${offered.filter((each) => each !== method).map(choice)}</p>`}
+    <//>
+  `;
+}
+
+/** The page of an invitation's link, at which a person chooses their password. */
+export function Invitation() {
+  useTitle("Choose your password");
+  const { token = "" } = route.use().query;
+  const { data: invited, error } = useLoad((signal) => call("POST", "login/invitation", { token }, signal), [token]);
+  useFocus([invited]);
+  // This also removes the token from the tab's history.
+  const leave = () => navigate(location.pathname, { replace: true });
+  async function accept({ password, repeated, code, stay }) {
+    if (password !== repeated) throw new Error("The passwords differ.");
+    const { key } = await call("POST", "login/invitation/accept", { token, password, code, stay_signed_in: stay });
+    // The invitation is used up, and the password works even if this step fails.
+    await signIn(key, stay).finally(leave);
+  }
+  if (error) {
+    return html`<${Card} title="Invitation"><${Problem} error=${error} /><button onClick=${leave}>Continue to CallFS</button><//>`;
+  }
+  return invited && html`
+    <${Card} title="Choose your password">
+      <${Form} label="Save and sign in" submit=${accept}>
+        <${Field} label="Your user name" initial=${invited.user} autocomplete="username" readonly />
+        <${Field} name="password" label="New password" type="password" autocomplete="new-password" hint="At least 8 characters" required />
+        <${Field} name="repeated" label="Repeat it" type="password" autocomplete="new-password" required />
+        ${invited.needs_code && codeField()}
+        ${stayField()}
+      <//>
+    <//>
   `;
 }

@@ -1,42 +1,77 @@
-// The password and the keys of any user.
+// The password, invitation, second factor, sessions and keys of any user.
 
 import { Keys } from "../account/keys.js";
+import { Sessions } from "../account/sessions.js";
 import { call, get } from "../common/api.js";
 import { confirm, showForm } from "../common/dialogs.js";
-import { countText } from "../common/format.js";
+import { countText, dateText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
-import { html } from "../common/preact.js";
-import { Field, Loaded } from "../common/widgets.js";
+import { html, useState } from "../common/preact.js";
+import { Action, Field, Loaded } from "../common/widgets.js";
+import { showSecret } from "./widgets.js";
 
-function Password({ user, isOwn }) {
-  const result = useLoad((signal) => get(`users/${user}/login`, signal));
-  async function set() {
+export const invite = (user) => call("POST", `users/${user}/invitation`, {});
+
+export function showInvitation(title, { user, url, expires_at: expiresAt }) {
+  const note = `Send this link to ${user}, who chooses a password there. It works once, until ${dateText(expiresAt, true)}.`;
+  return showSecret(title, "Invitation link", url, note);
+}
+
+const Setting = ({ title, state, children }) => html`
+  <div class="setting"><div><h3>${title}</h3><p role="status">${state}</p></div><div class="buttons">${children}</div></div>
+`;
+
+function SignInMethods({ user, login, onChanged }) {
+  const { has_password: hasPassword, has_second_factor: hasFactor, invited_until: invitedUntil, identity } = login;
+  async function setPassword() {
     const fields = html`
       <${Field} name="password" label="New password" type="password" autocomplete="new-password" hint="This ends their sessions." required />
     `;
     const submit = (values) => call("PUT", `users/${user}/password`, values);
-    if (await showForm(`Set the password of ${user}`, fields, { label: "Save", submit })) result.reload();
+    if (await showForm(`Set the password of ${user}`, fields, { label: "Save", submit })) onChanged();
   }
-  async function remove() {
-    const text = "Their sessions end. Their keys keep working.";
-    if (await confirm(`Remove the password of ${user}?`, text, "Remove", () => call("DELETE", `users/${user}/password`))) result.reload();
+  async function remove(part, title, text, label) {
+    if (await confirm(title, text, label, () => call("DELETE", `users/${user}/${part}`))) onChanged();
   }
-  const buttons = html`
-    <button onClick=${set}>Set password</button>
-    ${result.data?.has_password && html`<button class="danger" onClick=${remove}>Remove password</button>`}
-  `;
-  const state = ({ has_password: has, identity }) => html`
-    <p role="status">${has ? "A password is set." : "No password is set."}${identity && " They can sign in with the identity provider."}</p>
-  `;
-  // The account page signs in again after a change, which ends the session.
+  const removePassword = () => remove("password", `Remove the password of ${user}?`, "Their sessions end. Their keys keep working.", "Remove");
+  const revoke = () => remove("invitation", `Revoke the invitation of ${user}?`, "The link stops working.", "Revoke");
+  const reset = () =>
+    remove("second-factor", `Reset the second factor of ${user}?`, "Their sessions end, and their password alone signs them in. Make sure that it is really they who asked.", "Reset");
+  async function newInvitation() {
+    const invitation = await invite(user);
+    onChanged();
+    await showInvitation(`Invitation for ${user}`, invitation);
+  }
   return html`
-    <div class="heading"><h3>Password</h3><div class="buttons">${isOwn ? html`<a href="#account">Change your password</a>` : buttons}</div></div>
-    <${Loaded} result=${result}>${state}<//>
+    <${Setting} title="Password" state=${html`${hasPassword ? "A password is set." : "No password is set."}${identity && " They can sign in with the identity provider."}`}>
+      <button onClick=${setPassword}>Set password</button>
+      ${hasPassword && html`<button class="danger" onClick=${removePassword}>Remove password</button>`}
+    <//>
+    <${Setting} title="Invitation" state=${invitedUntil ? `The link works until ${dateText(invitedUntil, true)}.` : "A link at which they choose a new password."}>
+      <${Action} run=${newInvitation}>${invitedUntil ? "Replace link" : "Create link"}<//>
+      ${invitedUntil && html`<button class="danger" onClick=${revoke}>Revoke link</button>`}
+    <//>
+    <${Setting} title="Second factor" state=${hasFactor ? `On, with ${countText(login.recovery_codes_left, "recovery code")} left.` : "Off. They can set one up on their account page."}>
+      ${hasFactor && html`<button class="danger" onClick=${reset}>Reset second factor</button>`}
+    <//>
   `;
 }
 
-export const Credentials = ({ account: { user, configured_keys: configured }, me }) => html`
-  <${Password} user=${user} isOwn=${user === me.user} />
-  <${Keys} me=${me} user=${user} heading="h3" />
-  ${configured > 0 && html`<p class="hint">The configuration has ${countText(configured, "more key")}, which can be changed only there.</p>`}
-`;
+export function Credentials({ account: { user, configured_keys: configured }, me }) {
+  const result = useLoad((signal) => get(`users/${user}/login`, signal));
+  const [revision, setRevision] = useState(0);
+  function onChanged() {
+    result.reload();
+    setRevision((count) => count + 1);
+  }
+  // These changes end the session, which only the account page replaces.
+  const methods = user === me.user
+    ? html`<p><a href="#account">Change your password or second factor</a></p>`
+    : html`<${Loaded} result=${result}>${(login) => html`<${SignInMethods} user=${user} login=${login} onChanged=${onChanged} />`}<//>`;
+  return html`
+    ${methods}
+    <${Sessions} me=${me} user=${user} heading="h3" revision=${revision} />
+    <${Keys} me=${me} user=${user} heading="h3" />
+    ${configured > 0 && html`<p class="hint">The configuration has ${countText(configured, "more key")}, which can be changed only there.</p>`}
+  `;
+}

@@ -19,7 +19,7 @@ const link = (path, text = path) => html`<a href=${hrefTo(path)}>${text}</a>`;
 /** Return a row `{setting, value, source}` for each value of a part that is in effect. */
 function effectiveRows({ effective }, part) {
   return PARTS[part].settings.flatMap((setting) => {
-    if (part !== "quota") return { setting, ...(effective[part][setting.name] ?? effective[part]) };
+    if (part !== "quota") return { setting, value: null, source: null, ...(effective[part]?.[setting.name] ?? effective[part]) };
     const quotas = effective.quotas.filter((quota) => quota[setting.name] !== null);
     const rows = quotas.map((quota) => ({ setting, value: quota[setting.name], source: quota.source }));
     return rows.length ? rows : { setting: { ...setting, none: "No limit" }, value: null, source: null };
@@ -103,7 +103,8 @@ export function Policies({ path }) {
     result.reload();
     setChanges(changes + 1);
   }
-  const parts = (policy) => Object.keys(PARTS).map((part) => html`<${Part} policy=${policy} part=${part} onChanged=${onChanged} />`);
+  const isBucket = path !== "/" && parentOf(path) === "/";
+  const parts = (policy) => Object.keys(PARTS).filter((part) => isBucket || !PARTS[part].isForBuckets).map((part) => html`<${Part} policy=${policy} part=${part} onChanged=${onChanged} />`);
   return html`
     <h1>Policy of ${path}</h1>
     <${FolderChoice} key=${path} path=${path} />

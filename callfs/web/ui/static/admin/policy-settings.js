@@ -7,8 +7,10 @@ import { html } from "../common/preact.js";
 import { changedSettings, COUNT, DURATION, FLAG, QUOTA_SETTINGS, Settings, SIZE, TEXT } from "./values.js";
 
 const ESTIMATE_MS = 5000;
+const PUBLISHER_NAMES = { administrators: "Administrators", managers: "Managers of the folder", writers: "Managers, and writers for their uploads" };
+const PUBLISHERS = { ...TEXT, show: (value) => PUBLISHER_NAMES[value], options: [["", "The server's setting"], ...Object.entries(PUBLISHER_NAMES)] };
 
-/** The settings of each part. `none` describes a value of 0 or null. */
+/** The settings of each part. `none` describes a value of 0 or null. `isForBuckets` limits a part to top-level folders. */
 export const PARTS = {
   storage: {
     title: "Storage",
@@ -32,6 +34,11 @@ export const PARTS = {
   others_may_create: {
     title: "Access",
     settings: [{ name: "others_may_create", label: "Others may create entries", kind: FLAG, hint: "Applies to users without a grant." }],
+  },
+  may_publish: {
+    title: "Publishing",
+    isForBuckets: true,
+    settings: [{ name: "may_publish", label: "Who may publish", kind: PUBLISHERS, none: "The server's setting", hint: "Published files can be read without signing in." }],
   },
 };
 
@@ -86,10 +93,10 @@ function confirmHistory(policy, changes, submit) {
 /** Show the form for one part of a policy. Resolve to a true value if it was saved. */
 export function editPart(policy, part) {
   const { title, settings } = PARTS[part];
-  const { value, source } = policy.effective.others_may_create;
-  const own = policy[part] ?? { others_may_create: source === policy.path ? value : null };
+  const { value, source } = policy.effective[part] ?? {};
+  const own = policy[part] ?? { [part]: source === policy.path ? value : null };
   const fields = html`
-    <p class="hint">${part === "quota" ? "The quotas of the folders above also apply." : "An empty field inherits its value."}</p>
+    ${!PARTS[part].isForBuckets && html`<p class="hint">${part === "quota" ? "The quotas of the folders above also apply." : "An empty field inherits its value."}</p>`}
     <${Settings} settings=${settings} values=${own} placeholder=${part === "quota" ? "No limit" : "Inherit"} />
   `;
   async function submit(values) {

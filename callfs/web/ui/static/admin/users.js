@@ -1,13 +1,14 @@
 // The users page: roles, groups, and usage against the quota.
 
+import { usageText } from "../account/quota.js";
 import { call, get } from "../common/api.js";
 import { confirm, showDialog, showForm } from "../common/dialogs.js";
 import { countText, numberText, sizeText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
-import { html } from "../common/preact.js";
+import { html, useState } from "../common/preact.js";
 import { notify, notifyError } from "../common/toasts.js";
 import { Action, Check, Field, Loaded, Meter, Problem, Table } from "../common/widgets.js";
-import { Credentials } from "./credentials.js";
+import { Credentials, invite, showInvitation } from "./credentials.js";
 import { addMembers, isFromProvider, removeMembers } from "./groups.js";
 import { changedSettings, QUOTA_SETTINGS, Settings } from "./values.js";
 import { Badge, Heading, showSecret, useFilter } from "./widgets.js";
@@ -17,7 +18,8 @@ const FLAGS = {
   is_restricted: "Restricted to their home and shared folders",
   is_disabled: "Disabled: no sign-in, keys or links",
 };
-const NEW_USER = { user: "", is_admin: false, is_disabled: false, groups: [], quota: {} };
+const NEW_USER = { is_admin: false, is_restricted: true, groups: [], quota: {} };
+const METHODS = { invitation: "Invitation link: they choose a password", password: "A password that you set", key: "API key" };
 
 const isConfigured = (account) => account.configured_keys > 0;
 
@@ -33,7 +35,7 @@ function Usage({ account, usage }) {
   const shares = [[bytes, quota.bytes], [files, quota.files]].filter(([, limit]) => limit !== null);
   const share = Math.max(...shares.map(([used, limit]) => (limit ? used / limit : 1)));
   return html`
-    ${sizeText(bytes)}${quota.bytes !== null && ` of ${sizeText(quota.bytes)}`}
+    ${usageText(bytes, quota.bytes)}
     <small>${quota.files === null ? countText(files, "file") : `${numberText(files)} of ${countText(quota.files, "file")}`}</small>
     ${firm > 0 && html`<small>Including ${sizeText(firm)} of firm history</small>`}
     ${shares.length > 0 && html`<${Meter} label="Quota of ${user}" used=${share} limit=${1} />`}
@@ -45,30 +47,77 @@ const role = (account) => html`
   ${account.is_disabled && html` <${Badge} tone="bad">Disabled<//>`}
 `;
 
-/** Show the form for a user, or for a new one, who has no name. Resolve to the server's response, unless it is canceled. */
-async function editAccount(account) {
-  const groups = (await get("groups")).groups.map((each) => each.group).filter((group) => !isFromProvider(group));
-  const isNew = !account.user;
-  const flags = isConfigured(account) ? [] : Object.keys(FLAGS).filter((name) => !isNew || name !== "is_disabled");
-  const fields = html`
-    ${isNew && html`<${Field} name="user" label="User name" maxlength="64" autocomplete="off" required />`}
-    ${isConfigured(account) && html`<p class="hint">This user is defined in the configuration, which decides their role.</p>`}
-    ${flags.map((name) => html`<${Check} name=${name} label=${FLAGS[name]} initial=${account[name]} />`)}
-    <div class="field-row"><${Settings} settings=${QUOTA_SETTINGS} values=${account.quota} placeholder="No limit" /></div>
-    ${!isNew && groups.length > 0 && html`
-      <fieldset class="admin-choices">
-        <legend>Groups</legend>
-        ${groups.map((group) => html`<${Check} name="group ${group}" label=${group} initial=${account.groups.includes(group)} />`)}
-      </fieldset>
+const loadGroups = async () => (await get("groups")).groups.map((each) => each.group).filter((group) => !isFromProvider(group));
+
+const accountFields = (account, flags, groups) => html`
+  ${flags.map((name) => html`<${Check} name=${name} label=${FLAGS[name]} initial=${account[name]} />`)}
+  <div class="field-row"><${Settings} settings=${QUOTA_SETTINGS} values=${account.quota} placeholder="No limit" /></div>
+  ${groups.length > 0 && html`
+    <fieldset class="admin-choices">
+      <legend>Groups</legend>
+      ${groups.map((group) => html`<${Check} name="group ${group}" label=${group} initial=${account.groups.includes(group)} />`)}
+    </fieldset>
+  `}
+`;
+
+/** The choice of how a new user signs in. `methods` are keys of METHODS. */
+function MethodFields({ methods }) {
+  const [method, setMethod] = useState(methods[0]);
+  const hint = methods.length === 1 ? "Invitations and passwords require HTTPS." : undefined;
+  return html`
+    <${Field} name="method" label="Signs in with" hint=${hint} options=${methods.map((each) => [each, METHODS[each]])} onChange=${({ target }) => setMethod(target.value)} />
+    ${method === "password" && html`
+      <${Field} name="password" label="Password" type="password" autocomplete="new-password" minlength="8" maxlength="1000" hint="At least 8 characters" required />
     `}
+  `;
+}
+
+/** Show the form for a new user, and then their invitation or key. Call `onAdded` as soon as the user exists. */
+async function addAccount(onAdded) {
+  const [groups, needsHttps] = await Promise.all([loadGroups(), get("login").catch((error) => error.status === 403)]);
+  const fields = html`
+    <${Field} name="user" label="User name" maxlength="64" autocomplete="off" hint="They get a private home folder of this name." required />
+    <${MethodFields} methods=${needsHttps ? ["key"] : Object.keys(METHODS)} />
+    ${accountFields(NEW_USER, ["is_restricted", "is_admin"], groups)}
+    <${Field} name="new_group" label="Add to a new group" placeholder="For example: family" maxlength="64" autocomplete="off" />
+  `;
+  async function submit(values) {
+    const { method, password, is_admin } = values;
+    const [user, newGroup] = [values.user.trim(), values.new_group.trim()];
+    const quota = changedSettings(QUOTA_SETTINGS, {}, values);
+    // An administrator cannot be restricted, so that choice overrides the preselected restriction.
+    const is_restricted = values.is_restricted && !is_admin;
+    const { key, warning } = await call("POST", "users", { user, is_admin, is_restricted, quota, create_key: method === "key" });
+    // The user exists now, so the form cannot be submitted again. Each further step reports its own failure.
+    const problems = warning ? [warning] : [];
+    const attempt = (step, request) => request.catch((error) => void problems.push(`${step}: ${error.message}`));
+    for (const group of [...groups.filter((each) => values[`group ${each}`]), newGroup].filter(Boolean)) {
+      await attempt(`Group ${group}`, addMembers(group, [user]));
+    }
+    if (method === "password") await attempt("Password", call("PUT", `users/${user}/password`, { password }));
+    const invitation = method === "invitation" && (await attempt("Invitation", invite(user)));
+    onAdded();
+    if (problems.length) notifyError({ message: `${user} was added, but not completely. Use Edit or Credentials to finish.` }, problems);
+    else if (method === "password") notify(`${user} was added.`);
+    return { user, key, invitation };
+  }
+  const { user, key, invitation } = (await showForm("Add a user", fields, { label: "Add", submit })) ?? {};
+  if (invitation) await showInvitation(`${user} was added`, invitation);
+  if (key) await showSecret(`${user} was added`, "API key", key);
+}
+
+/** Show the form for a user. Resolve to true, unless it is canceled. */
+async function editAccount(account) {
+  const groups = await loadGroups();
+  const flags = isConfigured(account) ? [] : Object.keys(FLAGS);
+  const fields = html`
+    ${isConfigured(account) && html`<p class="hint">This user is defined in the configuration, which decides their role.</p>`}
+    ${accountFields(account, flags, groups)}
   `;
   async function submit(values) {
     // Only changes are sent, so that the form does not revert those of another administrator.
     const changed = flags.filter((name) => values[name] !== account[name]).map((name) => [name, values[name]]);
     const body = { ...Object.fromEntries(changed), quota: changedSettings(QUOTA_SETTINGS, account.quota, values) };
-    // An administrator cannot be restricted, so that choice overrides a preselected restriction.
-    const is_restricted = values.is_restricted && !(values.is_admin && account.is_restricted);
-    if (isNew) return call("POST", "users", { user: values.user.trim(), ...body, is_restricted });
     const saved = changed.length || Object.keys(body.quota).length ? await call("PATCH", `users/${account.user}`, body) : {};
     if (saved.warning) notifyError({ message: saved.warning });
     for (const group of groups) {
@@ -76,7 +125,7 @@ async function editAccount(account) {
       if (isMember !== account.groups.includes(group)) await (isMember ? addMembers : removeMembers)(group, [account.user]);
     }
   }
-  return showForm(isNew ? "Add a user" : `Edit ${account.user}`, fields, { label: isNew ? "Add" : "Save", submit });
+  return showForm(`Edit ${account.user}`, fields, { label: "Save", submit });
 }
 
 async function loadUsage(signal) {
@@ -89,13 +138,7 @@ export function Users({ me }) {
   const usage = useLoad(loadUsage);
   const [filter, matches] = useFilter("Find a user or group");
 
-  async function add() {
-    const created = await editAccount({ ...NEW_USER, is_restricted: (await get("accounts")).restrict_new_users });
-    if (!created) return;
-    result.reload();
-    const note = created.warning ?? "To let them sign in with a password instead, choose Credentials.";
-    await showSecret(`${created.user} was added`, "API key", created.key, note);
-  }
+  const add = () => addAccount(result.reload);
   async function edit(account) {
     if (await editAccount(account)) notify(`Saved ${account.user}.`);
     // A form that was canceled after an error may have made some of its changes.

@@ -1,6 +1,7 @@
 // Converts sizes, durations and other settings to the text of a form field, and back without rounding.
 
-import { durationText, numberText, sizeText } from "../common/format.js";
+import { limitText } from "../account/quota.js";
+import { durationText, numberText } from "../common/format.js";
 import { html } from "../common/preact.js";
 import { Field } from "../common/widgets.js";
 
@@ -27,7 +28,7 @@ function quantity(units, example, show) {
 export const SIZE = quantity(
   { TiB: 2 ** 40, TB: 1e12, GiB: 2 ** 30, GB: 1e9, MiB: 2 ** 20, MB: 1e6, KB: 1e3, KiB: 2 ** 10, B: 1 },
   "500 MB or 10 GiB",
-  sizeText,
+  limitText,
 );
 export const DURATION = quantity({ d: 86_400, h: 3600, min: 60, s: 1 }, "30 d or 12 h", durationText);
 export const COUNT = quantity({ "": 1 }, "1 or 1000", numberText);

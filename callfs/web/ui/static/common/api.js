@@ -35,8 +35,8 @@ export const authorization = () => (credential.value === null ? {} : { Authoriza
 export function failure(status, text, key) {
   if (status === 401 && key !== null && key === credential.value) credential.dispatchEvent(new Event("refused"));
   try {
-    const { code, message } = JSON.parse(text);
-    return new ApiError(status, code, message);
+    const { code, message, ...details } = JSON.parse(text);
+    return Object.assign(new ApiError(status, code, message), { details });
   } catch {
     return new ApiError(status, "", `The server returned status ${status}.`);
   }
