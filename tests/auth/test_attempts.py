@@ -175,6 +175,7 @@ class TestSecondFactor(SignInCase):
         assert len(set(old)) == codes.RECOVERY_CODES
         await self.login(old[0].upper().replace("-", " "))
         await self.refused(AuthenticationFailed, self.login(old[0]))
+        await self.login(old[2])
         new = await self.factors.replace_recovery_codes("dora", await self.dora())
         await self.refused(AuthenticationFailed, self.login(old[1]))
         await self.login(new[1])

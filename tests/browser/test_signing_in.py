@@ -13,7 +13,7 @@ from tests.browser.test_admin_accounts import submit
 from tests.browser.test_admin_health import assert_accessible_at_both_widths, row
 from tests.support.browser import button, dialog, sign_in, window
 
-pytestmark = pytest.mark.timeout(120)
+pytestmark = pytest.mark.timeout(240)
 
 PASSWORD = "her own password"
 
@@ -129,8 +129,15 @@ def test_a_second_factor(browser, blank, daemon, admin):
     button(page, "New recovery codes").click()
     page.get_by_label("Current password").fill("the second one")
     submit(page, "Create")
+    codes = page.get_by_role("textbox", name="Recovery codes").input_value().split()
     submit(page, "Done")
     expect(page.get_by_text("10 recovery codes left")).to_be_visible()
+
+    page.goto(f"{daemon.origin}/#{urlsplit(admin.invite('kim').url).fragment}")
+    for label in ("New password", "Repeat it"):
+        page.get_by_label(label).fill("the second one")
+    enter_code(page, codes[0])
+    page.click("#account")
 
     with window(browser) as console:
         sign_in(console, daemon.origin, daemon.keys["carol"], "admin/users")
@@ -142,7 +149,15 @@ def test_a_second_factor(browser, blank, daemon, admin):
         expect(dialog(console)).to_contain_text("No sessions")
     page.reload()
     enter_password(page, "kim", "the second one")
-    button(page, "Set up").wait_for()
+    button(page, "Set up").click()
+    page.get_by_label("Six-digit code").fill(pyotp.TOTP(page.inner_text("#totp-secret").replace(" ", "")).now())
+    page.get_by_label("Current password").fill("the second one")
+    submit(page, "Turn on")
+    submit(page, "Done")
+    button(page, "Turn off").click()
+    page.get_by_label("Current password").fill("the second one")
+    submit(page, "Turn off")
+    assert not admin.login_of("kim").has_second_factor
 
 
 def test_sessions(blank, daemon, admin):

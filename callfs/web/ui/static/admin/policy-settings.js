@@ -7,7 +7,7 @@ import { html } from "../common/preact.js";
 import { changedSettings, COUNT, DURATION, FLAG, QUOTA_SETTINGS, Settings, SIZE, TEXT } from "./values.js";
 
 const ESTIMATE_MS = 5000;
-const PUBLISHER_NAMES = { administrators: "Administrators", managers: "Managers of the folder", writers: "Managers, and writers for their uploads" };
+const PUBLISHER_NAMES = { administrators: "Administrators", managers: "Managers of the folder", writers: "Managers and writers" };
 const PUBLISHERS = { ...TEXT, show: (value) => PUBLISHER_NAMES[value], options: [["", "The server's setting"], ...Object.entries(PUBLISHER_NAMES)] };
 
 /** The settings of each part. `none` describes a value of 0 or null. `isForBuckets` limits a part to top-level folders. */

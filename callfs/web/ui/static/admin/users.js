@@ -19,7 +19,7 @@ const FLAGS = {
   is_disabled: "Disabled: no sign-in, keys or links",
 };
 const NEW_USER = { is_admin: false, is_restricted: true, groups: [], quota: {} };
-const METHODS = { invitation: "Invitation link: they choose a password", password: "A password that you set", key: "API key" };
+const METHODS = { invitation: "An invitation link", password: "A password that you set", key: "An API key" };
 
 const isConfigured = (account) => account.configured_keys > 0;
 
