@@ -99,6 +99,7 @@ class FileMethods(BaseClient):
         self,
         path: ServerPath = "/",
         *,
+        words: str | None = None,
         name: str | None = None,
         ignore_accents: bool = False,
         is_directory: bool | None = None,
@@ -111,6 +112,7 @@ class FileMethods(BaseClient):
         """
         Yield the entries below a directory that meet all given conditions, in bytewise path order.
 
+        :param words: words that the name must all contain. Case, accents and order are ignored.
         :param name: a pattern for the whole name, such as ``*.jpg``. Case is ignored.
         :param ignore_accents: whether ``name`` also ignores accents, so that ``resume*`` finds ``Résumé.pdf``.
         :param min_size: the minimum size of a file in bytes, inclusive, as is ``max_size``.
@@ -121,6 +123,7 @@ class FileMethods(BaseClient):
         if any("=" in key or "," in key + (value or "") for key, value in (tags or {}).items()):
             raise ValueError("a tag cannot contain a comma, and its key cannot contain '='")
         query = {
+            "words": words,
             "name": name,
             "ignore_accents": "true" if ignore_accents else None,
             "type": None if is_directory is None else "directory" if is_directory else "file",

@@ -1,7 +1,8 @@
 """
-Shell patterns for names. They are matched in Python, so the results do not depend on a database's collation.
+Words and shell patterns for names. They are matched in Python, so no database's collation affects the results.
 
-Case and Unicode normalization are always ignored, and accents on request.
+Case and Unicode normalization are always ignored. Words also ignore accents, and patterns do so on request. The web
+UI has the same rules in ``callfs/web/ui/static/common/words.js``.
 """
 
 from __future__ import annotations
@@ -9,16 +10,22 @@ from __future__ import annotations
 import fnmatch
 import re
 import unicodedata
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 
 _ACCENTS = re.compile(
-    "[\u0300-\u036f\u1ab0-\u1aff\u1dc0-\u1dff\ufe20-\ufe2f"
+    "[\u0300-\u036f\u1ab0-\u1aff\u1dc0-\u1dff\ufe00-\ufe0f\ufe20-\ufe2f"
     "\u0591-\u05bd\u05bf\u05c1\u05c2\u05c4\u05c5\u05c7\u064b-\u065f\u0670]"
 )
-"""The combining diacritics, and the vowel points of Hebrew and Arabic. In other scripts, marks are not optional."""
+"""
+The combining diacritics, the variation selectors, and the vowel points of Hebrew and Arabic. In other scripts,
+marks are not optional.
+"""
 _BASE_LETTERS = {"\u0131": "i", "ø": "o", "ł": "l", "đ": "d", "ħ": "h", "ŧ": "t", "æ": "ae", "œ": "oe"}
 """The lowercase letters that Unicode does not decompose, starting with the Turkish dotless i."""
+_PUNCTUATION = str.maketrans("\u2018\u2019/*?[]", "''\uff0f\uff0a\uff1f\uff3b\uff3d")
+"""Phones type curly apostrophes. The other characters result from wide forms, which must not become syntax."""
+_WORD = re.compile(r"[^\t-\r /]+")
 _WILDCARDS = re.compile(r"\[.*\]|[*?]", re.DOTALL)
 _NON_ASCII = re.compile(r"([^\x00-\x7f]+)")
 _SAMPLE_CHARACTERS = 20_000
@@ -38,27 +45,34 @@ def _without_accents(text: str) -> str:
 
 @lru_cache(4096)
 def _base_letters(text: str) -> str:
-    text = _ACCENTS.sub("", unicodedata.normalize("NFD", text)).casefold()
+    text = _ACCENTS.sub("", unicodedata.normalize("NFKD", text)).casefold()
     for letter, base in _BASE_LETTERS.items():
         text = text.replace(letter, base)
-    return unicodedata.normalize("NFC", text)
+    return unicodedata.normalize("NFC", text.translate(_PUNCTUATION))
 
 
-class NamePattern:
-    """A pattern for a whole name, with the wildcards ``*``, ``?`` and ``[...]``."""
+def words_in(text: str) -> list[str]:
+    """Return the distinct words of a text, without case and accents. Spaces and slashes separate them."""
+    return list(dict.fromkeys(_WORD.findall(_without_accents(text))))
 
-    def __init__(self, pattern: str, ignore_accents: bool = False) -> None:
-        self._fold = _without_accents if ignore_accents else _without_case
-        folded = self._fold(pattern)
-        self._match = re.compile(fnmatch.translate(folded)).match
-        self._literals = [each for each in _WILDCARDS.split(folded) if each] or [""]
-        """Texts that every match contains. Finding the rarest is much faster than matching each name."""
-        self._with_accents = NamePattern(pattern) if ignore_accents and re.search(r"[?[]", pattern) else None
-        """Folding turns ß into two characters and changes sets. Ignoring accents must not lose those matches."""
+
+class NameFilter:
+    """
+    A condition on names.
+
+    :param fold: removes the differences that are ignored. It must neither add nor remove a slash.
+    :param expression: a regular expression that matches at the start of a folded name.
+    :param literals: texts that every match contains. Finding the rarest is much faster than matching each name.
+    """
+
+    def __init__(self, fold: Callable[[str], str], expression: str, literals: Sequence[str]) -> None:
+        self._fold = fold
+        self._match = re.compile(expression, re.DOTALL).match
+        self._literals = [each for each in literals if each] or [""]
 
     def matches(self, name: str) -> bool:
         """Return whether a name matches."""
-        return bool(self._match(self._fold(name)) or (self._with_accents and self._with_accents.matches(name)))
+        return bool(self._match(self._fold(name)))
 
     def select(self, lists: Sequence[str]) -> Iterator[int]:
         """
@@ -66,11 +80,6 @@ class NamePattern:
 
         :param lists: the names, as consecutive slash-separated lists.
         """
-        if self._with_accents is None:
-            return self._select(lists)
-        return iter(sorted({*self._select(lists), *self._with_accents.select(lists)}))
-
-    def _select(self, lists: Sequence[str]) -> Iterator[int]:
         names = "".join([(each.lower() if each.isascii() else self._fold(each)) + "/" for each in lists])
         literal = min(self._literals, key=names[-_SAMPLE_CHARACTERS:].count)
         index = counted = end = 0
@@ -79,3 +88,32 @@ class NamePattern:
             if self._match(names, start, end - 1):
                 index, counted = index + names.count("/", counted, start), start
                 yield index
+
+
+class NameWords(NameFilter):
+    """Words that a name must all contain, in any order."""
+
+    def __init__(self, text: str) -> None:
+        words = words_in(text)
+        super().__init__(_without_accents, "".join(f"(?=.*?{re.escape(word)})" for word in words), words)
+
+
+class NamePattern(NameFilter):
+    """A pattern for a whole name, with the wildcards ``*``, ``?`` and ``[...]``."""
+
+    def __init__(self, pattern: str, ignore_accents: bool = False) -> None:
+        fold = _without_accents if ignore_accents else _without_case
+        folded = fold(pattern)
+        super().__init__(fold, fnmatch.translate(folded), _WILDCARDS.split(folded))
+        self._with_accents = NamePattern(pattern) if ignore_accents and re.search(r"[?[]", pattern) else None
+        """Folding turns ß into two characters and changes sets. Ignoring accents must not lose those matches."""
+
+    def matches(self, name: str) -> bool:
+        """See :meth:`NameFilter.matches`."""
+        return super().matches(name) or (self._with_accents is not None and self._with_accents.matches(name))
+
+    def select(self, lists: Sequence[str]) -> Iterator[int]:
+        """See :meth:`NameFilter.select`."""
+        if self._with_accents is None:
+            return super().select(lists)
+        return iter(sorted({*super().select(lists), *self._with_accents.select(lists)}))

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from callfs import paths
-from callfs.metadata.name_patterns import NamePattern
+from callfs.metadata.name_patterns import NameFilter, NamePattern, NameWords
 from callfs.metadata.user_attributes import normalize_tag, tags_in
 from callfs.model import Inode, InodeType, Principal
 from callfs.permissions import may_read_entry
@@ -20,6 +20,7 @@ class Criteria:
 
     :param name: a shell pattern for the whole name. Case and Unicode normalization are ignored.
     :param ignore_accents: whether ``name`` also ignores accents.
+    :param words: the words that the name must contain, regardless of case, accents and order.
     :param modified_after: the earliest mtime, inclusive.
     :param modified_before: the latest mtime, exclusive.
     :param tags: the required tags, each with its value or ``None`` for any value.
@@ -27,6 +28,7 @@ class Criteria:
 
     name: str | None = None
     ignore_accents: bool = False
+    words: str | None = None
     type: InodeType | None = None
     min_size: int | None = None
     max_size: int | None = None
@@ -35,9 +37,10 @@ class Criteria:
     tags: Sequence[tuple[str, str | None]] = ()
 
     @cached_property
-    def pattern(self) -> NamePattern | None:
-        """The compiled form of ``name``."""
-        return None if self.name is None else NamePattern(self.name, self.ignore_accents)
+    def name_filters(self) -> Sequence[NameFilter]:
+        """The compiled forms of ``words`` and ``name``, as far as they are given."""
+        words = () if self.words is None else (NameWords(self.words),)
+        return words if self.name is None else (*words, NamePattern(self.name, self.ignore_accents))
 
     @cached_property
     def _tags(self) -> set[tuple[str, str | None]]:
@@ -51,7 +54,7 @@ class Criteria:
             or (self.max_size is not None and (inode.is_directory or inode.size > self.max_size))
             or (self.modified_after is not None and inode.mtime < self.modified_after)
             or (self.modified_before is not None and inode.mtime >= self.modified_before)
-            or (self.pattern is not None and not self.pattern.matches(paths.name(inode.path)))
+            or not all(each.matches(paths.name(inode.path)) for each in self.name_filters)
         ):
             return False
         tags = tags_in(inode.headers) if self._tags and may_read_entry(principal, inode) else {}

@@ -32,7 +32,7 @@ CALLS = {
     "list": lambda client: list(client.list("/d", recursive=True, details=True)),
     "sync_state": lambda client: client.sync_state("/d") or True,
     "find": lambda client: list(
-        client.find("/d", name="*.jpg", ignore_accents=True, min_size=1, modified_after=TIME)
+        client.find("/d", words="a b", name="*.jpg", ignore_accents=True, min_size=1, modified_after=TIME)
     ),
     "uploads": lambda client: client.uploads(all_users=True),
     "share": lambda client: client.share("/d", max_uses=0, password="secret", upload=True),

@@ -12,6 +12,7 @@ from callfs.fs.search import Criteria
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.sql import search as sql_search
 from callfs.model import InodeType, Level, Principal
+from tests.support import words
 from tests.contract.history_model import set_history
 from tests.contract.metadata_base import StoreTests
 from tests.contract.metadata_keys import ADMIN, ALICE, BOB, filesystem_over
@@ -66,6 +67,11 @@ class SearchContract(StoreTests):
             for ignore_accents, expected in ((False, plain), (True, plain | more)):
                 found = await self.found(ALICE, name=pattern, ignore_accents=ignore_accents)
                 assert [each.path[1:] for each in found] == sorted(expected), (pattern, ignore_accents)
+
+    async def test_search_by_words(self):
+        await self.apply_all(*(self.make.create(f"/{name}") for name in words.NAMES))
+        for text, expected in words.WORDS.items():
+            assert {each.path[1:] for each in await self.found(ALICE, words=text)} == expected, text
 
     async def test_search_matches_a_filtered_listing(self):
         self.patch(sql_search, "_FIRST_NAMES", 4)

@@ -14,6 +14,7 @@ from callfs.cli.quantities import Size, Time
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("paths", nargs=-1, metavar="[[NAME:]PATH]...")
+@click.option("--words", metavar="TEXT", help="Match names with all of these words, ignoring case and accents.")
 @click.option("--name", "-name", metavar="PATTERN", help="Match the whole name, such as '*.jpg'. Case is ignored.")
 @click.option("--ignore-accents", is_flag=True, help="Let --name ignore accents too.")
 @click.option("--type", "-type", "kind", type=click.Choice(["f", "d", "file", "directory"]), help="Match the type.")
@@ -30,6 +31,7 @@ from callfs.cli.quantities import Size, Time
 @json_option
 def find(
     paths: tuple[str, ...],
+    words: str | None,
     name: str | None,
     ignore_accents: bool,
     kind: str | None,
@@ -57,6 +59,7 @@ def find(
             with failures.continuing(remote.path):
                 for entry in servers.client(remote).find(
                     remote.path,
+                    words=words,
                     name=name,
                     ignore_accents=ignore_accents,
                     is_directory=None if kind is None else kind.startswith("d"),

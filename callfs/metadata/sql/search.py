@@ -158,8 +158,8 @@ def search(source: Source, top: tuple[str, str], after_path: str, step: Search) 
         return directories[run], split(run)[index - starts[run]]
 
     # The last entry is read in any case, because the next step continues there. It may be in a hidden directory.
-    pattern, end = step.criteria.pattern, examined if is_finished else examined - 1
-    candidates = range(end) if pattern is None else takewhile(end.__gt__, pattern.select(lists))
+    filters, end = step.criteria.name_filters, examined if is_finished else examined - 1
+    candidates = takewhile(end.__gt__, filters[0].select(lists)) if filters else range(end)
     matches = dict(islice(_matches(source, ((each, place(each)) for each in candidates), step), step.max_matches))
     if len(matches) == step.max_matches:
         examined, is_finished = max(matches) + 1, False

@@ -13,6 +13,7 @@ from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.search import Criteria
 from callfs.metadata import user_attributes
+from callfs.metadata.name_patterns import words_in
 from callfs.model import Inode, InodeType, Principal
 from callfs.paths import MAX_SEGMENT_BYTES
 from callfs.permissions import may_read_entry
@@ -27,6 +28,7 @@ from callfs.web.semantics.representation import Entry, entry
 
 _Size = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 _filter = partial(Parameter, is_reserved=False)
+_WORDS = _filter("words", "Words that the name must all contain. Case, accents and order are ignored.")
 _NAME = _filter("name", "A pattern for the whole name, with the wildcards * and ?. Case is ignored.")
 _IGNORE_ACCENTS = _filter("ignore_accents", "Whether name also ignores accents.", bool)
 _TYPE = _filter("type", "The type of the entries.", Literal["file", "directory"])
@@ -35,7 +37,8 @@ _MAX_SIZE = _filter("max_size", "Only files of at most this many bytes.", _Size)
 _AFTER = _filter("modified_after", "Only entries modified at or after this RFC 3339 time or UTC date.")
 _BEFORE = _filter("modified_before", "Only entries modified before this RFC 3339 time or UTC date.")
 _TAG = _filter("tag", "Only files with all of these comma-separated tags, each as KEY or KEY=VALUE.")
-PARAMETERS = (_NAME, _IGNORE_ACCENTS, _TYPE, _MIN_SIZE, _MAX_SIZE, _AFTER, _BEFORE, _TAG, ACTIONS, LIMIT, CURSOR)
+_FILTERS = (_WORDS, _NAME, _IGNORE_ACCENTS, _TYPE, _MIN_SIZE, _MAX_SIZE, _AFTER, _BEFORE, _TAG)
+PARAMETERS = (*_FILTERS, ACTIONS, LIMIT, CURSOR)
 _NAMES = [parameter.name for parameter in PARAMETERS]
 
 
@@ -111,7 +114,11 @@ def _criteria(request: Request) -> Criteria:
     ignore_accents = bool(_IGNORE_ACCENTS.of(request))
     if ignore_accents and name is None:
         raise BadRequest("ignore_accents applies only to name; add a pattern such as name=*resume*")
+    words = _WORDS.of(request)
+    if words is not None and (len(words) > MAX_SEGMENT_BYTES or not words_in(words)):
+        raise BadRequest(f"words must have at least one word, and at most {MAX_SEGMENT_BYTES} characters")
     return Criteria(
+        words=words,
         name=name,
         ignore_accents=ignore_accents,
         type=None if kind is None else InodeType(kind),

@@ -1,0 +1,71 @@
+// Matches names against the text of a search box, by the server's rules in callfs/metadata/name_patterns.py.
+//
+// A name must contain every word, regardless of case, accents and order. Text with * or ? is a pattern for the whole name.
+
+const ACCENTS = /[\u0300-\u036f\u1ab0-\u1aff\u1dc0-\u1dff\ufe00-\ufe0f\ufe20-\ufe2f\u0591-\u05bd\u05bf\u05c1\u05c2\u05c4\u05c5\u05c7\u064b-\u065f\u0670]/g;
+const REPLACEMENTS = {
+  ς: "σ", ø: "o", ł: "l", đ: "d", ħ: "h", ŧ: "t", æ: "ae", œ: "oe", "\u2018": "'", "\u2019": "'",
+  // These result from wide forms, which must not become syntax.
+  "/": "\uff0f", "*": "\uff0a", "?": "\uff1f", "[": "\uff3b", "]": "\uff3d",
+};
+
+function baseLetters(text) {
+  // JavaScript has no case folding. The detour through capitals has its effect, such as turning ß into ss.
+  const folded = text.normalize("NFKD").replace(ACCENTS, "").toLowerCase().toUpperCase().toLowerCase();
+  return Array.from(folded, (character) => REPLACEMENTS[character] ?? character).join("").normalize("NFC");
+}
+
+const withoutAccents = (text) => text.replace(/[^\0-\x7f]+/g, baseLetters).toLowerCase();
+const withoutCase = (text) => text.normalize("NFC").toLowerCase().replaceAll("ς", "σ");
+const wordsIn = (text) => withoutAccents(text).match(/[^\t-\r /]+/g) ?? [];
+const isPattern = (text) => /[*?]/.test(text);
+
+/** Return a predicate on a character for one part of a pattern: a character, "?" or a set. */
+function characterTest(part) {
+  if (part === "?") return () => true;
+  if (!part.startsWith("[") || part === "[") return (character) => character === part;
+  const isNegated = part[1] === "!";
+  const members = part.slice(isNegated ? 2 : 1, -1).matchAll(/(.)(?:-(.))?/gsu);
+  const ranges = Array.from(members, ([, low, high = low]) => [low.codePointAt(0), high.codePointAt(0)]);
+  return (character) => ranges.some(([low, high]) => low <= character.codePointAt(0) && character.codePointAt(0) <= high) !== isNegated;
+}
+
+/** Return a predicate on a name. A regular expression would take exponential time for a pattern with many stars. */
+function patternMatcher(pattern, fold) {
+  const parts = fold(pattern).match(/\[(?:!|(?!!)).[^\]]*\]|./gsu);
+  const tests = parts.map((part) => (part === "*" ? null : characterTest(part)));
+  return (name) => {
+    const characters = [...fold(name)];
+    let next = 0;
+    let star;
+    for (let index = 0; index < characters.length; ) {
+      if (tests[next] === null) star = { next: ++next, index };
+      else if (tests[next]?.(characters[index])) [next, index] = [next + 1, index + 1];
+      else if (star) [next, index] = [star.next, ++star.index];
+      else return false;
+    }
+    return tests.slice(next).every((test) => test === null);
+  };
+}
+
+/** Return a predicate on a name. Text without any word matches every name. */
+export function matcher(text) {
+  if (isPattern(text)) {
+    // Folding turns ß into two characters and changes sets. Ignoring accents must not lose those matches.
+    const folds = /[?[]/.test(text) ? [withoutAccents, withoutCase] : [withoutAccents];
+    const matchers = folds.map((fold) => patternMatcher(text.trim(), fold));
+    return (name) => matchers.some((matches) => matches(name));
+  }
+  const words = wordsIn(text);
+  if (!words.length) return () => true;
+  return (name) => {
+    const folded = withoutAccents(name);
+    return words.every((word) => folded.includes(word));
+  };
+}
+
+/** Return the query parameters with which /v1/search finds the names that `matcher` accepts. */
+export function searchQuery(text) {
+  if (isPattern(text)) return { name: text.trim(), ignore_accents: true };
+  return wordsIn(text).length ? { words: text } : {};
+}

@@ -1,0 +1,58 @@
+"""The browser and the server match names by the same rule."""
+
+import random
+import sys
+import unicodedata
+from urllib.parse import quote
+
+from callfs.metadata.name_patterns import NamePattern, NameWords, words_in
+from tests.support import words
+
+BOTH = """async ([texts, names, folder]) => {
+  const { matcher, searchQuery } = await import("./page/common/words.js");
+  const { get, urlOf } = await import("./page/common/api.js");
+  const search = async (text) => (await get(urlOf(folder, searchQuery(text), "search"))).items.map((item) => item.name);
+  const results = [];
+  for (const text of texts) results.push([names.filter(matcher(text)), folder && (await search(text))]);
+  return results;
+}"""
+ALPHABET = "aAbsSßẞiIİ\u0131éÉeΣ\u03c3ςάøæﬁǅかが\u3099ｶﾞ한ᄒ\u1161😀\u0301\u0345\uff0f\uff0a\uff41\u00a0 .-!^[]\\"
+
+
+def test_examples(page, alice, home):
+    for name in words.NAMES:
+        assert alice.request("PUT", f"/v1/files{home}/{quote(name)}", b"").status == 201
+    cases = words.WORDS | words.PATTERNS | {" \u0301": set(words.NAMES)}
+    results = page.evaluate(BOTH, [list(cases), words.NAMES, home])
+    for (text, expected), (in_browser, on_server) in zip(cases.items(), results, strict=True):
+        assert set(in_browser) == set(on_server) == expected, text
+
+
+def test_random_names(page):
+    rng = random.Random(53)
+
+    def text(length, alphabet=ALPHABET):
+        return "".join(rng.choices(alphabet, k=rng.randint(1, length)))
+
+    names = [text(8) for _ in range(300)]
+    texts = [text(3) for _ in range(300)]
+    texts += [f"*{text(3, ALPHABET + '??**')}{rng.choice('*?')}" for _ in range(300)]
+    texts += [f"*[{rng.choice(('', '!'))}{text(4, 'abséß--]^')}]*" for _ in range(200)]
+    results = page.evaluate(BOTH, [texts, names, None])
+    assert sum(0 < len(found) < len(names) for found, _ in results) > len(texts) / 2
+    for each, (found, _) in zip(texts, results, strict=True):
+        rule = NamePattern(each, ignore_accents=True) if "*" in each else NameWords(each)
+        assert found == [name for name in names if rule.matches(name)], each
+        assert found == [names[index] for index in rule.select(["/".join(names)])], each
+
+
+def test_every_character_equals_its_folded_form(page):
+    characters = (chr(code) for code in range(0x80, sys.maxunicode + 1))
+    assigned = [each for each in characters if unicodedata.category(each) not in ("Cn", "Co", "Cs")]
+    pairs = [(each, folded) for each in assigned if (folded := " ".join(words_in(each))) != each]
+    differing = """async (lines) => {
+      const { matcher } = await import("./page/common/words.js");
+      const pairs = lines.split("\\n").map((line) => line.split("\\t"));
+      return pairs.filter(([a, b]) => !matcher(a)(b) || !matcher(b)(a));
+    }"""
+    assert page.evaluate(differing, "\n".join(map("\t".join, pairs))) == []
