@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import AsyncGenerator, Iterable, Sequence
+from collections.abc import AsyncGenerator, Collection, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import FileNotFound
+from callfs.fs.history_order import newest_first
 from callfs.fs.prefetch import Prefetched
 from callfs.metadata.history.access import ItemAccess, access_to_item
 from callfs.metadata.history.items import (
@@ -184,6 +185,23 @@ class ItemReader:
             async for record in below:
                 item = await self._below(path, record.value)
                 yield (_BELOW, record.name), item if item and (item.access or with_hidden) else None
+
+    async def scan_by_time(
+        self, path: str, kinds: Collection[Kind], after: Position = ()
+    ) -> AsyncGenerator[tuple[Position, FoundItem | None], None]:
+        """Like a recursive :meth:`scan`, but newest first. It examines the items of all paths."""
+        async with aclosing(newest_first(self._metadata, self._now, after[0] if after else "")) as tops:
+            async for top in tops:
+                item = await self._within(path, top) if retained_of(top).kind in kinds else None
+                yield (paths.name(top.path),), item if item and item.access else None
+
+    async def _within(self, path: str, top: Inode) -> FoundItem | None:
+        """Return an item if it is below a path, or else the version of the path that it is or contains."""
+        whole = await self._entry(top, "")
+        for base in () if whole is None else dict.fromkeys(self._paths_of(whole)):
+            if paths.is_within(path, base) and (item := await self._version_of(path, top, path[len(base) :])):
+                return item
+        return await self._below(path, top)
 
     async def traces(
         self,

@@ -11,7 +11,8 @@ from tests.support import words
 BOTH = """async ([texts, names, folder]) => {
   const { matcher, searchQuery } = await import("./page/common/words.js");
   const { get, urlOf } = await import("./page/common/api.js");
-  const search = async (text) => (await get(urlOf(folder, searchQuery(text), "search"))).items.map((item) => item.name);
+  const namesOf = (page) => page.items.map((item) => item.name);
+  const search = (text) => get(urlOf(folder, searchQuery(text), "search")).then(namesOf);
   const results = [];
   for (const text of texts) results.push([names.filter(matcher(text)), folder && (await search(text))]);
   return results;

@@ -1,5 +1,6 @@
 """The contract of metadata stores: retaining, restoring and purging."""
 
+import random
 from secrets import token_bytes
 from types import SimpleNamespace
 
@@ -8,6 +9,7 @@ from twisted.internet import reactor
 from twisted.internet.defer import DeferredList
 
 from callfs.errors import BadRequest, Conflict, FileAlreadyExists, FileNotFound, LinkNotFound, PermissionDenied
+from callfs.fs import history_order
 from callfs.jobs.purge import trace_purge
 from callfs.jobs.purge.pacing import Pacer
 from callfs.metadata.commands import (
@@ -37,6 +39,7 @@ from callfs.metadata.storage.policy import StoragePolicy, policy_of
 from callfs.model import FIRM_ID, HISTORY_ID, ROOT_INODE_ID, Level, Principal
 from tests.contract.history_model import OTHER, SECOND, Run, all_inodes, check_indexes, purge, restore, set_history
 from tests.contract.metadata_base import StoreTests
+from tests.contract.metadata_keys import filesystem_over
 from tests.support.commands import ADMIN, NODE
 from tests.tiers import sized
 
@@ -50,6 +53,29 @@ class HistoryContract(StoreTests):
 
     async def deleted(self, path, **fields):
         return (await self.apply(self.make.remove(path, recursive=True, **({"principal": ADMIN} | fields)))).item
+
+    async def test_newest_first(self):
+        """The order by time has the items of the order by path, whatever their intervals and the reader's clock."""
+        self.patch(history_order, "_WINDOW_SIZE", 4)
+        history, rng = filesystem_over(self).history, random.Random(1)
+        assert (await history.list(ADMIN, "/", True, by_time=True)).items == []
+        await self.keep("/a", keep=10**6)
+        await self.keep("/firm", keep=10**6, firm=True)
+        await self.keep("/closed", keep=10**6)
+        for number in range(30):
+            path = f"{rng.choice(('/a', '/a/b', '/a/b/c', '/firm', '/closed'))}/{number}"
+            await self.apply(self.make.create(path, principal=ALICE if number % 4 else BOB))
+            await self.deleted(path, at=self.make.tick() + rng.choice((0, 0, -(10**10), 10**8, 10**11)))
+        await self.apply(self.make.create("/a/b/c/last", principal=ALICE))
+        await self.deleted("/a/b")
+        for principal, path in ((ADMIN, "/"), (ALICE, "/"), (BOB, "/a"), (ADMIN, "/a/b/c"), (ADMIN, "/firm")):
+            by_path = (await history.list(principal, path, True)).items
+            found, cursor = [], ""
+            while cursor is not None:
+                page = await history.list(principal, path, True, cursor=cursor, limit=7, by_time=True)
+                found, cursor = [*found, *page.items], page.cursor
+            assert found
+            assert found == sorted(by_path, key=lambda item: item.version, reverse=True)
 
     async def race(self, first, second, head_start):
         """Apply two commands. The second waits for some round trips, or with 4 for the first one's result."""

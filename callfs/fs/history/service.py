@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
@@ -21,7 +21,7 @@ from callfs.fs.types import OpenFile
 from callfs.metadata.commands import Purge, PurgeReason, Restored
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.access import access_to_item
-from callfs.metadata.history.items import Kind
+from callfs.metadata.history.items import HISTORY_KINDS, Kind
 from callfs.metadata.history.traces import NO_NAME, Cause, Trace
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Level, Principal
@@ -111,11 +111,16 @@ class History:
         kinds: Collection[Kind] | None = None,
         cursor: str | None = None,
         limit: int = 1000,
+        by_time: bool = False,
     ) -> ItemPage:
-        """Return a page of the versions of a path, newest first, and with ``recursive`` of the paths below it."""
+        """
+        Return a page of the versions of a path, newest first, and with ``recursive`` of the paths below it.
+
+        :param by_time: whether all items are newest first, instead of grouped by path.
+        """
         if recursive and paths.is_within(principal.scope, path):
             path = principal.scope
-        return await self._page(self._reader(principal, path), path, recursive, kinds, cursor, limit)
+        return await self._page(self._reader(principal, path), path, recursive, kinds, cursor, limit, by_time)
 
     async def _page(
         self,
@@ -125,11 +130,15 @@ class History:
         kinds: Collection[Kind] | None,
         cursor: str | None,
         limit: int,
+        by_time: bool = False,
     ) -> ItemPage:
-        request = f"list {path}"
-        items, position = await self._collect(
-            reader, path, recursive, kinds, self._cursors.decode(request, cursor), limit
-        )
+        request = f"newest {path}" if by_time and recursive else f"list {path}"
+        after = self._cursors.decode(request, cursor)
+        if by_time and recursive:
+            scan = reader.scan_by_time(path, kinds or HISTORY_KINDS, after)
+        else:
+            scan = reader.scan(path, recursive, after)
+        items, position = await self._collect(scan, kinds, after, limit)
         return ItemPage(items, self._cursors.encode(request, position))
 
     async def losses(
@@ -316,9 +325,7 @@ class History:
 
     async def _collect(
         self,
-        reader: ItemReader,
-        path: str,
-        recursive: bool,
+        scan: AsyncGenerator[tuple[Position, FoundItem | None], None],
         kinds: Collection[Kind] | None,
         after: Position,
         limit: int,
@@ -326,7 +333,7 @@ class History:
         """Return a page of items, and its last position unless it is the last page."""
         clock, items, examined = self._context.clock, list[Item](), 0
         deadline = clock.seconds() + MAX_SECONDS
-        async with aclosing(reader.scan(path, recursive, after)) as scan:
+        async with aclosing(scan):
             async for position, item in scan:
                 if item is not None and (kinds is None or item.retained.kind in kinds):
                     if len(items) == limit:

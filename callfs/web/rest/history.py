@@ -42,11 +42,14 @@ _VERSION = Parameter(
 )
 _DOWNLOAD = Parameter("download", "With version: adds Content-Disposition: attachment.", bool)
 _KIND = Parameter("kind", f"List only these comma-separated kinds: {', '.join(_KINDS)}.", is_reserved=False)
+_ORDER = Parameter(
+    "order", "With recursive: by path (the default), or all items newest first.", Literal["path", "newest"], False
+)
 _TO = Parameter("to", "Required. An RFC 3339 time or UTC date in the past.", is_reserved=False)
 _DRY_RUN = Parameter("dry_run", "Change nothing, and report the steps.", bool, is_reserved=False)
 _RENAMES = Parameter("renames", "Also undo the renames and moves within the path.", bool, is_reserved=False)
 _PURGED_CURSOR = Parameter("purged_cursor", "List only the next page of the losses.", is_reserved=False)
-_READ_PARAMETERS = (_VERSION, _DOWNLOAD, _RECURSIVE, _KIND, LIMIT, CURSOR, _PURGED_CURSOR)
+_READ_PARAMETERS = (_VERSION, _DOWNLOAD, _RECURSIVE, _KIND, _ORDER, LIMIT, CURSOR, _PURGED_CURSOR)
 _PURGE_PARAMETERS = (_VERSION, _RECURSIVE, CURSOR)
 _ROLLBACK_PARAMETERS = (_TO, _DRY_RUN, _RENAMES, CURSOR)
 _NextCursor = Annotated[Cursor, Meta(description="Present if more follows, even after an empty page.")]
@@ -205,7 +208,7 @@ class HistoryResource:
         entries. Items are visible only to users who could change them if they were still in place.
         """
         recursive, kinds, as_attachment = _RECURSIVE.of(request), _KIND.of(request), _DOWNLOAD.of(request)
-        version = _version(_VERSION.of(request))
+        version, order = _version(_VERSION.of(request)), _ORDER.of(request)
         if (purged_cursor := _PURGED_CURSOR.of(request)) is not None:
             if version is not None or _cursor(request) is not None:
                 raise BadRequest("purged_cursor can't be combined with version or cursor")
@@ -219,13 +222,14 @@ class HistoryResource:
                 _kinds(kinds),
                 _cursor(request),
                 LIMIT.of(request) or DEFAULT_LIMIT,
+                by_time=order == "newest",
             )
             listing = _page(request, [self._item(item) for item in page.items], page.cursor)
             if _cursor(request) is None:
                 listing = await self._with_losses(request, listing, None)
             return json_response(request, listing, headers=NO_STORE)
-        if recursive or kinds is not None:
-            raise BadRequest("recursive and kind apply only without version")
+        if recursive or kinds is not None or order is not None:
+            raise BadRequest("recursive, kind and order apply only without version")
         inode = (await self._history.find(request.principal, request.path, version)).inode
         if inode.is_directory:
             return await self._entries(request, inode, version)
