@@ -115,7 +115,9 @@ from callfs.web.rest.accounts.groups import GroupResource
 from callfs.web.rest.accounts.keys import KeyResource
 from callfs.web.rest.accounts.users import UserResource
 from callfs.web.rest.changes import ChangeResource
+from callfs.web.rest.files.copies import CopyResource
 from callfs.web.rest.files.directories import DirectoryResource
+from callfs.web.rest.files.recent import RecentResource
 from callfs.web.rest.files.resource import FileResource
 from callfs.web.rest.files.search import SearchResource
 from callfs.web.rest.files.shards import ShardResource
@@ -657,6 +659,8 @@ def _resources(
         ShardResource(filesystem),
         DirectoryResource(filesystem, instance_id),
         SearchResource(filesystem, instance_id),
+        RecentResource(filesystem, instance_id),
+        CopyResource(filesystem),
         LinkResource(filesystem, external_url=config.external_url, limits=link_limits, metrics=metrics),
         DownloadResource(filesystem, limits=link_limits, metrics=metrics, base_path=base_path),
         # This comes second, because its pattern also matches a URL without a path.

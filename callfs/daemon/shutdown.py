@@ -56,6 +56,7 @@ class Shutdown:
         await first_jobs_stopped
         await node.metrics_site.stop(0)
         await self._run_step("thumbnails", node.thumbnail_generator.stop)
+        node.filesystem.copies.stop()
         # Uploads that were complete when their client disconnected may still be committing.
         await self._run_step("uploads", lambda: Deferred.fromCoroutine(node.filesystem.wait_for_background_tasks()))
         await self._run_step("upload maintenance", node.filesystem.uploads.stop)

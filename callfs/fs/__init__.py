@@ -8,7 +8,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``handles/``: files that stay open and are changed in place
 - ``host_keys``: the SSH host keys in the metadata store
 - ``namespace``, ``replace``, ``relocation``: directories, removal, moves, editors' saves, and moves of content
-- ``listing``, ``search``, ``actions``, ``tree_reader``: list, filter and read directories
+- ``listing``, ``search``, ``recent``, ``actions``, ``tree_reader``: list, filter and read directories
 - ``access``, ``entry_points``, ``grants``: permission checks, the paths of a user's grants, and changes to grants
 - ``publishing``: bucket policies, ACLs, and reads without credentials
 - ``prefetch``: runs the metadata layer's pure functions outside a transaction
@@ -16,7 +16,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``quotas``, ``usage/``, ``usage_reports``: admission under quotas, and the totals behind them
 - ``history_allowance``: the history that a quota allows
 - ``policies``: storage and history policies of directories
-- ``history/``, ``history_items``: the trash, versions and rollback
+- ``history/``, ``history_items``, ``history_order``: the trash, versions and rollback
 - ``changes/``, ``feed_entries``, ``webhooks/``: the change feed and its subscribers
 - ``write_locks``: WebDAV locks
 - ``copies/``: server-side copies

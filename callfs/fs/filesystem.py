@@ -10,6 +10,7 @@ from callfs.fs.accounts.registry import Accounts
 from callfs.fs.buckets.service import Buckets
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.context import FileContext
+from callfs.fs.copies.background import BackgroundCopies
 from callfs.fs.grants import Grants
 from callfs.fs.handles.table import Handles
 from callfs.fs.history.service import History
@@ -44,6 +45,7 @@ class Filesystem:
     :ivar uploads: the resumable uploads.
     :ivar links: the service that issues, finds, lists and revokes links.
     :ivar buckets: the operations of the S3 API.
+    :ivar copies: the copies that run in the background.
     :ivar imports: the operations of ``callfs import``.
     :ivar grants: the access settings of directories.
     :ivar publishing: the policies and ACLs that make buckets and objects public.
@@ -75,6 +77,7 @@ class Filesystem:
         self.uploads = UnfinishedUploads(context, upload_store, upload_expiry_seconds)
         self.imports = Imports(context, upload_store)
         self.links = SharedLinks(context, tokens)
+        self.copies = BackgroundCopies(context)
         self.grants = Grants(context)
         self.publishing = Publishing(context)
         self.buckets = Buckets(context)
@@ -83,7 +86,11 @@ class Filesystem:
         self.policies = Policies(context)
         self.changes = ChangeFeed(context.metadata, context.clock)
         self.sync_targets = SyncTargets(context)
-        self.accounts = Accounts(context, self.links.revoke_of, self.uploads.remove_expired_soon)
+        self.accounts = Accounts(context, self._forget_user, self.uploads.remove_expired_soon)
+
+    async def _forget_user(self, user: str) -> None:
+        await self.links.revoke_of(user)
+        await self.copies.remove_all(user)
 
     def session(self, principal: Principal, recheck: Recheck | None = None) -> Session:
         """Return the file operations of a principal. See :class:`callfs.fs.session.Session`."""

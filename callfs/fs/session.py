@@ -14,6 +14,7 @@ from callfs.fs.copies.copy_file import copy_content, copy_file, must_be_private_
 from callfs.fs.copies.copy_tree import Copy
 from callfs.fs.history_items import Item
 from callfs.fs.listing import Listing, list_page, open_listing
+from callfs.fs.recent import RecentFiles, recent_files
 from callfs.fs.replace import Replacements
 from callfs.fs.search import Criteria, search
 from callfs.fs.tree_reader import Filter, TreeReader
@@ -100,6 +101,10 @@ class Session(msgspec.Struct, frozen=True):
     def search(self, path: str, criteria: Criteria, after: str, limit: int) -> Operation[Page]:
         """Return the next descendants of a directory that match. See :func:`callfs.fs.search.search`."""
         return search(self._context, self.principal, path, criteria, after, limit)
+
+    def recent(self, path: str, limit: int) -> Operation[RecentFiles]:
+        """Return the files that were added or changed last. See :func:`callfs.fs.recent.recent_files`."""
+        return recent_files(self._context, self.principal, path, limit)
 
     def actions(self, page: Page) -> Operation[dict[str, list[str]]]:
         """See :func:`callfs.fs.actions.actions_in`."""

@@ -30,14 +30,21 @@ class TreeReader:
     with :class:`callfs.errors.InvalidPath` if entries are too deep to address. The caller closes the readers.
 
     :param includes: a condition that each descendant must meet too. The others count as unreadable.
+    :param opens_files: false to get the inodes of files, including those that cannot be read.
     :ivar unreadable: the number of files and directories whose content the principal may not read.
     """
 
     def __init__(
-        self, context: FileContext, principal: Principal, path: str, includes: Filter | None = None
+        self,
+        context: FileContext,
+        principal: Principal,
+        path: str,
+        includes: Filter | None = None,
+        opens_files: bool = True,
     ) -> None:
         self._context = context
         self._includes = includes
+        self._opens_files = opens_files
         self._principal = principal
         self._path = path
         self._visited = array("q")
@@ -64,6 +71,8 @@ class TreeReader:
         return (await open_listing(self._context, self._principal, self._path, recursive=True)).pages()
 
     async def _entry(self, inode: Inode) -> Inode | OpenFile | None:
+        if not (inode.is_directory or self._opens_files):
+            return inode
         read = self._directory if inode.is_directory else self._open
         if self._includes is None:
             return await read(inode)

@@ -234,6 +234,14 @@ WEBDAV_COPY = WriteOptions(
         "clients that add these to every request would be unable to copy": MTIME + OC_MTIME + PLACEMENT,
     },
 )
+BACKGROUND_COPY = WriteOptions(
+    refuses={
+        "a copy of several entries has no conditions; copy one file with copy_from": CONDITIONS + IF_PRIVATE,
+        "a copy has the content and attributes of its source": RANGE + TAGS + MODE + MTIME,
+        "the policy of its directory places a copy": PLACEMENT,
+    },
+    ignores=_NO_BODY | _OWNCLOUD | {"they describe the request, not the files": TYPE + STORED},
+)
 _S3_REFUSES = _WHOLE_FILE | {"the bucket decides who can read an object": IF_PRIVATE + MODE}
 _S3_IGNORES = {
     "the holder of a presigned URL must not choose these": TAGS + MTIME + OC_MTIME + PLACEMENT,

@@ -16,7 +16,7 @@ import pytest
 from callfs.web.routing import Access
 from tests.acceptance.conftest import WORKERS, DaemonShare
 from tests.acceptance.test_access import table  # noqa: F401 (a fixture)
-from tests.support import tus
+from tests.support import copies, tus
 from tests.support.caller import Caller
 from tests.support.http import Answer
 from tests.support.sftp import sftp_settings
@@ -73,6 +73,14 @@ def resumable(suffix):
     return lambda client, path, _own: tus.create(client, 1, body=b"x", path=path + suffix, overwrite="true")
 
 
+def background_copy(source, destination, overwrite=False):
+    def run(client, path, own):
+        filled = (each.format(path=path, own=own) for each in (source, destination))
+        return copies.copy(client, *filled, overwrite)
+
+    return run
+
+
 def link(kind, method, suffix="", **headers):
     """Return an operation that creates a link and uses it anonymously."""
 
@@ -123,6 +131,7 @@ READ_FILE = {
     "conditional GET": http("GET", FILES, If_None_Match='"other"'),
     "copy_from": http("POST", "/v1/files{own}/copy?copy_from={path}", b""),
     "copy_from over a file": http("PUT", "/v1/files{own}/file?copy_from={path}", b""),
+    "background copy": background_copy("{path}", "{own}/background-copy"),
     "WebSocket download": websocket("download"),
     "WebDAV GET": http("GET", DAV),
     "WebDAV HEAD": http("HEAD", DAV),
@@ -142,6 +151,9 @@ READ_DIRECTORY = {
     "page": http("GET", "/v1/directories{path}?recursive=true"),
     "details": http("GET", "/v1/directories{path}?recursive=true&details=true"),
     "search": http("GET", "/v1/search{path}?name=*"),
+    "word search": http("GET", "/v1/search{path}?words=e"),
+    "recent": http("GET", "/v1/recent{path}?actions=true"),
+    "background copy of a tree": background_copy("{path}", "{own}/background-tree"),
     "policy": http("GET", "/v1/policy{path}"),
     "access": http("GET", "/v1/grants{path}"),
     "usage": http("GET", "/v1/usage{path}"),
@@ -164,6 +176,7 @@ CREATE_IN_DIRECTORY = {
     "PUT": http("PUT", FILES + "/put", b"x"),
     "mkdir": http("POST", FILES + "/mkdir/", b""),
     "move in": http("PATCH", "/v1/files{own}/rest", {"destination": "{path}/moved"}),
+    "background copy in": background_copy("{own}/file", "{path}/background-copied"),
     "tus": resumable("/tus"),
     "WebDAV PUT": http("PUT", DAV + "/dav-put", b"x"),
     "MKCOL": http("MKCOL", DAV + "/mkcol"),
@@ -181,6 +194,7 @@ CHANGE_FILE = {
     "overwrite": http("PUT", FILES, b"x"),
     "overwrite with a copy": http("PUT", FILES + "?copy_from={own}/file", b""),
     "overwrite with a move": http("PATCH", "/v1/files{own}/rest", {"destination": "{path}", "overwrite": True}),
+    "overwrite with a background copy": background_copy("{own}/file", "{path}", overwrite=True),
     "overwrite with tus": resumable(""),
     "WebSocket upload": websocket("upload"),
     "WebDAV overwrite": http("PUT", DAV, b"x"),
@@ -239,6 +253,7 @@ DESTROY = {"permanent DELETE": http("DELETE", FILES + "?recursive=true&permanent
 HISTORY = "/v1/history{path}"
 LIST_HISTORY = {
     "history": http("GET", HISTORY + "?recursive=true"),
+    "newest history": http("GET", HISTORY + "?recursive=true&order=newest"),
     "history HEAD": http("HEAD", HISTORY),
     "purge": http("DELETE", HISTORY + "?recursive=true"),
 }
@@ -389,7 +404,7 @@ def test_operations_on_an_ancestor(bob, carol, tree, own):
     for name, operation in (READ_DIRECTORY | PROBES | CHANGE_FILE | CHANGE_ANY).items():
         assert_reveals_nothing(operation(bob, tree, own), tree, name)
     assert carol.content(f"{tree}/private") == PRIVATE_CONTENT
-    for listing in ("/v1/links", "/v1/uploads", f"/v1/directories{own}?recursive=true"):
+    for listing in ("/v1/links", "/v1/uploads", "/v1/copies", "/v1/recent", f"/v1/directories{own}?recursive=true"):
         assert_reveals_nothing(bob.request("GET", listing), tree, listing)
     assert_reveals_nothing(bob.get(own, "archive=zip"), tree, "the copies")
 

@@ -12,7 +12,7 @@ from paramiko.sftp import CMD_FSETSTAT, CMD_MKDIR, CMD_OPEN, CMD_SETSTAT, SFTP_F
 
 from callfs.web import write_options
 from tests.acceptance.conftest import DaemonShare, shown_on_failure
-from tests.support import tus
+from tests.support import copies, tus
 from tests.support.caller import REPLACE, Caller, attributes, open_file, write_file
 from tests.support.s3_api import RawS3, form_request, s3_client, s3_settings
 from tests.support.sftp import sftp_settings
@@ -97,6 +97,9 @@ class Requests:
     def copy_from(self, headers):
         return self.client.put(self.path, b"", f"copy_from={self.source}", headers).status < 300
 
+    def background_copy(self, headers):
+        return copies.copy(self.client, self.source, self.path, True, headers).status < 300
+
     def mkdir(self, headers):
         return self.client.post(f"{self.path}/", headers=headers).status < 300
 
@@ -155,6 +158,7 @@ class Requests:
 REQUESTS = {
     "FILE": ("put", "post"),
     "COPY": ("copy_from",),
+    "BACKGROUND_COPY": ("background_copy",),
     "DIRECTORY": ("mkdir",),
     "TUS": ("tus",),
     "LINK": ("link",),
@@ -221,7 +225,7 @@ def test_option(requests, declared, kind, option):
 def test_lock_tokens(requests, declared, kind):
     token = requests.client.request("LOCK", f"/dav{requests.directory}", LOCK_INFO)["Lock-Token"]
     assert not getattr(requests, kind)({})
-    is_ignored = among(write_options.LOCK_TOKENS[0], declared.ignores)
+    is_ignored = among(write_options.LOCK_TOKENS[0], declared.ignores | declared.refuses)
     assert getattr(requests, kind)({"If": f"({token})"}) != is_ignored
     assert requests.client.exists(requests.path) != is_ignored
 

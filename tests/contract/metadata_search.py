@@ -7,15 +7,15 @@ from dataclasses import replace
 
 from callfs import paths
 from callfs.errors import CallFSError
-from callfs.fs import search
+from callfs.fs import recent, search
 from callfs.fs.search import Criteria
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.sql import search as sql_search
 from callfs.model import InodeType, Level, Principal
-from tests.support import words
 from tests.contract.history_model import set_history
 from tests.contract.metadata_base import StoreTests
 from tests.contract.metadata_keys import ADMIN, ALICE, BOB, filesystem_over
+from tests.support import words
 from tests.tiers import sized
 
 _NAMES = ("a", "a-", "a-b", "a.b", "a0", "A b", "b", "\u00e9", "\U0010ffff")
@@ -72,6 +72,15 @@ class SearchContract(StoreTests):
         await self.apply_all(*(self.make.create(f"/{name}") for name in words.NAMES))
         for text, expected in words.WORDS.items():
             assert {each.path[1:] for each in await self.found(ALICE, words=text)} == expected, text
+
+    async def test_recent_files_come_from_the_feed(self):
+        self.patch(recent, "_BATCH_SIZE", 2)
+        self.patch(recent, "MAX_LISTED", 1)
+        for path in ("/b", "/d/e/moved", "/gone/f", "/c", "/a"):
+            await self.apply(self.make.create(path))
+        await self.apply_all(self.make.move("/d", "/z"), self.make.remove("/gone", recursive=True))
+        found = await filesystem_over(self).session(ALICE).recent("/", 10)
+        assert [each.path for each in found.page.entries] == ["/a", "/c", "/z/e/moved", "/b"]
 
     async def test_search_matches_a_filtered_listing(self):
         self.patch(sql_search, "_FIRST_NAMES", 4)

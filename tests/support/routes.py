@@ -24,7 +24,9 @@ from callfs.web.links.resource import LinkResource
 from callfs.web.links.upload import LinkUploadResource
 from callfs.web.messages import BlobBody, Request, Response
 from callfs.web.query import query_parameters
+from callfs.web.rest.files.copies import CopyResource
 from callfs.web.rest.files.directories import DirectoryResource
+from callfs.web.rest.files.recent import RecentResource
 from callfs.web.rest.files.resource import FileResource
 from callfs.web.rest.files.search import SearchResource
 from callfs.web.rest.files.shards import ShardResource
@@ -142,6 +144,8 @@ class RouteCase(EngineCase):
                 PublicResource(self.filesystem, limits, self.base_path),
                 DirectoryResource(self.filesystem, NODE),
                 SearchResource(self.filesystem, NODE),
+                RecentResource(self.filesystem, NODE),
+                CopyResource(self.filesystem),
                 LinkResource(
                     self.filesystem,
                     external_url="https://files.example/",

@@ -6,5 +6,7 @@ metadata, and any node removes it ten minutes later.
 
 - ``copy_file``: copies a file to another path
 - ``copy_tree``: copies a file or a whole directory, and replaces the destination
+- ``selection``: copies several entries into a directory, and skips those that cannot be copied
+- ``background``: runs such a copy without a request, and records its progress
 - ``unfinished``: provides temporary directories for directory copies in progress
 """

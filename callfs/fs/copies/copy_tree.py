@@ -25,9 +25,9 @@ from callfs.model import DIRECTORY_MODE, Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, owns
 
 
-async def mode_of_copy(context: FileContext, source: Inode, path: str) -> int:
+async def mode_of_copy(context: FileContext, source: Inode, path: str, share: bool = False) -> int:
     """Return the source's mode, made private if a copy at ``path`` would otherwise gain readers."""
-    is_exposing = source.mode & OTHERS_MAY_READ and await must_be_private(context, source, path)
+    is_exposing = source.mode & OTHERS_MAY_READ and await must_be_private(context, source, path, share)
     return source.mode & OWNER_BITS if is_exposing else source.mode
 
 
@@ -38,26 +38,35 @@ class Copy:
     A directory is copied under a temporary name next to the destination, and is renamed into place atomically once
     complete. A partial copy is therefore never visible, and an existing destination is removed only at that point.
     Until then, other users cannot access the copy.
+
+    :param share: see :func:`callfs.permissions.is_copy_private`.
     """
 
-    def __init__(self, context: FileContext, principal: Principal, request: Replacement) -> None:
+    def __init__(
+        self, context: FileContext, principal: Principal, request: Replacement, share: bool = False
+    ) -> None:
         self._context = context
         self._principal = principal
         self._request = request
+        self._share = share
         self._tokens = Preconditions(lock_tokens=request.of_source.lock_tokens)
+        self._in_place = replace(self._tokens, inside=request.of_destination.inside)
 
     async def run(self, shallow: bool) -> None:
         request = self._request
         source, replaced = request.source, request.replaced
         check_preconditions(source, request.of_source)
-        mode = await mode_of_copy(self._context, source, request.destination)
+        mode = await self._mode()
         # Only a staged copy can be checked against a condition on the source before it is published.
         if source.is_directory or request.of_source.if_match is not None or (replaced and replaced.is_directory):
             await self._stage(mode, shallow)
         elif replaced is None:
-            await self._copy_file(source, request.destination, mode, self._tokens)
+            await self._copy_file(source, request.destination, mode, self._in_place)
         else:
             await self._overwrite(replaced, mode)
+
+    async def _mode(self) -> int:
+        return await mode_of_copy(self._context, self._request.source, self._request.destination, self._share)
 
     async def _overwrite(self, target: Inode, mode: int) -> None:
         """Write the source's content to a file, which keeps its placement, links and locks."""
@@ -82,7 +91,7 @@ class Copy:
         await check_may_change_new(context, principal, request.destination)
         problem = "only single files can be copied into it, without a condition on the source"
         check_not_versioned(await context.metadata.get_chain(request.destination), problem)
-        async with UnfinishedCopies(context).temporary_directory(principal, parent, self._tokens) as staging:
+        async with UnfinishedCopies(context).temporary_directory(principal, parent, self._in_place) as staging:
             try:
                 staged = await self._fill(staging, mode, shallow)
             except Conflict:
@@ -129,7 +138,7 @@ class Copy:
 
     async def _copy_entry(self, source: Inode, path: str, conditions: Preconditions) -> None:
         if source.is_directory:
-            await namespace.create_directory(self._context, self._principal, path, self._tokens)
+            await namespace.create_directory(self._context, self._principal, path, conditions)
             mode = None if source.mode == DIRECTORY_MODE else source.mode
             await self._set(path, AttributeChanges(mode=mode, headers=_properties(source)))
             return
@@ -140,7 +149,7 @@ class Copy:
 
     async def _copy_file(self, source: Inode, path: str, mode: int, conditions: Preconditions) -> Inode:
         spec = WriteSpec(create_only=True, preconditions=conditions)
-        written = await copy_file(self._context, self._principal, source.path, path, spec)
+        written = await copy_file(self._context, self._principal, source.path, path, spec, self._share)
         if written.inode.mode != mode and source.etag is not None:
             # The mode belongs to the content that the source had when it was looked up. With only ``append``, the
             # copy keeps its initial mode, which is at least as private.

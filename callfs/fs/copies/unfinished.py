@@ -82,7 +82,7 @@ class UnfinishedCopies:
         The lease is recorded before the directory is created and is renewed while this process runs. The janitor
         uses expired leases to find the directories of dead processes.
 
-        :param preconditions: the lock tokens that the client submitted.
+        :param preconditions: the client's lock tokens, and the directory that must contain the copy.
         """
         context = self._context
         inode_id = context.new_inode_id()
@@ -101,8 +101,11 @@ class UnfinishedCopies:
             await ended
             # If the removal fails, the lease stays recorded and the janitor cleans up later.
             with suppress(CallFSError):
-                with suppress(FileNotFound):
-                    await namespace.remove(
-                        context, principal, directory.path, True, False, preconditions, is_scratch=True
-                    )
+                # The directory has another path if one of its ancestors was moved.
+                inode = await context.metadata.get_by_id(inode_id)
+                is_left = inode and has_temporary_name(inode.path) and not paths.is_hidden(inode.path)
+                tokens = Preconditions(lock_tokens=preconditions.lock_tokens)
+                for path in {directory.path, inode.path if inode and is_left else directory.path}:
+                    with suppress(FileNotFound):
+                        await namespace.remove(context, principal, path, True, False, tokens, is_scratch=True)
                 await directory.record_lease(0)

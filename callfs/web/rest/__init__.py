@@ -1,7 +1,7 @@
 """
 The REST API, with one resource class for each group of routes. Each module also defines the JSON of its routes.
 
-- ``files/``: ``/v1/files``, ``/v1/directories``, ``/v1/search`` and ``/v1/shards``
+- ``files/``: ``/v1/files``, ``/v1/directories``, ``/v1/search``, ``/v1/recent``, ``/v1/copies`` and ``/v1/shards``
 - ``accounts/``: users, groups and keys
 - ``changes``, ``webhooks``: ``/v1/changes`` and ``/v1/webhooks``
 - ``history``: ``/v1/history`` and ``/v1/rollback``

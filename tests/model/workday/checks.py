@@ -126,15 +126,21 @@ def check_names(office, user):
     path, readable = area.path, [entry for entry in oracle.below(area) if user in oracle.readers(entry)]
     listed = f"/v1/directories{path}?recursive=true"
     by_name = f"/v1/search{path}?name=%C3%91*x*&ignore_accents=true"
+    by_words, recent = f"/v1/search{path}?words=X+%C3%91", f"/v1/recent{path}?limit=200"
     answers = {
         target: office.get(user, target).body
-        for target in (listed, by_name, f"/v1/search{path}", f"/v1/files{path}?archive=zip")
+        for target in (listed, by_name, by_words, recent, f"/v1/search{path}", f"/v1/files{path}?archive=zip")
     }
-    in_listing, found = (
+    in_listing, found, with_words, recent_files = (
         [item["path"] for item in json.loads(answers[target]).get("items", ()) if NAME.fullmatch(item["name"])]
-        for target in (listed, by_name)
+        for target in (listed, by_name, by_words, recent)
     )
     assert found == in_listing, f"rule 5: {user} finds {found} instead of {in_listing}"
+    assert with_words == in_listing, f"rule 5: {user} finds {with_words} by words instead of {in_listing}"
+    files = {entry.path for entry in readable if entry.content is not None}
+    assert set(recent_files) <= files, f"rule 1: the recent files of {user} include {set(recent_files) - files}"
+    missing = files.intersection(in_listing).difference(recent_files)
+    assert not missing or len(files) > 200, f"rule 5: the recent files of {user} lack {missing}"
     walked = sorted(_walk(office.clients[user].sftp, path))
     answers["an SFTP listing"] = " ".join(each.removeprefix(path) for each in walked).encode()
     assert set(walked) >= set(in_listing), f"rule 5: SFTP lists {walked} to {user} instead of {in_listing}"
@@ -154,9 +160,8 @@ def check_names(office, user):
 def history(office, user=ADMIN):
     """Return the files that a user finds in the history, including those in deleted directories."""
     files = []
-    pending = [
-        item for area in office.areas for item in office.items(user, f"/v1/history{area.path}?recursive=true")
-    ]
+    query = f"recursive=true&order={office.pick(['path', 'newest'])}"
+    pending = [item for area in office.areas for item in office.items(user, f"/v1/history{area.path}?{query}")]
     while pending:
         item = pending.pop()
         if item["type"] == "file":

@@ -15,6 +15,7 @@ from tests.model.workday import checks
 from tests.model.workday.office import NotPossible
 from tests.model.workday.oracle import Content, Entry
 from tests.support.caller import write_file
+from tests.support.copies import finished
 
 UMASKS = (0o022, 0o077)
 """The umasks of SFTP clients. They must not decide who can read."""
@@ -154,7 +155,14 @@ def copy(office):
     path = copies[source].path
     # The manual gives an S3 copy the permissions of its destination.
     is_for_s3 = is_file and source.area is office.share and not source.is_private
-    match office.pick(["cli", "dav", *["rest", "sftp"] * is_file, *["s3"] * is_for_s3]):
+    match office.pick(["cli", "dav", "background", *["rest", "sftp"] * is_file, *["s3"] * is_for_s3]):
+        case "background":
+            order = {
+                "directory": source.parent.path,
+                "entries": [{"source": source.path, "name": copies[source].name}],
+            }
+            result = finished(office.clients[user], office.http(user, "POST", "/v1/copies", order).json()["id"])
+            assert result["state"] == "done", f"rule 5: the copy has ended as {result}"
         case "cli":
             office.cli(user, "cp", "-r", source.path, path)
         case "dav":

@@ -1,0 +1,200 @@
+"""
+Copies that continue after their request has ended.
+
+A copy runs in the process that started it, and saves its progress in a record every few seconds, so any node can
+report it. A record that is no longer saved belongs to a process that has died. Deleting the record stops the copy.
+The record outlives the copy, so that the user learns of a failure even if they were not watching.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Literal
+
+import msgspec
+from msgspec.structs import replace
+from twisted.internet.defer import CancelledError, Deferred, DeferredLock
+from twisted.internet.task import LoopingCall
+from twisted.python.failure import Failure
+
+from callfs import paths
+from callfs.errors import CallFSError, Conflict, NotADirectory, NotFound, PermissionDenied
+from callfs.fs.access import access_to, checked
+from callfs.fs.context import FileContext
+from callfs.fs.copies.selection import Progress, Selected, Selection
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored, key_range, prefix_range
+from callfs.model import Level, Principal
+from callfs.permissions import is_in_scope
+from callfs.runtime.deferreds import TaskGroup, returns_deferred
+from callfs.storage.context import microseconds
+
+SAVE_INTERVAL_SECONDS = 1.0
+SILENCE_SECONDS = 60.0
+"""The time without saved progress after which a copy counts as interrupted."""
+MAX_RUNNING = 10
+MAX_KEPT = 100
+"""The number of copies per user above which the records of finished ones are deleted."""
+
+State = Literal["running", "done", "failed", "interrupted"]
+
+
+class BackgroundCopy(msgspec.Struct, frozen=True):
+    """
+    The record of a copy.
+
+    :param id: sorts by the time of the start.
+    :param name: the name of the first selected entry.
+    :param count: the number of selected entries.
+    :param scope: the path of the key that started the copy. A narrower key must not learn the names in the record.
+    """
+
+    id: str
+    directory: str
+    name: str
+    count: int
+    scope: str
+    saved_at: int
+    progress: Progress
+    state: State = "running"
+
+
+_COPIES = RecordKind("job/copy", BackgroundCopy)
+"""Named by the user, a slash and the ID."""
+
+
+async def _write(context: FileContext, user: str, *writes: SetRecord | DropRecords) -> None:
+    await context.metadata.apply(WriteRecords(at=context.now(), lock=f"copies {user}", writes=writes))
+
+
+def _drop(record: Stored[BackgroundCopy]) -> DropRecords:
+    return DropRecords(*key_range(record.key))
+
+
+class BackgroundCopies:
+    """The copies of all users. A principal sees only those of their own user."""
+
+    def __init__(self, context: FileContext) -> None:
+        self._context = context
+        self._tasks = TaskGroup()
+
+    async def start(
+        self, principal: Principal, directory: str, entries: Sequence[Selected], share: bool
+    ) -> BackgroundCopy:
+        """
+        Start to copy entries into an existing directory. Raises the errors of :func:`callfs.fs.access.checked`.
+
+        :raises Conflict: the user has too many copies in progress.
+        """
+        context, user = self._context, principal.user
+        target = checked(await access_to(context.metadata, principal, directory), directory, Level.READ)
+        if not target.is_directory:
+            raise NotADirectory(f"{directory} is a file; give the directory that is to contain the copies")
+        _check_key(principal)
+        records = await _COPIES.read_page(context.metadata, f"{user}/")
+        ended = [each for each in records if self._current(each).state != "running"]
+        if len(records) - len(ended) >= MAX_RUNNING:
+            raise Conflict(f"{user} already has {MAX_RUNNING} copies in progress; wait until one has finished")
+        ended.sort(key=lambda each: each.value.state != "done")  # reports of failures are the last to go
+        excess = map(_drop, ended[: max(0, len(records) + 1 - MAX_KEPT)])
+        copy_id, first = f"{context.now():014x}{context.token_bytes(5).hex()}", entries[0]
+        progress, name = Progress(first.destination), paths.name(first.source)
+        copy = BackgroundCopy(copy_id, directory, name, len(entries), principal.scope, context.now(), progress)
+        await _write(context, user, *excess, _COPIES.create(f"{user}/{copy_id}", copy))
+        run = _Run(context, user, copy)
+        selection = Selection(context, principal, target.id, share, progress, run.save)
+        work = self._tasks.run(_copy_all(selection, entries))
+        # Canceling only the wait makes the background tasks log an unexpected error.
+        context.background.run(run.follow(work)).addErrback(Failure.trap, CancelledError).cancel()
+        return copy
+
+    async def list(self, principal: Principal) -> Sequence[BackgroundCopy]:
+        """Return the user's copies that the key covers, oldest first."""
+        records = await _COPIES.read_page(self._context.metadata, f"{principal.user}/")
+        return [self._current(each) for each in records if is_in_scope(principal, each.value.scope)]
+
+    async def remove(self, principal: Principal, copy_id: str) -> None:
+        """
+        Forget a copy, and stop it if it is running. The entries that it has finished stay.
+
+        :raises NotFound: :meth:`list` does not have it.
+        """
+        _check_key(principal)
+        if all(each.id != copy_id for each in await self.list(principal)):
+            raise NotFound("there is no such copy; GET /v1/copies lists yours")
+        key = f"{_COPIES.prefix}{principal.user}/{copy_id}"
+        await _write(self._context, principal.user, DropRecords(*key_range(key)))
+
+    async def remove_all(self, user: str) -> None:
+        """Stop and forget the copies of a user, so that a new user with that name does not see them."""
+        if await _COPIES.read_page(self._context.metadata, f"{user}/", limit=1):
+            await _write(self._context, user, DropRecords(*prefix_range(f"{_COPIES.prefix}{user}/")))
+
+    def stop(self) -> None:
+        """Interrupt the copies of this process. They clean up and record that as background tasks."""
+        self._tasks.stop()
+
+    def _current(self, record: Stored[BackgroundCopy]) -> BackgroundCopy:
+        copy = record.value
+        is_silent = copy.saved_at + microseconds(SILENCE_SECONDS) < self._context.now()
+        return replace(copy, state="interrupted") if copy.state == "running" and is_silent else copy
+
+
+def _check_key(principal: Principal) -> None:
+    if principal.level < Level.APPEND:
+        raise PermissionDenied(f"this key allows only {principal.level.label}, and copies need append")
+
+
+async def _copy_all(selection: Selection, entries: Sequence[Selected]) -> None:
+    for entry in entries:
+        await selection.copy(entry)
+
+
+class _Run:
+    """Keeps the record of a running copy up to date."""
+
+    def __init__(self, context: FileContext, user: str, copy: BackgroundCopy) -> None:
+        self._context = context
+        self._user = user
+        self._copy = copy
+        self._lock = DeferredLock()
+
+    async def save(self) -> None:
+        """
+        Store the progress.
+
+        :raises NotFound: the record has been deleted.
+        """
+        async with self._lock:
+            record = await _COPIES.read(self._context.metadata, f"{self._user}/{self._copy.id}")
+            if record is None:
+                raise NotFound("the copy was canceled")
+            copy = replace(self._copy, saved_at=self._context.now())
+            await _write(self._context, self._user, record.replace(copy))
+
+    async def follow(self, work: Deferred[None]) -> None:
+        """Save the progress until the work has ended, and then its result."""
+        saving = LoopingCall(self._save_or_cancel, work)
+        saving.clock = self._context.clock
+        stopped = saving.start(SAVE_INTERVAL_SECONDS, now=False)
+        state: State = "interrupted"
+        try:
+            with suppress(CancelledError):
+                await work
+                state = "failed" if self._copy.progress.skipped else "done"
+        finally:
+            saving.stop()
+            await stopped
+            self._copy = replace(self._copy, state=state)
+            with suppress(CallFSError):  # the copy then counts as interrupted
+                await self.save()
+
+    @returns_deferred
+    async def _save_or_cancel(self, work: Deferred[Any]) -> None:
+        try:
+            await self.save()
+        except NotFound:
+            work.cancel()
+        except CallFSError:
+            pass  # the next attempt follows soon

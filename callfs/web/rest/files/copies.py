@@ -1,0 +1,155 @@
+"""Copies that run in the background, ``/v1/copies``."""
+
+from __future__ import annotations
+
+import posixpath
+from typing import Annotated
+
+from klein import Klein
+from msgspec import UNSET, Meta, Struct, UnsetType
+
+from callfs import paths
+from callfs.errors import BadRequest
+from callfs.fs.copies.background import BackgroundCopy, State
+from callfs.fs.copies.selection import Selected
+from callfs.fs.filesystem import Filesystem
+from callfs.web import write_options
+from callfs.web.bodies import JsonBody
+from callfs.web.messages import Request
+from callfs.web.routing import Operation, route
+from callfs.web.schemas import Count
+
+
+class _Source(JsonBody, frozen=True):
+    """
+    :param source: the absolute path of a file or directory.
+    :param name: the name of the copy. The default is that of the source.
+    :param overwrite: let a file replace the content of an existing file.
+    """
+
+    source: str
+    name: str | None = None
+    overwrite: bool = False
+
+
+class CopyOrder(JsonBody, frozen=True):
+    """
+    :param directory: the absolute path of the existing directory that is to contain the copies.
+    :param share: give the copies the readers of that directory, unless a source's own mode is private.
+    """
+
+    max_bytes = 1024 * 1024
+
+    directory: str
+    entries: Annotated[list[_Source], Meta(min_length=1)]
+    share: bool = False
+
+
+class _Problem(Struct):
+    path: str
+    code: str
+    message: str
+
+
+class Copy(Struct):
+    """
+    A copy and its progress.
+
+    :param state: failed means that it has ended, and has skipped something.
+    :param name: the name of the first requested entry.
+    :param count: the number of requested entries.
+    :param copied: the number of those that have been copied completely.
+    :param files: the number of files that have been written, including those in directories.
+    :param skipped: the number of entries at any depth that were not copied.
+    :param problems: the first of those entries, with the reasons.
+    :param current: the last destination that a running or interrupted copy is known to have started.
+    """
+
+    id: str
+    state: State
+    directory: str
+    name: str
+    count: Count
+    copied: Count
+    files: Count
+    bytes: Count
+    skipped: Count
+    problems: list[_Problem]
+    current: str | UnsetType = UNSET
+
+
+class CopyList(Struct):
+    """The caller's copies, oldest first."""
+
+    items: list[Copy]
+
+
+class CopyResource:
+    """The routes that start, follow and stop background copies."""
+
+    router = Klein()
+    runs_in_workers = True
+
+    def __init__(self, filesystem: Filesystem) -> None:
+        self._copies = filesystem.copies
+
+    @route(router, "/v1/copies", methods=("POST",), status=202)
+    @Operation("startCopy", "files", errors=(403, 404, 409))
+    async def start(self, request: Request, body: CopyOrder) -> Copy:
+        """
+        Start to copy files and directories into a directory.
+
+        The copy continues without the client. An entry that cannot be copied is skipped and named in the result.
+        """
+        write_options.BACKGROUND_COPY.parse(request.headers)
+        directory = request.audit.destination = _absolute(body.directory)
+        entries = [_selected(each, directory) for each in body.entries]
+        request.audit.source = posixpath.commonpath([each.source for each in entries])
+        return _described(await self._copies.start(request.principal, directory, entries, body.share))
+
+    @route(router, "/v1/copies")
+    @Operation("listCopies", "files")
+    async def list(self, request: Request) -> CopyList:
+        """List the caller's running and finished copies."""
+        return CopyList([_described(each) for each in await self._copies.list(request.principal)])
+
+    @route(router, "/v1/copies/{id}", methods=("DELETE",))
+    @Operation("removeCopy", "files", "Removed.", errors=(403, 404), captures={"id": "The ID of the copy."})
+    async def remove(self, request: Request) -> None:
+        """
+        Remove a copy from the list.
+
+        A running copy stops within seconds. The entries that it has finished stay.
+        """
+        await self._copies.remove(request.principal, request.captured["id"])
+
+
+def _absolute(text: str) -> str:
+    if not text.startswith("/"):
+        raise BadRequest("directory and source must be absolute paths, beginning with a slash")
+    return paths.canonical(text)
+
+
+def _selected(entry: _Source, directory: str) -> Selected:
+    source = _absolute(entry.source)
+    if source == paths.ROOT:
+        raise BadRequest("the root can't be copied; list its entries instead")
+    name = paths.name(source) if entry.name is None else paths.valid_name(entry.name)
+    return Selected(source, paths.canonical(paths.join(directory, name)), entry.overwrite)
+
+
+def _described(copy: BackgroundCopy) -> Copy:
+    progress = copy.progress
+    return Copy(
+        id=copy.id,
+        state=copy.state,
+        directory=copy.directory,
+        name=copy.name,
+        count=copy.count,
+        copied=progress.copied,
+        files=progress.files,
+        bytes=progress.bytes,
+        skipped=progress.skipped,
+        problems=[_Problem(*each) for each in progress.problems],
+        current=progress.current if copy.state in ("running", "interrupted") else UNSET,
+    )
