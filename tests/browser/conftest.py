@@ -48,7 +48,7 @@ def blank(browser):
 
 
 @pytest.fixture
-def page(blank, daemon, home):  # noqa: F811
+def page(blank, daemon, home, _forgets_copies):  # noqa: F811
     """The web UI, with alice signed in and the test's empty folder open."""
     sign_in(blank, daemon.origin, daemon.keys["alice"], home)
     blank.wait_for_selector("text=This folder is empty")
@@ -62,3 +62,11 @@ def admin(daemon):  # noqa: F811
         daemon.origin, daemon.keys["carol"], tls=ssl.create_default_context(cafile=daemon.cert_path)
     ) as client:
         yield client
+
+
+@pytest.fixture
+def _forgets_copies(alice):  # noqa: F811
+    """Remove alice's copies, whose reports would cover the pages of later tests."""
+    yield
+    for copy in alice.request("GET", "/v1/copies").json()["items"]:
+        alice.request("DELETE", f"/v1/copies/{copy['id']}")

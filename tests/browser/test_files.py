@@ -187,15 +187,15 @@ def test_move_goes_to_the_folder_that_was_open(page, alice, home):
     button(page, "Move").click()
     page.go_back()
     held = []
-    page.route("**/*.txt", held.append, times=1)
+    page.route("**/there/1.txt", held.append, times=1)
     entry(page, "elsewhere").wait_for()
     button(page, "Move here").click()
+    button(dialog(page), "Skip").click()
     wait_for(page, lambda: held)
     entry(page, "elsewhere").click()
     shows(page, "4.txt")
     held[0].continue_()
-    page.wait_for_selector("text=Moved 2 items.")
-    expect(page.get_by_role("alert")).to_contain_text(f"Could not move 1 item.{home}/there/3.txt")
+    page.wait_for_selector("text=Moved 2 items. Skipped 1 item.")
     assert [alice.content(f"{home}/{n}.txt") for n in (1, 2, 3)] == [b"there/1.txt", b"there/2.txt", b"3.txt"]
 
 
@@ -224,17 +224,17 @@ def test_copy(page, alice, bob, home):
     button(page, "Copy").click()
     button(page, "Copy here").click()
     page.wait_for_selector("text=Copied 2 items.")
-    shows(page, "v1.0", "v1.0 (copy)", "a (copy).txt", "a.txt")
-    assert alice.content(f"{home}/v1.0 (copy)/secret/c.txt") == b"v1.0/secret/c.txt"
-    assert bob.content(f"{home}/v1.0 (copy)/inner/b.txt") == b"v1.0/inner/b.txt"
-    assert bob.directory(f"{home}/v1.0 (copy)/secret").status == 403
+    shows(page, "v1.0", "v1.0 (2)", "a (2).txt", "a.txt")
+    assert alice.content(f"{home}/v1.0 (2)/secret/c.txt") == b"v1.0/secret/c.txt"
+    assert bob.content(f"{home}/v1.0 (2)/inner/b.txt") == b"v1.0/inner/b.txt"
+    assert bob.directory(f"{home}/v1.0 (2)/secret").status == 403
 
     bob.patch(bob.stored(f"{home}/v1.0/inner/private"), mode="0600")
     select(page, "v1.0")
     button(page, "Copy").click()
     button(page, "Copy here").click()
     expect(page.get_by_role("alert")).to_contain_text(f"Could not copy 1 item.{home}/v1.0/inner/private")
-    assert alice.names(f"{home}/v1.0 (copy 2)/inner") == ["b.txt"]
+    assert alice.names(f"{home}/v1.0 (3)/inner") == ["b.txt"]
     assert page.locator("text=Copied v1.0").count() == 0
 
 
@@ -256,23 +256,6 @@ def test_copy_out_of_a_private_folder_stays_private(page, alice, bob, home):
     button(page, "Copy here").click()
     page.wait_for_selector("text=Copied box.")
     assert bob.directory(f"{home}/box").status == 403
-
-
-def test_private_folder_moved_during_a_copy(page, alice, home):
-    alice.stored(f"{home}/box/a.txt")
-    alice.made(f"{home}/box/secret name")
-    alice.patch(f"{home}/box", mode="0700")
-
-    def move_the_copy(route):
-        alice.patch(f"{home}/box (copy)", destination=f"{home}/moved")
-        route.continue_()
-
-    page.route("**/v1/files/**/a.txt*", move_the_copy)
-    select(page, "box")
-    button(page, "Copy").click()
-    button(page, "Copy here").click()
-    expect(page.get_by_role("alert")).to_contain_text("Could not copy 2 items.")
-    assert alice.names(home) == ["box", "moved"]
 
 
 def test_download(page, alice, home):

@@ -131,9 +131,9 @@ def test_a_copy_into_a_share_asks(page, alice, bob, admin, home, answer, status)
     select(page, "box")
     button(page, "Copy").click()
     button(page, "Copy here").click()
-    page.wait_for_selector('[role=option]:has-text("box (copy)")')
-    eventually(lambda: alice.exists(f"{home}/team/box (copy)/a.txt"))
-    assert bob.get(f"{home}/team/box (copy)/a.txt").status == status
+    page.wait_for_selector('[role=option]:has-text("box (2)")')
+    eventually(lambda: alice.exists(f"{home}/team/box (2)/a.txt"))
+    assert bob.get(f"{home}/team/box (2)/a.txt").status == status
 
 
 def test_the_dialog_shows_and_ends_public_reads(blank, start_daemon):

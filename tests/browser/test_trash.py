@@ -20,13 +20,20 @@ def _history(admin, home):
 
 
 def open_trash(page, folder):
-    page.click("#trash")
-    page.get_by_label("Deleted from").fill(folder)
-    page.keyboard.press("Enter")
+    page.evaluate("(folder) => (location.hash = `trash${folder}`)", folder)
+
+
+def names(page):
+    return page.locator(".trash-list .name")
+
+
+def bulk(page, label):
+    page.get_by_label("Select all").check()
+    button(page.locator(".trash-bar"), label).click()
 
 
 def row(page, name):
-    return page.get_by_role("row").filter(has=page.get_by_text(name, exact=True))
+    return page.locator("tr, .trash-list li").filter(has=page.get_by_text(name, exact=True))
 
 
 def test_undo(page, alice, home):
@@ -73,18 +80,111 @@ def test_trash(page, alice, home):
         alice.delete(alice.stored(f"{home}/{name}", name.encode()))
     alice.stored(f"{home}/taken.txt", b"new")
     open_trash(page, home)
-    expect(page.locator("tbody bdi")).to_have_text(["taken.txt", "b.txt", "a.txt"])
+    expect(names(page)).to_have_text(["taken.txt", "b.txt", "a.txt"])
     assert_accessible(page)
     page.set_viewport_size(PHONE)
     assert_accessible(page)
     button(row(page, "a.txt"), "Restore").click()
-    button(row(page, "b.txt"), "Delete permanently").click()
+    expect(names(page)).to_have_text(["taken.txt", "b.txt"])
+    page.get_by_label("Select b.txt").check()
+    button(page.locator(".trash-bar"), "Delete permanently").click()
     button(dialog(page), "Delete permanently").click()
+    expect(names(page)).to_have_text(["taken.txt"])
     button(row(page, "taken.txt"), "Restore").click()
-    button(dialog(page), "Restore").click()
+    button(dialog(page), "Keep both").click()
     page.wait_for_selector("text=The trash is empty.")
+    page.wait_for_selector("text=stay here for 7 days")
+    assert_accessible(page)
     contents = {name: alice.content(f"{home}/{name}") for name in alice.names(home)}
-    assert contents == {"a.txt": b"a.txt", "taken.txt": b"new", "taken (restored).txt": b"taken.txt"}
+    assert contents == {"a.txt": b"a.txt", "taken.txt": b"new", "taken (2).txt": b"taken.txt"}
+
+
+def test_the_empty_state_says_that_there_is_no_trash(page, admin, home):
+    admin.set_policy(home, history={"keep": 0})
+    open_trash(page, home)
+    page.wait_for_selector("text=The server keeps no trash")
+
+
+def test_a_long_trash(page, alice, home):
+    """It starts with the latest deletion, and says when an action or a selection does not cover everything."""
+    for name in ("Old résumé", *(f"{number:03}" for number in range(202)), "zebra"):
+        alice.delete(alice.stored(f"{home}/{name}"))
+    open_trash(page, home)
+    expect(names(page)).to_have_count(200)
+    expect(names(page).first).to_have_text("zebra")
+    page.get_by_label("Select all").check()
+    button(page, "Select those too").click()
+    page.wait_for_selector("text=204 selected")
+    page.reload()
+    page.get_by_label("Search the trash").fill("RESUME old")
+    expect(names(page)).to_have_text(["Old résumé"])
+    page.reload()
+    bulk(page, "Restore")
+    page.wait_for_selector("text=Restored 200 items. More items were not loaded yet")
+    expect(names(page)).to_have_text(["002", "001", "000", "Old résumé"])
+
+
+@pytest.mark.parametrize("folder", ["box", "box (2)"])
+def test_restore_a_folder_and_items_from_inside_it(page, alice, home, folder):
+    for name in ("box/inner/a", "box/inner/b", "box/c"):
+        alice.stored(f"{home}/{name}")
+    alice.patch(f"{home}/box", mode="0700")
+    for name in ("box/inner/a", "box/inner", "box"):
+        alice.delete(f"{home}/{name}", "recursive=true")
+    if folder != "box":
+        alice.delete(alice.stored(f"{home}/box/of the new box"))
+    open_trash(page, home)
+    bulk(page, "Restore")
+    if folder != "box":
+        button(dialog(page), "Keep both").click()
+    page.wait_for_selector("text=The trash is empty.")
+    assert (alice.names(f"{home}/{folder}"), alice.names(f"{home}/{folder}/inner")) == (["c", "inner"], ["a", "b"])
+    assert alice.head(f"{home}/{folder}")["X-CallFS-Mode"] == "0700"
+    assert folder == "box" or alice.names(f"{home}/box") == ["of the new box"]
+
+
+def test_bulk_restore_names_what_it_skips(page, alice, home):
+    for name in ("a", "b", "free"):
+        alice.delete(alice.stored(f"{home}/{name}", b"old"))
+    for name in ("a", "b"):
+        alice.stored(f"{home}/{name}", b"new")
+    open_trash(page, home)
+    bulk(page, "Restore")
+    dialog(page).get_by_label("Do this for all conflicts").check()
+    button(dialog(page), "Skip").click()
+    expect(page.get_by_role("alert")).to_contain_text(f"2 items.The name is in use: {home}/b, {home}/a")
+    page.wait_for_selector(f"text=Restored {home}/free.")
+    assert [alice.content(f"{home}/{name}") for name in alice.names(home)] == [b"new", b"new", b"old"]
+
+
+def test_empty_trash(blank, start_daemon):
+    """It covers a restricted user's home and shares, and keeps firm items, those of others, and versions."""
+    daemon = start_daemon()
+    with Client(daemon.origin, daemon.keys["carol"]) as admin:
+        key = admin.add_user("dana", restricted=True).key
+        for path, firm in (("/home/dana", False), ("/firm", True), ("/private/team", False)):
+            if path != "/home/dana":
+                admin.create_share(path, {"user:dana": "write"})
+            admin.set_policy(path, history={"keep": WEEK, "overwrites": True, "firm": firm})
+        admin.change("/private", mode=0o700)
+        with Client(daemon.origin, key) as dana:
+            for client, path in ((admin, "/private/team/a"), (dana, "/firm/b"), (dana, "/home/dana/old/c")):
+                client.write(path, b"")
+                client.remove(path)
+            dana.move("/home/dana/old", "/home/dana/renamed")
+            dana.remove("/home/dana/renamed")
+            for content in (b"1", b"2"):
+                dana.write("/home/dana/live", content)
+        sign_in(blank, daemon.origin, key, "trash")
+        expect(names(blank)).to_have_text(["renamed", "c", "b", "a"])
+        button(blank, "Empty trash").click()
+        expect(dialog(blank)).to_contain_text("4 items will be deleted for good. Other users deleted 1 of them.")
+        button(dialog(blank), "Delete permanently").click()
+        blank.wait_for_selector("text=Deleted 2 items permanently.")
+        expect(blank.get_by_role("alert")).to_contain_text("Under firm retention: /firm/b")
+        expect(blank.get_by_role("alert")).to_contain_text("No permission: /private/team/a")
+        left = [item.entry.path for item in admin.history("/", recursive=True)]
+        assert left == ["/firm/b", "/home/dana/live", "/private/team/a"]
 
 
 def test_purged_items_are_named(page, daemon, admin):
@@ -108,11 +208,11 @@ def test_restore_one_file_of_a_deleted_folder(page, alice, home):
         alice.stored(f"{home}/{name}", b"text")
     alice.delete(f"{home}/box", "recursive=true")
     open_trash(page, home)
-    expect(page.locator("tbody bdi")).to_have_text(["box"])
+    expect(names(page)).to_have_text(["box"])
     for name in ("box", "inner"):
         page.get_by_role("link", name=name).click()
     button(row(page, "a.txt"), "Restore").click()
-    expect(page.locator("tbody bdi")).to_have_text(["b.txt"])
+    expect(names(page)).to_have_text(["b.txt"])
     assert alice.names(f"{home}/box/inner") == ["a.txt"]
 
 

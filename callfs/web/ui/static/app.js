@@ -9,6 +9,7 @@ import { html, render } from "./common/preact.js";
 import { hrefOf, navigate, route } from "./common/router.js";
 import { clearToasts, Toasts } from "./common/toasts.js";
 import { Loaded } from "./common/widgets.js";
+import { CopyPanel } from "./files/copies.js";
 import { FileManager } from "./files/manager.js";
 import { UploadPanel, uploads } from "./uploads/panel.js";
 
@@ -61,7 +62,7 @@ function Shell({ me }) {
   return home && html`
     <div id="shell">
       <${Menu} me=${me} home=${home} />
-      <main><${Page} me=${me} home=${home} /><${UploadPanel} /><${Toasts} /></main>
+      <main><${Page} me=${me} home=${home} /><${CopyPanel} /><${UploadPanel} /><${Toasts} /></main>
     </div>
   `;
 }

@@ -1,15 +1,16 @@
 // Moves and copies entries into another folder.
 
-import { call, get, ifPrivate, nearestPrivate, request, urlOf } from "../common/api.js";
+import { ApiError, call, get, request, urlOf } from "../common/api.js";
 import { confirm, showDialog } from "../common/dialogs.js";
-import { isWithin, join, parentOf, withSuffix } from "../common/paths.js";
+import { countText } from "../common/format.js";
+import { isWithin, join, nameOf, parentOf } from "../common/paths.js";
 import { html } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
 import { subjectText } from "../sharing/access.js";
+import { conflictResolver, withFreeName } from "./conflicts.js";
+import { startCopy } from "./copies.js";
 import { isFolder, isPrivate } from "./kinds.js";
-import { createNewFolder, forEach, labelOf } from "./operations.js";
-
-const MAX_COPY_NAMES = 100;
+import { forEach, labelOf, restore } from "./operations.js";
 
 /** Ask the server whether a copy of an entry at a path would be private. */
 const isCopyPrivate = async (entry, path) => (await get(urlOf(entry.path, { copy_to: path, links: false }, "grants"))).copy_is_private;
@@ -29,18 +30,88 @@ async function readersOf(folder) {
   return { names: [...new Set(subjects)].map(subjectText).join(", "), isOpen: !access.private.length };
 }
 
+/** Return "file", "directory", "private" for an entry that the user cannot read, or undefined if the path is free. */
+async function typeAt(path) {
+  try {
+    return (await request("HEAD", urlOf(path))).headers.get("X-CallFS-Type");
+  } catch (error) {
+    if (error.status === 403) return "private";
+    if (error.status !== 404) throw error;
+  }
+}
+
+/**
+ * Decide where each entry goes, and ask about the names that are in use. Nothing is changed yet.
+ * Return a `{entry, path, overwrite}` for each entry that is not skipped, or undefined if the user cancels.
+ * `isKept(history)` says whether a replaced file stays in the history under a policy.
+ */
+async function plan(entries, folder, isKept) {
+  const resolve = conflictResolver();
+  const steps = new Map();
+  // An entry whose own name is free must not lose it to the numbered name of another.
+  const wanted = new Set(entries.map((entry) => join(folder, entry.name)));
+  async function claim(path) {
+    if (steps.has(path) || wanted.has(path) || (await typeAt(path))) throw new ApiError(409, "FILE_ALREADY_EXISTS", `${nameOf(path)} already exists.`);
+    return path;
+  }
+  for (const entry of entries) {
+    let path = join(folder, entry.name);
+    const type = steps.has(path) ? "planned" : await typeAt(path);
+    // A search can select the file that is in the way, which must not be replaced before its own turn.
+    const canReplace = type === "file" && !isFolder(entry) && !entries.some((each) => each.path === path);
+    const choice = !type ? "free" : path === entry.path ? "keep" : await resolve(path, { canReplace, hasMore: entry !== entries.at(-1) });
+    if (!choice) return undefined;
+    if (choice === "keep") path = await withFreeName(path, isFolder(entry), claim);
+    if (choice !== "skip") steps.set(path, { entry, path, overwrite: choice === "replace" && canReplace });
+  }
+  const replaced = [...steps.values()].filter((step) => step.overwrite).map((step) => step.entry);
+  if (replaced.length) {
+    const { history } = (await get(urlOf(folder, {}, "policy"))).effective;
+    const warning = "The server keeps no earlier version in this folder. This cannot be undone.";
+    if (!isKept(history) && !(await confirm(`Replace ${labelOf(replaced)}?`, warning, "Replace"))) return undefined;
+  }
+  return [...steps.values()];
+}
+
+const skippedText = (entries, steps) => (steps.length < entries.length ? ` Skipped ${countText(entries.length - steps.length, "item")}.` : "");
+
+/** Return the file that has just been replaced at a path, if the trash has it. */
+async function lastReplaced(path) {
+  const { items } = await get(urlOf(path, { kind: "replaced", limit: 1 }, "history"));
+  return items[0];
+}
+
+/** Move entries into a folder, and offer to undo it. */
 export async function move(entries, folder) {
-  if (await leavesPrivate(entries, folder)) {
+  const movable = entries.filter((entry) => parentOf(entry.path) !== folder);
+  if (!movable.length) return notify(`${labelOf(entries)} ${entries.length === 1 ? "is" : "are"} already in this folder.`);
+  if (await leavesPrivate(movable, folder)) {
     const { names, isOpen } = await readersOf(folder);
     const warning = `The destination is ${isOpen ? "not private" : `shared with ${names}`}, so other users will be able to read what you move there.`;
     if ((isOpen || names) && !(await confirm("Move out of a private folder?", warning, "Move"))) return;
   }
-  const moved = await forEach(entries, ["move", "Moving"], async (entry) => {
-    const destination = join(folder, entry.name);
-    if (destination !== entry.path) await call("PATCH", urlOf(entry.path), { destination });
+  let hasTrash;
+  const steps = await plan(movable, folder, (history) => (hasTrash = history.keep.value > 0));
+  if (!steps) return;
+  const moved = await forEach(steps.map(({ entry, path, overwrite }) => ({ ...entry, destination: path, overwrite })), ["move", "Moving"], async (entry) => {
+    const { path, destination, overwrite } = entry;
+    await call("PATCH", urlOf(path), { destination, overwrite });
+    return { ...entry, replaced: overwrite && hasTrash && (await lastReplaced(destination).catch(() => undefined)) };
+  });
+  const text = `${moved.length ? `Moved ${labelOf(moved)}.` : ""}${skippedText(movable, steps)}`.trim();
+  if (text) notify(text, moved.length ? () => undoMove(moved) : undefined);
+}
+
+/** Move entries back, and restore the files that they replaced. */
+async function undoMove(moved) {
+  const returned = await forEach(moved, ["move back", "Moving back"], async (entry, fail) => {
+    const { path, destination, overwrite, replaced } = entry;
+    await call("PATCH", urlOf(destination), { destination: path });
+    if (replaced) await restore({ path: destination, version: replaced.version }).catch((error) => fail(error, destination));
+    else if (overwrite) fail(new Error("the file that was replaced is not in the trash"), destination);
     return entry;
   });
-  if (moved.length) notify(`Moved ${labelOf(moved)}.`);
+  if (returned.length) notify(`Moved ${labelOf(returned)} back.`);
 }
 
 /** Ask whether copies out of a private folder are for the people named. Resolve to undefined if the user cancels. */
@@ -53,57 +124,16 @@ const askToShare = (names) =>
     </div>
   `);
 
-/** Create a copy of a file, or an empty folder in place of a folder. With `share`, only the entry's own mode counts. */
-function copyEntry(entry, path, { wantsPrivate, privateFolder, share }) {
-  const headers = ifPrivate(privateFolder);
-  if (isFolder(entry)) return createNewFolder(path, wantsPrivate ? { ...headers, "X-CallFS-Create-Mode": "0700" } : headers);
-  return request("POST", urlOf(path, { copy_from: entry.path, share }), { headers });
-}
-
-/** Copy the entries of a folder into another. Return whether all of them were copied. */
-async function copyContents(source, target, privateFolder, share, fail) {
-  let isComplete = true;
-  let cursor;
-  do {
-    const page = await get(urlOf(source, { cursor, limit: 1000 }, "directories"));
-    for (const entry of page.items) {
-      const path = join(target, entry.name);
-      try {
-        await copyEntry(entry, path, { wantsPrivate: isPrivate(entry), privateFolder, share });
-        if (isFolder(entry) && !(await copyContents(entry.path, path, isPrivate(entry) ? path : privateFolder, share, fail))) isComplete = false;
-      } catch (error) {
-        fail(error, entry.path);
-        isComplete = false;
-      }
-    }
-    cursor = page.next_cursor;
-  } while (cursor);
-  return isComplete;
-}
-
-/** Copy entries into a folder. Nothing is replaced: a name that is in use gets a suffix. */
+/** Start to copy entries into a folder. The server does the work, and copies.js reports the result. */
 export async function copy(entries, folder) {
-  const privateFolder = await nearestPrivate(folder);
+  if (entries.every((entry) => isWithin(folder, entry.path))) throw new Error("A folder cannot be copied into itself.");
   const { names } = await readersOf(folder);
   const share = names && (await leavesPrivate(entries, folder)) ? await askToShare(names) : false;
   if (share === undefined) return;
-  const copied = await forEach(entries, ["copy", "Copying"], async (entry, fail) => {
-    if (isWithin(folder, entry.path)) throw new Error("a folder cannot be copied into itself");
-    // The contents of a private copy keep their own modes, so that it can be shared in one step later.
-    const wantsPrivate = isFolder(entry) && (share ? isPrivate(entry) : await isCopyPrivate(entry, join(folder, `${entry.name} (copy)`)));
-    for (let number = 0; ; number++) {
-      const suffix = number > 1 ? `copy ${number}` : "copy";
-      const name = !number ? entry.name : isFolder(entry) ? `${entry.name} (${suffix})` : withSuffix(entry.name, suffix);
-      const path = join(folder, name);
-      try {
-        await copyEntry(entry, path, { wantsPrivate, privateFolder, share });
-      } catch (error) {
-        if (error.status === 409 && number < MAX_COPY_NAMES) continue;
-        throw error;
-      }
-      return (!isFolder(entry) || (await copyContents(entry.path, path, wantsPrivate ? path : privateFolder, share || wantsPrivate, fail))) && entry;
-    }
-  });
-  const note = names && copied.some(isPrivate) ? " Copies of private items are private." : "";
-  if (copied.length) notify(`Copied ${labelOf(copied)}.${note}`);
+  const steps = await plan(entries, folder, ({ keep, overwrites }) => keep.value > 0 && overwrites.value);
+  if (!steps) return;
+  if (!steps.length) return notify(skippedText(entries, steps).trim());
+  const order = steps.map(({ entry, path, overwrite }) => ({ source: entry.path, name: nameOf(path), overwrite }));
+  const note = names && steps.some(({ entry }) => isPrivate(entry)) ? " Copies of private items are private." : "";
+  await startCopy({ directory: folder, entries: order, share }, note + skippedText(entries, steps));
 }

@@ -1,37 +1,36 @@
-// The trash: deleted files and folders, and the contents of a deleted folder.
+// The trash: deleted files and folders, the latest first, and the contents of a deleted folder.
 
-import { call, get, urlOf } from "../common/api.js";
-import { confirm, showForm } from "../common/dialogs.js";
-import { countText, dateText, sizeText } from "../common/format.js";
+import { get, urlOf } from "../common/api.js";
+import { confirm } from "../common/dialogs.js";
+import { countText, dateText, durationText, numberText, sizeText } from "../common/format.js";
 import { useLoad, useTitle } from "../common/hooks.js";
-import { usePages } from "../common/pages.js";
-import { cleanPath, isWithin, join, parentOf, withSuffix } from "../common/paths.js";
-import { html } from "../common/preact.js";
-import { hrefOf, navigate } from "../common/router.js";
-import { notify } from "../common/toasts.js";
-import { Action, Field, Loaded, Table } from "../common/widgets.js";
-import { isFolder } from "./kinds.js";
-import { restore } from "./operations.js";
+import { Icon } from "../common/icons.js";
+import { isWithin, parentOf } from "../common/paths.js";
+import { html, useMemo, useState } from "../common/preact.js";
+import { hrefOf } from "../common/router.js";
+import { notifyError } from "../common/toasts.js";
+import { Loaded, Table, Tool } from "../common/widgets.js";
+import { matcher } from "../common/words.js";
+import { iconOf, isFolder } from "./kinds.js";
+import { labelOf } from "./operations.js";
+import { purgeAll, restoreAll } from "./trash-actions.js";
 
-/** Restore an item. If its place is taken or gone, ask for another. */
-async function restoreItem(item) {
-  try {
-    await restore(item);
-    return notify(`Restored ${item.path}.`);
-  } catch (error) {
-    if (error.status !== 409) throw error;
-    const initial = join(parentOf(item.path), withSuffix(item.name, "restored"));
-    const fields = html`<p>Cannot restore it in place: ${error.message}</p><${Field} label="Restore to" name="path" initial=${initial} required />`;
-    const submit = ({ path }) => restore(item, { destination: path }).then(() => path);
-    const path = await showForm(`Restore ${item.name}`, fields, { label: "Restore", submit });
-    if (path) notify(`Restored ${path}.`);
-  }
-}
+const ROWS_PER_STEP = 200;
+const PAGE_SIZE = 1000;
 
-async function purge({ path, version }) {
-  const result = await call("DELETE", urlOf(path, { version }, "history"));
-  if (result.protected) throw new Error("The item is under firm retention, and cannot be deleted before it expires.");
-  if (result.denied) throw new Error("You do not have permission to delete the item permanently.");
+const keyOf = (item) => item.version + item.path;
+
+/** Load at least `wanted` items, or all of them. With `version`, they are the entries of that deleted folder. */
+async function loadItems(scope, version, wanted, signal) {
+  const selector = version ? { version } : { recursive: true, kind: "deleted,replaced", order: "newest" };
+  const items = [];
+  let cursor;
+  do {
+    const page = await get(urlOf(scope, { ...selector, limit: Math.min(wanted, PAGE_SIZE), cursor }, "history"), signal);
+    items.push(...page.items.map((item) => ({ version, ...item })));
+    cursor = page.next_cursor;
+  } while (cursor && items.length < wanted);
+  return { items, hasMore: Boolean(cursor) };
 }
 
 /** Return a function that says whether the user manages an item, by role, ownership or grant. */
@@ -71,61 +70,165 @@ function Losses({ scope }) {
   `;
 }
 
+/** Explain an empty trash with the policy of the user's own folder. */
+function EmptyTrash({ me, scope }) {
+  const { data } = useLoad(async (signal) => {
+    for (const folder of scope === "/" ? [`/home/${me.user}`, scope] : [scope]) {
+      const policy = await get(urlOf(folder, {}, "policy"), signal).catch(() => undefined);
+      if (policy) return { folder, keep: policy.effective.history.keep.value };
+    }
+    return {};
+  }, [scope]);
+  const { folder, keep } = data ?? {};
+  const where = folder === "/" ? "outside the folders that have their own setting" : html`in <bdi>${folder}</bdi>`;
+  return html`
+    <div class="trash-empty">
+      <${Icon} name="trash" />
+      <h2>The trash is empty.</h2>
+      ${keep > 0 && html`<p class="hint">Items that you delete ${folder !== "/" && where} stay here for ${durationText(keep)}, so that you can restore them.</p>`}
+      ${data && folder && !keep && html`<p class="hint">The server keeps no trash ${where}, so deleting there cannot be undone. An administrator can turn it on.</p>`}
+      ${data && !folder && html`<p class="hint">Deleted items appear here if their folder keeps a trash.</p>`}
+    </div>
+  `;
+}
+
+function Row({ item, isInFolder, isSelected, onToggle, onRestore, onPurge }) {
+  const { name, path, version, size } = item;
+  const text = html`<bdi class="name">${name}</bdi>`;
+  return html`
+    <li>
+      <label><input type="checkbox" aria-label="Select ${name}" checked=${isSelected} onChange=${onToggle} /></label>
+      <${Icon} name=${iconOf(item)} />
+      <div class="what">
+        ${isFolder(item) ? html`<a href=${hrefOf(path, { version }, "trash")}>${text}</a>` : text}
+        <small>${isFolder(item) ? "Folder" : sizeText(size)}${!isInFolder && html` in <bdi>${parentOf(path)}</bdi>`}</small>
+      </div>
+      <div class="when">
+        ${!isInFolder && html`
+          <small>${item.kind === "replaced" && "Replaced "}${dateText(item.retained_at, true)} by <bdi>${item.retained_by}</bdi></small>
+          <small>${item.firm ? "Protected" : "Kept"} until ${dateText(item.expires_at)}</small>
+        `}
+      </div>
+      <div class="buttons">
+        <button onClick=${onRestore}>Restore</button>
+        ${onPurge && html`<${Tool} class="compact danger" icon="trash" label="Delete permanently" onClick=${onPurge} />`}
+      </div>
+    </li>
+  `;
+}
+
+function Trash({ me, scope, version }) {
+  const [text, setText] = useState("");
+  const [shown, setShown] = useState(ROWS_PER_STEP);
+  const [selection, setSelection] = useState(new Set());
+  const [wantsAll, setWantsAll] = useState(false);
+  /** The description of the action in progress. */
+  const [status, setStatus] = useState("");
+  const result = useLoad((signal) => loadItems(scope, version, wantsAll ? Infinity : shown, signal), []);
+  const manages = useManages(me);
+  const { items = [], hasMore } = result.data ?? {};
+  const matches = useMemo(() => {
+    const isMatch = matcher(text);
+    return items.filter((item) => isMatch(item.name));
+  }, [result.data, text]);
+  const selected = matches.filter((item) => selection.has(keyOf(item)));
+  const isAllSelected = selected.length > 0 && selected.length === matches.length;
+  // Only a selection of everything suggests that the items that are not loaded yet are included.
+  const leavesOlder = isAllSelected && hasMore;
+
+  function loadAll() {
+    if (wantsAll) return;
+    setWantsAll(true);
+    if (hasMore !== false) result.reload();
+  }
+  function showMore() {
+    setShown(shown + ROWS_PER_STEP);
+    if (hasMore && !wantsAll) result.reload();
+  }
+  function toggle(item) {
+    const next = new Set(selection);
+    if (!next.delete(keyOf(item))) next.add(keyOf(item));
+    setSelection(next);
+  }
+  /** Return a click handler that runs one job at a time. The job returns true if it may have changed the trash. */
+  const action = (job) => async () => {
+    if (status) return;
+    const hasChanged = await job().catch((error) => (notifyError(error), true));
+    setStatus("");
+    if (hasChanged) result.reload();
+  };
+  const everything = async () => (setStatus("Loading…"), (await loadItems(scope, version, Infinity)).items);
+  const restoreItems = (chosen, isPartial) => restoreAll(chosen, { isPartial, setStatus }).then(() => true);
+  async function purgeItems(chosen, title, isPartial) {
+    const count = chosen.filter((item) => item.retained_by !== me.user).length;
+    const warning = [
+      `${chosen.length === 1 ? chosen[0].path : labelOf(chosen)} will be deleted for good.`,
+      count > 0 && chosen.length > 1 && `Other users deleted ${numberText(count)} of them.`,
+      "This cannot be undone.",
+    ];
+    if (!(await confirm(title, warning.filter(Boolean).join(" "), "Delete permanently"))) return false;
+    await purgeAll(chosen, { isPartial, setStatus });
+    return true;
+  }
+  async function empty() {
+    const all = await everything();
+    return !all.length || purgeItems(all, "Empty the trash?");
+  }
+  async function selectEverything() {
+    setWantsAll(true);
+    setSelection(new Set((await everything()).map(keyOf)));
+    return true;
+  }
+
+  const mayPurge = !version && me.level === "manage";
+  const row = (item) => html`
+    <${Row}
+      key=${keyOf(item)} item=${item} isInFolder=${Boolean(version)} isSelected=${selection.has(keyOf(item))}
+      onToggle=${() => toggle(item)} onRestore=${action(() => restoreItems([item]))}
+      onPurge=${mayPurge && !item.firm && manages(item) && action(() => purgeItems([item], "Delete permanently?"))}
+    />
+  `;
+  function list() {
+    if (!items.length) return version ? html`<p class="hint">This folder is empty.</p>` : html`<${EmptyTrash} me=${me} scope=${scope} />`;
+    if (!matches.length) return html`<p class="hint" role="status">${hasMore ? "Searching…" : "No deleted item has such a name."}</p>`;
+    const total = `${countText(matches.length, "item")}${hasMore ? " so far" : ""}`;
+    return html`
+      <div class="trash-bar">
+        <label class="check">
+          <input
+            type="checkbox" aria-label="Select all" checked=${isAllSelected} indeterminate=${selected.length > 0 && !isAllSelected}
+            onChange=${() => setSelection(new Set(isAllSelected ? [] : matches.map(keyOf)))}
+          />
+          <span role="status">${status || (selected.length ? `${numberText(selected.length)} selected` : total)}</span>
+        </label>
+        ${selected.length > 0 && !status && html`
+          <button class="main" onClick=${action(() => restoreItems(selected, leavesOlder))}>Restore</button>
+          ${mayPurge && html`<button class="danger" onClick=${action(() => purgeItems(selected, "Delete permanently?", leavesOlder))}>Delete permanently</button>`}
+        `}
+      </div>
+      ${leavesOlder && html`<p class="hint">More items are not loaded yet. <button onClick=${action(selectEverything)}>Select those too</button></p>`}
+      <ul class="trash-list" aria-label="Deleted items">${matches.slice(0, shown).map(row)}</ul>
+      ${(matches.length > shown || (hasMore && !wantsAll)) && html`<p><button onClick=${showMore}>Show more</button></p>`}
+      ${!version && items.some((item) => !item.firm) && html`<p class="hint">Items can be purged sooner if a disk or a quota fills up.</p>`}
+    `;
+  }
+  return html`
+    <div class="page" id="trash-page">
+      <div class="heading">
+        <h1>${scope === me.path && !version ? "Trash" : html`<a href="#trash">Trash</a>: <bdi>${scope}</bdi>`}</h1>
+        ${mayPurge && items.length > 0 && html`<button class="danger" aria-disabled=${Boolean(status)} onClick=${action(empty)}>Empty trash</button>`}
+      </div>
+      ${items.length > 0 && html`
+        <input type="search" aria-label="Search the trash" placeholder="Search the trash" value=${text} onInput=${({ target }) => (setText(target.value), loadAll())} />
+      `}
+      ${!version && html`<${Losses} scope=${scope} />`}
+      <${Loaded} result=${result}>${list}<//>
+    </div>
+  `;
+}
+
 export function TrashPage({ me, path, query: { version } }) {
   useTitle("Trash");
   const scope = path === "/" ? me.path : path;
-  const selector = version ? { version } : { recursive: true, kind: "deleted,replaced" };
-  const result = usePages((cursor) => urlOf(scope, { ...selector, cursor }, "history"), "items", [scope, version]);
-  const manages = useManages(me);
-
-  function name(item) {
-    const text = html`<bdi>${item.name}</bdi>`;
-    return html`
-      ${isFolder(item) ? html`<a href=${hrefOf(item.path, { version: item.version }, "trash")}>${text}</a>` : text}
-      ${!version && html`<small>in ${parentOf(item.path)}</small>`}
-    `;
-  }
-  async function remove(item) {
-    const text = `${item.path} is deleted for good. This cannot be undone.`;
-    if (await confirm("Delete permanently?", text, "Delete permanently", () => purge(item))) result.reload();
-  }
-  const buttons = (item) => html`
-    <${Action} run=${() => restoreItem(item).finally(result.reload)}>Restore<//>
-    ${!version && !item.firm && manages(item) && html`<${Action} class="danger" run=${() => remove(item)}>Delete permanently<//>`}
-  `;
-  const columns = [
-    ["Name", name],
-    ["Size", (item) => (isFolder(item) ? "Folder" : sizeText(item.size))],
-    !version && ["Deleted", (item) => `${dateText(item.retained_at, true)} by ${item.retained_by}`],
-    !version && ["Kept until", (item) => dateText(item.expires_at)],
-    ["", buttons],
-  ].filter(Boolean);
-
-  function table(items) {
-    const rows = version ? items.map((item) => ({ ...item, version })) : items.toSorted((a, b) => b.retained_at.localeCompare(a.retained_at));
-    const empty = version ? "This folder is empty." : "The trash is empty.";
-    return html`
-      <${Table} label="Deleted items" columns=${columns} rows=${rows} keyOf=${(item) => item.path + item.version} empty=${empty} />
-      ${rows.length > 0 && html`<p class="hint">${countText(rows.length, "item")}</p>`}
-      ${!version && rows.some((item) => !item.firm) && html`<p class="hint">Items can be purged sooner if a disk or a quota fills up.</p>`}
-    `;
-  }
-  function narrow(event) {
-    event.preventDefault();
-    navigate(hrefOf(cleanPath(event.target.elements.folder.value.trim()), {}, "trash"));
-  }
-  return html`
-    <div class="page">
-      <h1>${version ? html`<a href="#trash">Trash</a>: <bdi>${path}</bdi>` : "Trash"}</h1>
-      ${!version && html`
-        <form class="inline" onSubmit=${narrow}>
-          <${Field} key=${scope} label="Deleted from this folder and its subfolders" name="folder" initial=${scope} />
-          <button>Show</button>
-        </form>
-        <${Losses} scope=${scope} />
-      `}
-      <${Loaded} result=${result}>${table}<//>
-      ${result.more}
-    </div>
-  `;
+  return html`<${Trash} key="${version} ${scope}" me=${me} scope=${scope} version=${version} />`;
 }

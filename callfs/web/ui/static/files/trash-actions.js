@@ -1,0 +1,114 @@
+// Restores and purges several items of the trash, and reports those that it skips.
+
+import { call, urlOf } from "../common/api.js";
+import { showForm } from "../common/dialogs.js";
+import { countText, numberText } from "../common/format.js";
+import { isWithin, join, parentOf, withSuffix } from "../common/paths.js";
+import { html } from "../common/preact.js";
+import { notify, notifyError } from "../common/toasts.js";
+import { Field } from "../common/widgets.js";
+import { conflictResolver, withFreeName } from "./conflicts.js";
+import { isFolder } from "./kinds.js";
+import { labelOf, markModified, running } from "./operations.js";
+
+const MAX_NAMES = 5;
+const NOT_LOADED = "More items were not loaded yet, and are still in the trash.";
+
+const depthOf = (item) => item.path.split("/").length;
+/** Order items so that a folder precedes those that were deleted from inside it. Of two at one path, the later is first. */
+const outermostFirst = (items) => items.toSorted((a, b) => depthOf(a) - depthOf(b) || (a.version < b.version) - (a.version > b.version));
+const isNameInUse = (error) => error.code === "FILE_ALREADY_EXISTS";
+
+/**
+ * Run `job` on each item. It throws to skip the item, and those are reported by reason. Return the other items.
+ * `isPartial` says that the user may have meant further items.
+ */
+async function runAll(items, [verb, activity], { isPartial, setStatus }, job) {
+  const done = [];
+  const skipped = new Map();
+  const task = { text: `${activity} ${labelOf(items)}…` };
+  running.set([...running.value, task]);
+  for (const [index, item] of items.entries()) {
+    setStatus(`${activity} ${numberText(index + 1)} of ${numberText(items.length)}…`);
+    try {
+      await job(item);
+      done.push(item);
+    } catch (error) {
+      const reason = error.status === 403 ? "No permission" : error.message;
+      if (!skipped.has(reason)) skipped.set(reason, []);
+      skipped.get(reason).push(item.path);
+    }
+  }
+  running.set(running.value.filter((each) => each !== task));
+  markModified();
+  const listOf = (paths) => paths.slice(0, MAX_NAMES).join(", ") + (paths.length > MAX_NAMES ? ` and ${numberText(paths.length - MAX_NAMES)} more` : "");
+  const lines = [...skipped].map(([reason, paths]) => `${reason}: ${listOf(paths)}`);
+  if (lines.length) notifyError(new Error(`Did not ${verb} ${countText(items.length - done.length, "item")}.`), isPartial ? [NOT_LOADED, ...lines] : lines);
+  return done;
+}
+
+/** Ask for another path for an item that cannot return to its own. */
+async function restoreElsewhere(item, problem, restoreTo) {
+  const initial = join(parentOf(item.path), withSuffix(item.name, "restored"));
+  const fields = html`<p>Cannot restore it in place: ${problem.message}</p><${Field} label="Restore to" name="path" initial=${initial} required />`;
+  const restored = await showForm(`Restore ${item.name}`, fields, { label: "Restore", submit: ({ path }) => restoreTo(path) });
+  if (!restored) throw problem;
+  return restored;
+}
+
+/** Restore items. If a name is in use, the user can keep both. */
+export async function restoreAll(items, options) {
+  const resolve = conflictResolver();
+  const ordered = outermostFirst(items);
+  /** The folders that came back under another path, innermost first. */
+  const renamed = [];
+  const partial = [];
+  let isDismissed = false;
+  let last;
+
+  /** Restore an item at a path. Only a name that is in use has the status 409, so nothing else leads to a new name. */
+  async function restoreAt(item, path, hasMore) {
+    const restoreTo = (destination) => call("POST", urlOf(path, {}, "history"), { version: item.version, destination });
+    const attempt = (destination) => restoreTo(destination).catch((error) => Promise.reject(isNameInUse(error) ? error : new Error(error.message)));
+    try {
+      return await restoreTo();
+    } catch (error) {
+      if (error.status === 409 && !isNameInUse(error) && items.length === 1) return restoreElsewhere(item, error, restoreTo);
+      if (!isNameInUse(error)) throw error;
+    }
+    const choice = isDismissed ? undefined : await resolve(path, { canReplace: false, hasMore });
+    isDismissed = !choice;
+    if (choice !== "keep") throw new Error("The name is in use");
+    return withFreeName(path, isFolder(item), attempt);
+  }
+
+  /** Restore an item into its folder, whose path may have changed. Another folder can have had the same path. */
+  async function restoreItem(item) {
+    const hasMore = item !== ordered.at(-1);
+    for (const { from, to } of renamed.filter(({ from }) => isWithin(parentOf(item.path), from))) {
+      try {
+        return await restoreAt(item, to + item.path.slice(from.length), hasMore);
+      } catch (error) {
+        if (error.status !== 404) throw error;
+      }
+    }
+    return restoreAt(item, item.path, hasMore);
+  }
+
+  const done = await runAll(ordered, ["restore", "Restoring"], options, async (item) => {
+    last = await restoreItem(item);
+    if (isFolder(item) && last.path !== item.path) renamed.unshift({ from: item.path, to: last.path });
+    if (last.partial) partial.push(last.path);
+  });
+  if (partial.length) notifyError(new Error("These folders lack some contents, which had been deleted permanently."), partial);
+  if (done.length) notify(`Restored ${done.length === 1 ? last.path : labelOf(done)}.${options.isPartial ? ` ${NOT_LOADED}` : ""}`);
+}
+
+/** Delete items permanently. A folder comes last, because the paths of the items from inside it depend on it. */
+export async function purgeAll(items, options) {
+  const done = await runAll(outermostFirst(items).reverse(), ["delete", "Deleting"], options, async ({ path, version, firm }) => {
+    const result = firm ? { protected: 1 } : await call("DELETE", urlOf(path, { version }, "history"));
+    if (!result.purged) throw new Error(result.protected ? "Under firm retention" : "No permission");
+  });
+  if (done.length) notify(`Deleted ${labelOf(done)} permanently.${options.isPartial ? ` ${NOT_LOADED}` : ""}`);
+}
