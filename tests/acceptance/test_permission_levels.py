@@ -50,6 +50,8 @@ WITH_A_KEY = {
     "LOCK of a new file": WRITE,
     "SFTP rename in": WRITE,
     "copy_from": APPEND,
+    "background copy": APPEND,
+    "background copy of a tree": APPEND,
     "WebDAV COPY": APPEND,
     **dict.fromkeys(("copy_from over a file", "WebDAV COPY of a tree", "move in", "WebDAV MOVE in"), WRITE),
 }

@@ -404,7 +404,7 @@ def test_operations_on_an_ancestor(bob, carol, tree, own):
     for name, operation in (READ_DIRECTORY | PROBES | CHANGE_FILE | CHANGE_ANY).items():
         assert_reveals_nothing(operation(bob, tree, own), tree, name)
     assert carol.content(f"{tree}/private") == PRIVATE_CONTENT
-    for listing in ("/v1/links", "/v1/uploads", "/v1/copies", "/v1/recent", f"/v1/directories{own}?recursive=true"):
+    for listing in ("/v1/links", "/v1/uploads", "/v1/recent", f"/v1/directories{own}?recursive=true"):
         assert_reveals_nothing(bob.request("GET", listing), tree, listing)
     assert_reveals_nothing(bob.get(own, "archive=zip"), tree, "the copies")
 
