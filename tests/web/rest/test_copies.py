@@ -4,6 +4,7 @@ from twisted.trial.unittest import TestCase
 
 from callfs.errors import PeerUnavailable, QuotaExceeded
 from callfs.fs.copies import background
+from callfs.fs.grants import change_grants
 from callfs.model import Level, Principal
 from tests.support.engine import ADMIN, ALICE, BOB
 from tests.support.routes import RouteCase
@@ -78,6 +79,12 @@ class TestCopies(RouteCase):
         assert (copy["state"], copy["copied"], copy["skipped"]) == ("failed", 1, 7)
         assert list(await self.tree()) == ["/box", "/box/sub", "/box/sub/b", "/file", "/taken"]
         assert await self.content("/to/taken") == b"old"
+
+    async def test_a_directory_that_only_leads_to_a_share_is_not_copied(self):
+        await self.patch("/from", {"mode": "0700"})
+        await change_grants(self.filesystem.context, ADMIN, "/from/box/sub", {"user:bob": Level.READ})
+        copy = await self.copy("/from/box", principal=BOB)
+        assert ([each["code"] for each in copy["problems"]], await self.tree()) == (["PERMISSION_DENIED"], {})
 
     async def test_gaps_are_on_record_before_the_copy_appears(self):
         await self.put("/from/box/z", principal=BOB, mode=0o600)

@@ -12,6 +12,8 @@ import { startCopy } from "./copies.js";
 import { isFolder, isPrivate } from "./kinds.js";
 import { forEach, labelOf, restore } from "./operations.js";
 
+const LOOKUPS_AT_ONCE = 20;
+
 /** Ask the server whether a copy of an entry at a path would be private. */
 const isCopyPrivate = async (entry, path) => (await get(urlOf(entry.path, { copy_to: path, links: false }, "grants"))).copy_is_private;
 
@@ -54,9 +56,11 @@ async function plan(entries, folder, isKept) {
     if (steps.has(path) || wanted.has(path) || (await typeAt(path))) throw new ApiError(409, "FILE_ALREADY_EXISTS", `${nameOf(path)} already exists.`);
     return path;
   }
-  for (const entry of entries) {
+  const types = [];
+  for (const [index, entry] of entries.entries()) {
+    if (index === types.length) types.push(...(await Promise.all(entries.slice(index, index + LOOKUPS_AT_ONCE).map(({ name }) => typeAt(join(folder, name))))));
     let path = join(folder, entry.name);
-    const type = steps.has(path) ? "planned" : await typeAt(path);
+    const type = steps.has(path) ? "planned" : types[index];
     // A search can select the file that is in the way, which must not be replaced before its own turn.
     const canReplace = type === "file" && !isFolder(entry) && !entries.some((each) => each.path === path);
     const choice = !type ? "free" : path === entry.path ? "keep" : await resolve(path, { canReplace, hasMore: entry !== entries.at(-1) });
