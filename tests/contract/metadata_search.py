@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from callfs import paths
 from callfs.errors import CallFSError
-from callfs.fs import search
+from callfs.fs import recent, search
 from callfs.fs.search import Criteria
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.sql import search as sql_search
@@ -15,6 +15,7 @@ from callfs.model import InodeType, Level, Principal
 from tests.contract.history_model import set_history
 from tests.contract.metadata_base import StoreTests
 from tests.contract.metadata_keys import ADMIN, ALICE, BOB, filesystem_over
+from tests.support import words
 from tests.tiers import sized
 
 _NAMES = ("a", "a-", "a-b", "a.b", "a0", "A b", "b", "\u00e9", "\U0010ffff")
@@ -66,6 +67,20 @@ class SearchContract(StoreTests):
             for ignore_accents, expected in ((False, plain), (True, plain | more)):
                 found = await self.found(ALICE, name=pattern, ignore_accents=ignore_accents)
                 assert [each.path[1:] for each in found] == sorted(expected), (pattern, ignore_accents)
+
+    async def test_search_by_words(self):
+        await self.apply_all(*(self.make.create(f"/{name}") for name in words.NAMES))
+        for text, expected in words.WORDS.items():
+            assert {each.path[1:] for each in await self.found(ALICE, words=text)} == expected, text
+
+    async def test_recent_files_come_from_the_feed(self):
+        self.patch(recent, "_BATCH_SIZE", 2)
+        self.patch(recent, "MAX_LISTED", 1)
+        for path in ("/b", "/d/e/moved", "/gone/f", "/c", "/a"):
+            await self.apply(self.make.create(path))
+        await self.apply_all(self.make.move("/d", "/z"), self.make.remove("/gone", recursive=True))
+        found = await filesystem_over(self).session(ALICE).recent("/", 10)
+        assert [each.path for each in found.page.entries] == ["/a", "/c", "/z/e/moved", "/b"]
 
     async def test_search_matches_a_filtered_listing(self):
         self.patch(sql_search, "_FIRST_NAMES", 4)

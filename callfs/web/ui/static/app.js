@@ -9,6 +9,7 @@ import { html, render } from "./common/preact.js";
 import { hrefOf, navigate, route } from "./common/router.js";
 import { clearToasts, Toasts } from "./common/toasts.js";
 import { Loaded } from "./common/widgets.js";
+import { CopyPanel } from "./files/copies.js";
 import { FileManager } from "./files/manager.js";
 import { folderLink, placeOf, topmost, usePlaces } from "./files/places.js";
 import { forgetPositions } from "./files/preferences.js";
@@ -69,7 +70,7 @@ function Frame({ me, home }) {
   return html`
     <div id="shell">
       <${Menu} me=${me} places=${places} />
-      <main><${Page} me=${me} places=${places} /><${UploadPanel} /><${Toasts} /></main>
+      <main><${Page} me=${me} places=${places} /><${CopyPanel} /><${UploadPanel} /><${Toasts} /></main>
     </div>
   `;
 }

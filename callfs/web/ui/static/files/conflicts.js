@@ -25,30 +25,31 @@ export async function withFreeName(path, isFolder, attempt) {
   }
 }
 
-async function keepsVersions(folder, signal) {
+/** Return whether a folder's history keeps a replaced file. For a move, the trash suffices. */
+export async function keepsReplaced(folder, isMove, signal) {
   const { keep, overwrites } = (await get(urlOf(folder, {}, "policy"), signal)).effective.history;
-  return keep.value > 0 && overwrites.value;
+  return keep.value > 0 && (isMove || overwrites.value);
 }
 
 /** Says what becomes of the files at `paths` if they are replaced. It warns until it knows better. */
-export function ReplaceWarning({ paths }) {
+export function ReplaceWarning({ paths, isMove }) {
   const folders = [...new Set(paths.map(parentOf))];
   const { data: kept } = useLoad(
-    (signal) => folders.length <= MAX_POLICY_QUERIES && Promise.all(folders.map((folder) => keepsVersions(folder, signal))),
+    (signal) => folders.length <= MAX_POLICY_QUERIES && Promise.all(folders.map((folder) => keepsReplaced(folder, isMove, signal))),
     [folders.join("\n")],
   );
-  if (kept && kept.every(Boolean)) return html`<p class="hint">Replace keeps the old content as a version.</p>`;
+  if (kept && kept.every(Boolean)) return html`<p class="hint">Replace keeps the old ${isMove ? "file in the trash" : "content as a version"}.</p>`;
   const isCertain = kept && !kept.some(Boolean);
   return html`<p class="warning">${isCertain ? "No version is kept here. Replace cannot be undone." : "Replace cannot be undone where no version is kept."}</p>`;
 }
 
-function Question({ path, canReplace, hasMore, close }) {
+function Question({ path, canReplace, hasMore, isMove, close }) {
   const element = useRef();
   const answer = (choice) => () => close({ choice, isForAll: element.current.querySelector("input")?.checked });
   return html`
     <div ref=${element}>
       <p>The folder <bdi>${parentOf(path)}</bdi> has an item with this name.</p>
-      ${canReplace && html`<${ReplaceWarning} paths=${[path]} />`}
+      ${canReplace && html`<${ReplaceWarning} paths=${[path]} isMove=${isMove} />`}
       ${hasMore && html`<${Check} label="Do this for all conflicts" />`}
       <p class="buttons">
         <button onClick=${answer("skip")}>Skip</button>
@@ -63,11 +64,11 @@ function Question({ path, canReplace, hasMore, close }) {
  * Return a function that asks about each conflict of one batch, unless an earlier answer applies to it.
  * It resolves to "keep", "replace" or "skip", or to undefined if the user cancels.
  */
-export function conflictResolver() {
+export function conflictResolver({ isMove = false } = {}) {
   let forAll;
   return async (path, { canReplace = false, hasMore = false } = {}) => {
     if (forAll && (canReplace || forAll !== "replace")) return forAll;
-    const question = (close) => html`<${Question} ...${{ path, canReplace, hasMore, close }} />`;
+    const question = (close) => html`<${Question} ...${{ path, canReplace, hasMore, isMove, close }} />`;
     const { choice, isForAll } = (await showDialog(`${nameOf(path)} already exists`, question)) ?? {};
     if (isForAll) forAll = choice;
     return choice;

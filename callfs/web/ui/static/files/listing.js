@@ -170,14 +170,14 @@ export class Listing extends EventTarget {
     let cursor;
     let systemCount = 0;
     do {
-      const { items, next_cursor: next, actions, systemFiles, is_complete: isComplete } = await this.#fetch(cursor, signal);
+      const { items, next_cursor: next, actions, systemFiles, incomplete } = await this.#fetch(cursor, signal);
       signal.throwIfAborted();
       const isKept = this.#wantsAll || total + items.length <= MAX_HELD;
       if (items.length) pages.push({ cursor, start: total, items: isKept ? items : undefined });
       total += items.length;
       systemCount += systemFiles;
       cursor = next;
-      if (!cursor) Object.assign(this, { systemCount, isIncomplete: isComplete === false });
+      if (!cursor) Object.assign(this, { systemCount, isIncomplete: Boolean(incomplete) });
       const directory = this.isFolder ? { path: this.folder, type: "directory", actions } : undefined;
       if ((showsProgress && !this.#wantsAll) || !cursor) this.#show(pages, total, directory, !cursor);
     } while (cursor);
