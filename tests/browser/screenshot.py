@@ -16,14 +16,14 @@ from pathlib import Path
 from PIL import Image, ImageDraw, ImageOps
 
 from callfs.client import Client
-from tests.support.browser import button, chromium, dialog, select, sign_in, wait_for, window
+from tests.support.browser import PHONE, button, chromium, dialog, entry, select, sign_in, wait_for, window
 from tests.support.daemon import Daemon
 
 ALBUM = "/Family/Summer holiday"
 _SIZE = (1500, 1000)
 _PHOTOS = 13
 _WIDTH = 1360
-_LOADED_IMAGES = "[...document.querySelectorAll('.thumbnail img')].filter((each) => each.naturalWidth).length"
+_LOADED_IMAGES = "[...document.querySelectorAll('.thumbnail img')].filter((each) => !each.hidden).length"
 
 
 def _color(hue, lightness, saturation):
@@ -60,7 +60,9 @@ def fill_album(client):
     for number in range(_PHOTOS):
         path = f"{ALBUM}/IMG_{2041 + number}.jpg"
         client.write(path, landscape(number), content_type="image/jpeg", tags={"place": "Dolomites"})
-    client.set_grants("/Family", {"user:bob": "write"})
+    client.write(f"{ALBUM}/Budget.xlsx", bytes(18_000))
+    client.write(f"{ALBUM}/Tickets.pdf", bytes(240_000))
+    client.set_grants("/Family", {"user:bob": "write", "user:dana": "write"})
 
 
 def show_album(page):
@@ -69,6 +71,12 @@ def show_album(page):
     button(page, "Details").click()
     page.wait_for_selector("#details >> text=Other users")
     wait_for(page, lambda: page.evaluate(_LOADED_IMAGES) == _PHOTOS + 1)
+    page.mouse.move(0, 0)
+
+
+def show_viewer(page):
+    entry(page, "IMG_2043.jpg").click()
+    wait_for(page, lambda: page.evaluate("document.querySelector('#viewer img')?.naturalWidth"))
     page.mouse.move(0, 0)
 
 
@@ -92,22 +100,32 @@ def show_trash(page, client):
 
 def take_screenshots(browser, daemon, target):
     @contextmanager
-    def signed_in(user, fragment, height):
-        with window(browser, viewport={"width": _WIDTH, "height": height}) as page:
-            sign_in(page, daemon.origin, daemon.keys[user], fragment)
+    def signed_in(user, fragment, height, width=_WIDTH, **options):
+        with window(browser, viewport={"width": width, "height": height}, **options) as page:
+            sign_in(page, daemon.origin, keys[user], fragment)
+            # The focus ring of the list shows only because the sign-in used the keyboard.
+            page.wait_for_selector("main h1", state="attached")
+            page.evaluate("document.activeElement.blur()")
             yield page
 
     with Client(daemon.origin, daemon.keys["alice"]) as alice, Client(daemon.origin, daemon.keys["carol"]) as admin:
         admin.set_policy("/", history={"keep": 7 * 86400})
-        admin.add_user("dana", restricted=True, quota={"bytes": 50 * 10**9})
+        keys = daemon.keys | {"dana": admin.add_user("dana", restricted=True, quota={"bytes": 50 * 10**9}).key}
+        admin.create_share("/Recipes", {"user:dana": "read"})
         fill_album(alice)
-        with signed_in("alice", ALBUM, 760) as page:
+        with signed_in("dana", ALBUM, 760) as page:
             show_album(page)
             page.screenshot(path=target)
+        with signed_in("dana", ALBUM, 600, 900) as page:
+            show_viewer(page)
+            page.screenshot(path=target.with_name("viewer.png"))
+        with signed_in("dana", ALBUM, **PHONE, device_scale_factor=1.5) as page:
+            wait_for(page, lambda: page.evaluate(_LOADED_IMAGES) >= 9)
+            page.screenshot(path=target.with_name("phone.png"))
         with signed_in("alice", "/", 1000) as page:
             show_share_dialog(page)
             dialog(page).screenshot(path=target.with_name("share.png"))
-        with signed_in("alice", "/", 340) as page:
+        with signed_in("alice", "/", 400) as page:
             show_trash(page, alice)
             page.screenshot(path=target.with_name("trash.png"))
         with window(browser, viewport={"width": 900, "height": 560}) as page:

@@ -67,8 +67,7 @@ def test_one_answer_for_all_conflicts(page, admin, home, before):
 def test_replace_warns_if_no_version_is_kept(page, admin, home, before, verb, history):
     admin.set_policy(home, history=history)
     transfer(page, verb, "a.txt")
-    answer(page, "a.txt", "Replace")
-    expect(dialog(page)).to_contain_text("This cannot be undone.")
+    expect(dialog(page)).to_contain_text("No version is kept here. Replace cannot be undone.")
     assert contents(admin, home) == before
     button(dialog(page), "Replace").click()
     page.wait_for_selector("text=/(Moved|Copied) a.txt/")
