@@ -120,7 +120,7 @@ class Attempts:
                 if found is None or not is_correct:
                     raise AuthenticationFailed("incorrect user name or password")
                 user = found
-            await self._check_second_factor(name, user, code)
+            await self._check_second_factor(terms, name, user, code)
             return await self.open_session(terms, name, user, "password", tag)
 
     async def sign_in_with_invitation(
@@ -136,7 +136,7 @@ class Attempts:
         with self.counted(terms.address):
             name, user = await self._accounts.invitations.find(token)
             password_hash = await self._passwords.hash(password)
-            await self._check_second_factor(name, user, code)
+            await self._check_second_factor(terms, name, user, code)
             user = await self._accounts.invitations.accept(name, token, password_hash)
             return await self.open_session(terms, name, user, "invitation")
 
@@ -146,11 +146,19 @@ class Attempts:
             if not await self._passwords.matches(password, user.password):
                 raise PermissionDenied("the current password is incorrect")
 
-    async def _check_second_factor(self, name: str, user: User, code: str | None) -> None:
+    async def _check_second_factor(self, terms: SessionTerms, name: str, user: User, code: str | None) -> None:
         # Enabling a factor after the record was read also ends the session or invitation that rests on the record.
         if user.second_factor is None:
             return
+        if user.is_disabled:
+            raise AuthenticationFailed("this account is disabled")  # before a recovery code is used up
         if not code:
+            _log.info(
+                "{user} was asked for a code from {client_address}",
+                event="code_required",
+                user=name,
+                client_address=terms.address,
+            )
             raise CodeRequired
         await self._accounts.second_factors.verify(name, code)
 

@@ -62,10 +62,13 @@ class Invitation(msgspec.Struct, frozen=True):
     The permission to set a user's password once.
 
     :param digest: the SHA-256 of the token.
+    :param issuer: the name and ID of the stored user who issued it. It is valid only while they are an
+        administrator. ``None`` stands for a user in the configuration, whom other nodes may not know.
     """
 
     digest: bytes
     expires_at: int
+    issuer: tuple[str, str] | None = None
 
     def is_expired(self, now: int) -> bool:
         """Return whether the invitation has expired."""

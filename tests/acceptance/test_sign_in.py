@@ -241,6 +241,13 @@ def test_the_provider_signs_in_without_the_code(node, provider, admin):
     assert through(provider, node, sub="v").status == 201
 
 
+def test_an_administrators_session_cannot_reset_its_own_factor(node, admin):
+    key = session_of(node, admin, "wanda")["key"]
+    assert call(node, "PATCH", "users/wanda", node.keys["carol"], is_admin=True).status == 200
+    key = enable_factor(node, key)[1].json()["session"]["key"]
+    assert call(node, "DELETE", "users/wanda/second-factor", key).status == 409
+
+
 def test_the_root_user_has_no_second_factor(start_daemon):
     node = start_daemon({"auth": {"root_user": "boss", "root_password": "the-root-password"}})
     assert call(node, "PUT", "users/boss/password", node.keys["carol"], password=PASSWORD).status == 204

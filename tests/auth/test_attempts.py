@@ -1,5 +1,6 @@
 """Second factors, invitations and sessions, as two nodes that share a store see them."""
 
+from functools import partial
 from pathlib import Path
 from unittest import mock
 
@@ -29,6 +30,7 @@ from callfs.fs.accounts.second_factors import FIRST_DELAY_SECONDS, FREE_FAILURES
 from callfs.metadata.accounts import USERS
 from callfs.metadata.export_format import TableRecord, feature_of
 from callfs.metadata.features import Feature
+from callfs.model import Principal
 from callfs.offline.keys import NO_KEYS
 from callfs.offline.saved_secrets import secret_problems
 from callfs.telemetry.metrics import Metrics
@@ -38,6 +40,7 @@ from tests.support.engine import outcome, started
 
 PASSWORD = "her password"
 SECRET = "JBSWY3DPEHPK3PXPJBSWY3DPEHPK3PXP"
+DORA = Principal("dora")
 TERMS = SessionTerms("192.0.2.1", "Firefox on Linux")
 
 
@@ -70,7 +73,7 @@ class SignInCase(AccountCase):
 
     async def enable(self):
         """Enable dora's second factor, wait until its code has expired, and return the recovery codes."""
-        _, recovery_codes = await self.done(self.factors.enable("dora", await self.dora(), SECRET, self.code()))
+        _, recovery_codes = await self.done(self.factors.enable(DORA, await self.dora(), SECRET, self.code()))
         await self.advance(90)
         return recovery_codes
 
@@ -109,22 +112,22 @@ class SignInCase(AccountCase):
 class TestSecondFactor(SignInCase):
     async def test_it_is_enabled_only_by_a_correct_code(self):
         session, verified = await self.login(), await self.dora()
-        await self.refused(BadRequest, self.factors.enable("dora", verified, SECRET, self.code(5)))
+        await self.refused(BadRequest, self.factors.enable(DORA, verified, SECRET, self.code(5)))
         assert await self.login()
-        await self.done(self.factors.enable("dora", verified, SECRET, self.code()))
+        await self.done(self.factors.enable(DORA, verified, SECRET, self.code()))
         assert not await self.is_accepted(session.token)
         await self.refused(CodeRequired, self.login())
-        await self.refused(Conflict, self.factors.enable("dora", verified, SECRET, self.code(1)))
+        await self.refused(Conflict, self.factors.enable(DORA, verified, SECRET, self.code(1)))
         await self.refused(AuthenticationFailed, self.login(self.code(-1)))
 
     async def test_a_change_needs_the_password_that_was_verified(self):
         verified = await self.dora()
         await self.set("dora", password=None)
-        await self.refused(Conflict, self.factors.enable("dora", verified, SECRET, self.code()))
-        await self.refused(Conflict, self.factors.enable("dora", await self.dora(), SECRET, self.code()))
+        await self.refused(Conflict, self.factors.enable(DORA, verified, SECRET, self.code()))
+        await self.refused(Conflict, self.factors.enable(DORA, await self.dora(), SECRET, self.code()))
         await self.set("dora", password="another hash")
         await self.enable()
-        await self.refused(Conflict, self.factors.disable("dora", verified))
+        await self.refused(Conflict, self.factors.disable(DORA, verified))
 
     async def test_a_code_works_once_and_only_with_the_password(self):
         await self.enable()
@@ -176,12 +179,18 @@ class TestSecondFactor(SignInCase):
         await self.login(old[0].upper().replace("-", " "))
         await self.refused(AuthenticationFailed, self.login(old[0]))
         await self.login(old[2])
-        new = await self.factors.replace_recovery_codes("dora", await self.dora())
+        new = await self.factors.replace_recovery_codes(DORA, await self.dora())
         await self.refused(AuthenticationFailed, self.login(old[1]))
         await self.login(new[1])
         stored = (await self.record()).value
         assert not [each for each in (SECRET, *new, *map(codes.normalized, new)) if each.encode() in stored]
         assert pyotp.HOTP(SECRET).byte_secret() not in stored
+
+    async def test_a_disabled_user_keeps_their_recovery_codes(self):
+        first, *_ = await self.enable()
+        await self.done(self.accounts.change("dora", partial(replace, is_disabled=True)))
+        await self.refused(AuthenticationFailed, self.login(first))
+        assert len((await self.dora()).second_factor.recovery_digests) == 10
 
     async def test_a_lost_master_secret_leaves_the_recovery_codes(self):
         recovery_codes = await self.enable()
@@ -208,7 +217,7 @@ class TestSecondFactor(SignInCase):
         assert feature_of(await self.record()) == Feature.FORMAT_3
         with mock.patch.object(self.store, "supports", lambda feature: feature < Feature.FORMAT_4, create=True):
             await self.refused(
-                ServiceUnavailable, self.factors.enable("dora", await self.dora(), SECRET, self.code())
+                ServiceUnavailable, self.factors.enable(DORA, await self.dora(), SECRET, self.code())
             )
             await self.refused(ServiceUnavailable, self.invitations.issue("dora"))
             assert await self.login()
@@ -254,6 +263,17 @@ class TestInvitations(SignInCase):
         for refused in (token, "", ".", "dora.", "\0/.x"):
             await self.refused(AuthenticationFailed, self.accept(refused))
 
+    async def test_it_ends_with_its_senders_role(self):
+        await self.accounts.add("ada", lambda user: replace(user, is_admin=True))
+        token, _ = await self.invitations.issue("dora", by="ada")
+        assert (await self.invitations.find(token))[0] == "dora"
+        for changes in ({"is_admin": False}, {"is_admin": True, "is_disabled": True}):
+            await self.done(self.accounts.change("ada", partial(replace, **changes)))
+            await self.refused(AuthenticationFailed, self.invitations.find(token))
+        await self.done(self.accounts.remove("ada"))
+        await self.done(self.accounts.add("ada", lambda user: replace(user, is_admin=True)))
+        await self.refused(AuthenticationFailed, self.invitations.find(token))
+
     async def test_a_disabled_user_is_not_invited(self):
         await self.set("dora", is_disabled=True)
         await self.refused(Conflict, self.invite())
@@ -290,6 +310,21 @@ class TestSessions(SignInCase):
         await self.refused(NotFound, self.accounts.sessions.end("dora", foreign.id))
         await self.advance(SESSION_SECONDS)
         assert await self.listed() == [long.id]
+
+    async def test_an_ended_session_that_is_still_cached_changes_nothing(self):
+        sessions = self.other.accounts.sessions
+        for end in (lambda _: sessions.end_all("dora", None), lambda key_id: sessions.end("dora", key_id)):
+            session = await self.login()
+            caller = await self.filesystem.users.resolve("dora", session.id)
+            ending = started(end(session.id))
+            await self.idle()
+            assert await self.filesystem.users.resolve("dora", session.id) == caller
+            with pytest.raises(AuthenticationFailed):
+                await self.accounts.change("dora", partial(replace, password=None), caller)
+            with pytest.raises(AuthenticationFailed):
+                await self.factors.enable(caller, await self.dora(), SECRET, self.code())
+            await self.advance(2)
+            await ending
 
     async def test_ending_the_others_spares_only_a_valid_session(self):
         own, other = await self.login(), await self.login()

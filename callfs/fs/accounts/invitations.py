@@ -33,22 +33,27 @@ class Invitations:
     def __init__(self, context: FileContext) -> None:
         self._context = context
 
-    async def issue(self, name: str, seconds: int = INVITATION_SECONDS) -> tuple[str, Invitation]:
+    async def issue(
+        self, name: str, seconds: int = INVITATION_SECONDS, by: str | None = None
+    ) -> tuple[str, Invitation]:
         """
         Replace a user's invitation, and return the new one with its token.
 
+        :param by: the administrator who issues it.
         :raises Conflict: the user is disabled.
         """
         context = self._context
         # An older node would drop the invitation from the record.
         require(context.metadata, Feature.FORMAT_4, "inviting a user")
+        issuer_id = None if by is None else await context.users.account_id(by)
+        issuer = None if by is None or issuer_id is None else (by, issuer_id)
 
         async def plan() -> Change[tuple[str, Invitation]]:
             account = await read_account(context, name)
             if account.user.is_disabled:
                 raise Conflict(f"{name} is disabled; enable the user first")
             token = f"{name}.{context.token_bytes(_SECRET_BYTES).hex()}"
-            invitation = Invitation(digest_of(token), context.now() + seconds * MICROSECONDS)
+            invitation = Invitation(digest_of(token), context.now() + seconds * MICROSECONDS, issuer)
             writes = tuple(account.replace(replace(account.user, invitation=invitation)))
             return Change((token, invitation), writes, invalidates=False)
 
@@ -63,10 +68,17 @@ class Invitations:
 
         await commit(self._context, plan)
 
-    def pending(self, user: User) -> Invitation | None:
-        """Return a user's invitation, unless it has expired."""
+    async def pending(self, user: User) -> Invitation | None:
+        """Return a user's invitation, unless it has expired or its issuer is no longer an administrator."""
         invitation = user.invitation
-        return None if invitation is None or invitation.is_expired(self._context.now()) else invitation
+        if invitation is None or invitation.is_expired(self._context.now()):
+            return None
+        if invitation.issuer is None:
+            return invitation
+        name, user_id = invitation.issuer
+        issuer = await self._context.users.record(name)
+        is_valid = issuer is not None and issuer.id == user_id and issuer.is_admin and not issuer.is_disabled
+        return invitation if is_valid else None
 
     async def find(self, token: str) -> tuple[str, User]:
         """
@@ -75,7 +87,7 @@ class Invitations:
         :raises AuthenticationFailed: the token is not valid. The message is the same for every reason.
         """
         name = token.rpartition(".")[0]
-        return name, self._invited(await self._context.users.record(name), token)
+        return name, await self._invited(await self._context.users.record(name), token)
 
     async def accept(self, name: str, token: str, password_hash: str) -> User:
         """
@@ -86,13 +98,13 @@ class Invitations:
 
         async def plan() -> Change[User]:
             account = await read_account(self._context, name)
-            user = replace(self._invited(account.user, token), password=password_hash).without_sessions()
+            user = replace(await self._invited(account.user, token), password=password_hash).without_sessions()
             return Change(user, tuple(account.replace(user)))
 
         return await commit(self._context, plan)
 
-    def _invited(self, user: User | None, token: str) -> User:
-        invitation = None if user is None else self.pending(user)
+    async def _invited(self, user: User | None, token: str) -> User:
+        invitation = None if user is None else await self.pending(user)
         if user is None or invitation is None or not hmac.compare_digest(invitation.digest, digest_of(token)):
             raise AuthenticationFailed(
                 "this invitation has expired, was revoked or was already used; ask an administrator for a new one"

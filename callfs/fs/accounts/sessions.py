@@ -32,7 +32,9 @@ class Sessions:
         found = [
             each
             async for each in SESSIONS.read_all(context.metadata)
-            if _belongs_to(each.value, user) and not each.value.is_expired(now)
+            if _belongs_to(each.value, user)
+            and not each.value.is_expired(now)
+            and each.value.root_tag in (None, *context.users.root_tags)
         ]
         return sorted(found, key=lambda each: -each.value.created_at)
 

@@ -9,14 +9,24 @@ from typing import Generic, TypeVar
 import msgspec
 from twisted.internet.task import deferLater
 
-from callfs.errors import Conflict, NotFound, ServiceUnavailable
+from callfs.errors import AuthenticationFailed, Conflict, NotFound, ServiceUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.users import TRUST_SECONDS
-from callfs.metadata.accounts import IDENTITIES, KEYS, REVISION_NAME, REVISIONS, USERS, User, is_name
+from callfs.metadata.accounts import (
+    IDENTITIES,
+    KEYS,
+    REVISION_NAME,
+    REVISIONS,
+    SESSIONS,
+    USERS,
+    User,
+    is_name,
+    is_session,
+)
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature, require
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range
-from callfs.model import INTERNAL_USER
+from callfs.model import INTERNAL_USER, Principal
 
 R = TypeVar("R")
 Write = SetRecord | DropRecords
@@ -106,6 +116,31 @@ async def read_account(context: FileContext, name: str) -> Account:
     if stored is not None:
         raise Conflict(f"{name} is both a stored user and a user in the configuration; remove one of them")
     return Account(name, blank_user(context, name), None, context.now())
+
+
+async def guard_caller(context: FileContext, caller: Principal | None) -> Sequence[Write]:
+    """
+    Return the writes that make a change conflict with the end of the caller's key or session.
+
+    A request is authenticated from a cache, so it could otherwise undo the change that ended its credentials.
+
+    :raises AuthenticationFailed: they have ended.
+    """
+    if caller is None or caller.key_id is None:
+        return ()
+    known = await context.users.credential(caller.key_id)
+    stored = await (SESSIONS if is_session(caller.key_id) else KEYS).read(context.metadata, caller.key_id)
+    user = await context.users.record(caller.user)
+    if (
+        known is None
+        or stored is None
+        or user is None
+        or user.is_disabled
+        or stored.value.digests != known.key.digests
+        or (is_session(caller.key_id) and stored.value.session_epoch != user.session_epoch)
+    ):
+        raise AuthenticationFailed("the credentials are no longer valid")
+    return (stored.replace(stored.value),)
 
 
 def no_such_user(name: str) -> NotFound:

@@ -88,7 +88,9 @@ class InvitationResource:
             raise Conflict("an invitation needs the web UI, which is disabled on this node")
         name = request.captured["name"]
         await self._accounts.keys.check_lifetime(request.principal, None)
-        token, invitation = await self._accounts.invitations.issue(name, body.expiry_seconds)
+        token, invitation = await self._accounts.invitations.issue(
+            name, body.expiry_seconds, request.principal.user
+        )
         new = NewInvitation(name, f"{self._web_ui}#invitation?token={token}", rfc3339(invitation.expires_at))
         return json_response(request, new, 201, NO_STORE)
 

@@ -96,7 +96,7 @@ class PasswordResource:
     async def describe(self, request: Request) -> _SignInMethods:
         """Get how a user can sign in."""
         user = await self._accounts.get(request.captured["name"])
-        factor, invitation = user.second_factor, self._accounts.invitations.pending(user)
+        factor, invitation = user.second_factor, await self._accounts.invitations.pending(user)
         return _SignInMethods(
             has_password=user.password is not None,
             identity=user.identity,
@@ -142,7 +142,7 @@ class PasswordResource:
                 raise Conflict("the password has just been changed by another request")
             return replace(user, password=new).without_sessions()
 
-        return await self._accounts.change(name, change)
+        return await self._accounts.change(name, change, principal)
 
     @route(router, _PASSWORD, methods=("DELETE",), access=Access.ADMIN, action="remove a password", subject="user")
     @Operation("removePassword", "sign-in", "The user has no password.", errors=(404,))

@@ -13,7 +13,7 @@ from callfs.auth.root_password import RootPassword
 from callfs.errors import Conflict
 from callfs.fs.accounts.codes import SECRET_PATTERN, provisioning_uri
 from callfs.fs.filesystem import Filesystem
-from callfs.metadata.accounts import User
+from callfs.metadata.accounts import User, is_session
 from callfs.web.bodies import JsonBody
 from callfs.web.login.access import TLS_RULE, require_unlimited
 from callfs.web.login.new_sessions import NewSession
@@ -105,7 +105,7 @@ class SecondFactorResource:
         self._refuse_root(name)
         verified = await self._verified(request, body)
         ended = await self._accounts.sessions.current(request.principal)
-        user, recovery_codes = await self._factors.enable(name, verified, body.secret, body.code)
+        user, recovery_codes = await self._factors.enable(request.principal, verified, body.secret, body.code)
         session = None if ended is None else NewSession.of(await self._accounts.sessions.renew(ended, user))
         return json_response(request, _Activated(recovery_codes, session), 200, NO_STORE)
 
@@ -113,14 +113,14 @@ class SecondFactorResource:
     @Operation("disableSecondFactor", "sign-in", "It is turned off.", errors=_ERRORS, description=TLS_RULE)
     async def disable(self, request: Request, body: _Confirmation) -> None:
         """Turn off the caller's second factor."""
-        await self._factors.disable(request.principal.user, await self._verified(request, body))
+        await self._factors.disable(request.principal, await self._verified(request, body))
 
     @route(router, f"{_OWN}/recovery-codes", methods=("POST",), precheck=require_unlimited)
     @Operation("replaceRecoveryCodes", "sign-in", errors=_ERRORS, description=TLS_RULE, returns=_RecoveryCodes)
     async def replace_recovery_codes(self, request: Request, body: _Confirmation) -> Response:
         """Replace the caller's recovery codes."""
         verified = await self._verified(request, body)
-        recovery_codes = await self._factors.replace_recovery_codes(request.principal.user, verified)
+        recovery_codes = await self._factors.replace_recovery_codes(request.principal, verified)
         return json_response(request, _RecoveryCodes(recovery_codes), 200, NO_STORE)
 
     @route(
@@ -134,7 +134,9 @@ class SecondFactorResource:
     @Operation("resetSecondFactor", "sign-in", "The user has no second factor.", errors=(404, 409))
     async def reset(self, request: Request) -> None:
         """Remove a user's second factor, and end their sessions."""
-        name = request.captured["name"]
+        name, principal = request.captured["name"], request.principal
+        if name == principal.user and is_session(principal.key_id or ""):
+            raise Conflict("a session cannot reset its own second factor; turn it off with your password instead")
         await self._accounts.change(name, lambda user: replace(user, second_factor=None).without_sessions())
 
     async def _verified(self, request: Request, body: _Confirmation) -> User:
