@@ -52,6 +52,17 @@ def test_move_with_conflicts_and_undo(page, admin, home, before):
     assert contents(admin, home) == before
 
 
+def test_a_move_over_a_private_file_stays_private(page, alice, bob, home, before):
+    alice.patch(f"{home}/a.txt", mode="0600")
+    transfer(page, "Move", "a.txt")
+    answer(page, "a.txt", "Replace")
+    page.wait_for_selector("text=Moved a.txt.")
+    assert (alice.content(f"{home}/a.txt"), bob.get(f"{home}/a.txt").status) == (b"new", 403)
+    button(page, "Undo").click()
+    page.wait_for_selector("text=Moved a.txt back.")
+    assert (bob.content(f"{home}/from/a.txt"), bob.get(f"{home}/a.txt").status) == (b"new", 403)
+
+
 def test_one_answer_for_all_conflicts(page, admin, home, before):
     transfer(page, "Copy", "a.txt", "b.txt")
     dialog(page).get_by_label("Do this for all conflicts").check()

@@ -22,7 +22,7 @@ from callfs import paths
 from callfs.errors import CallFSError, Conflict, NotADirectory, NotFound, PermissionDenied
 from callfs.fs.access import access_to, checked
 from callfs.fs.context import FileContext
-from callfs.fs.copies.selection import Progress, Selected, Selection
+from callfs.fs.copies.selection import Progress, Report, Selected, Selection
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored, key_range, prefix_range
 from callfs.model import Level, Principal
@@ -48,6 +48,7 @@ class BackgroundCopy(msgspec.Struct, frozen=True):
     :param name: the name of the first selected entry.
     :param count: the number of selected entries.
     :param scope: the path of the key that started the copy. A narrower key must not learn the names in the record.
+    :param level: the level of that key. A lower key must not stop the copy, or hide its failure.
     """
 
     id: str
@@ -58,10 +59,13 @@ class BackgroundCopy(msgspec.Struct, frozen=True):
     saved_at: int
     progress: Progress
     state: State = "running"
+    level: Level = Level.MANAGE
 
 
 _COPIES = RecordKind("job/copy", BackgroundCopy)
 """Named by the user, a slash and the ID."""
+_LATEST = RecordKind("job/latest-copy", str)
+"""The ID of each user's latest copy. Every start replaces it, so concurrent ones cannot exceed the limits."""
 
 
 async def _write(context: FileContext, user: str, *writes: SetRecord | DropRecords) -> None:
@@ -80,7 +84,7 @@ class BackgroundCopies:
         self._tasks = TaskGroup()
 
     async def start(
-        self, principal: Principal, directory: str, entries: Sequence[Selected], share: bool
+        self, principal: Principal, directory: str, entries: Sequence[Selected], share: bool, report: Report
     ) -> BackgroundCopy:
         """
         Start to copy entries into an existing directory. Raises the errors of :func:`callfs.fs.access.checked`.
@@ -92,22 +96,37 @@ class BackgroundCopies:
         if not target.is_directory:
             raise NotADirectory(f"{directory} is a file; give the directory that is to contain the copies")
         _check_key(principal)
-        records = await _COPIES.read_page(context.metadata, f"{user}/")
-        ended = [each for each in records if self._current(each).state != "running"]
-        if len(records) - len(ended) >= MAX_RUNNING:
-            raise Conflict(f"{user} already has {MAX_RUNNING} copies in progress; wait until one has finished")
-        ended.sort(key=lambda each: each.value.state != "done")  # reports of failures are the last to go
-        excess = map(_drop, ended[: max(0, len(records) + 1 - MAX_KEPT)])
         copy_id, first = f"{context.now():014x}{context.token_bytes(5).hex()}", entries[0]
         progress, name = Progress(first.destination), paths.name(first.source)
-        copy = BackgroundCopy(copy_id, directory, name, len(entries), principal.scope, context.now(), progress)
-        await _write(context, user, *excess, _COPIES.create(f"{user}/{copy_id}", copy))
+        copy = BackgroundCopy(
+            copy_id, directory, name, len(entries), principal.scope, context.now(), progress, level=principal.level
+        )
+        while not await self._register(principal, copy):
+            pass  # another start has succeeded, which can happen only MAX_RUNNING times at once
         run = _Run(context, user, copy)
-        selection = Selection(context, principal, target.id, share, progress, run.save)
+        selection = Selection(context, principal, target.id, share, progress, run.save, report)
         work = self._tasks.run(_copy_all(selection, entries))
         # Canceling only the wait makes the background tasks log an unexpected error.
         context.background.run(run.follow(work)).addErrback(Failure.trap, CancelledError).cancel()
         return copy
+
+    async def _register(self, principal: Principal, copy: BackgroundCopy) -> bool:
+        """Store the record of a new copy. Return false if another one was stored meanwhile."""
+        context, user = self._context, principal.user
+        latest = await _LATEST.read(context.metadata, user)
+        records = await _COPIES.read_page(context.metadata, f"{user}/")
+        ended = [each for each in records if self._current(each).state != "running"]
+        if len(records) - len(ended) >= MAX_RUNNING:
+            raise Conflict(f"{user} already has {MAX_RUNNING} copies in progress; wait until one has finished")
+        # Reports of failures are the last to go, and those of other keys the very last.
+        ended.sort(key=lambda each: (each.value.state != "done", not _may_remove(principal, each.value)))
+        excess = map(_drop, ended[: max(0, len(records) + 1 - MAX_KEPT)])
+        guard = _LATEST.create(user, copy.id) if latest is None else latest.replace(copy.id)
+        try:
+            await _write(context, user, guard, *excess, _COPIES.create(f"{user}/{copy.id}", copy))
+        except Conflict:
+            return False
+        return True
 
     async def list(self, principal: Principal) -> Sequence[BackgroundCopy]:
         """Return the user's copies that the key covers, oldest first."""
@@ -121,8 +140,11 @@ class BackgroundCopies:
         :raises NotFound: :meth:`list` does not have it.
         """
         _check_key(principal)
-        if all(each.id != copy_id for each in await self.list(principal)):
+        copy = next((each for each in await self.list(principal) if each.id == copy_id), None)
+        if copy is None:
             raise NotFound("there is no such copy; GET /v1/copies lists yours")
+        if not _may_remove(principal, copy):
+            raise PermissionDenied("another key has started this copy; removing it requires a write key")
         key = f"{_COPIES.prefix}{principal.user}/{copy_id}"
         await _write(self._context, principal.user, DropRecords(*key_range(key)))
 
@@ -139,6 +161,10 @@ class BackgroundCopies:
         copy = record.value
         is_silent = copy.saved_at + microseconds(SILENCE_SECONDS) < self._context.now()
         return replace(copy, state="interrupted") if copy.state == "running" and is_silent else copy
+
+
+def _may_remove(principal: Principal, copy: BackgroundCopy) -> bool:
+    return principal.level >= min(copy.level, Level.WRITE) and is_in_scope(principal, copy.scope)
 
 
 def _check_key(principal: Principal) -> None:

@@ -7,7 +7,15 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import Conflict, FileNotFound, InvalidPath, PermissionDenied, PreconditionFailed
+from callfs.errors import (
+    CallFSError,
+    Conflict,
+    FileNotFound,
+    InvalidPath,
+    OutcomeUnknown,
+    PermissionDenied,
+    PreconditionFailed,
+)
 from callfs.fs import namespace
 from callfs.fs.access import check_may_change_new
 from callfs.fs.context import FileContext
@@ -72,13 +80,20 @@ class Copy:
         """Write the source's content to a file, which keeps its placement, links and locks."""
         source, of_target = self._request.source, self._request.of_destination
         of_target = replace(of_target, if_match=of_target.if_match or ("*",))
-        if target.mode & OTHERS_MAY_READ and not mode & OTHERS_MAY_READ:
+        if closes := target.mode & OTHERS_MAY_READ and not mode & OTHERS_MAY_READ:
             if not owns(self._principal, target.owner):
                 raise PermissionDenied(f"{target.path} belongs to another user, so it can't get private content")
             await self._set(target.path, AttributeChanges(mode=target.mode & OWNER_BITS), of_target.if_match)
-        written = await copy_file(
-            self._context, self._principal, source.path, target.path, WriteSpec(preconditions=of_target)
-        )
+        try:
+            written = await copy_file(
+                self._context, self._principal, source.path, target.path, WriteSpec(preconditions=of_target)
+            )
+        except CallFSError as error:
+            # After an unknown outcome, the private content can still arrive.
+            if closes and not isinstance(error, OutcomeUnknown):
+                with suppress(CallFSError):
+                    await self._set(target.path, AttributeChanges(mode=target.mode), (target.etag or "",))
+            raise
         # A write keeps the properties that the source lacks.
         stale = (_properties(written.inode) or {}).keys() - (source.headers or {}).keys()
         with suppress(PreconditionFailed, FileNotFound):  # the file has been replaced again

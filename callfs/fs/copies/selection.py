@@ -23,14 +23,14 @@ from callfs.fs import namespace
 from callfs.fs.access import access_for_write
 from callfs.fs.context import FileContext
 from callfs.fs.copies.copy_file import copy_file
-from callfs.fs.copies.copy_tree import Copy
+from callfs.fs.copies.copy_tree import Copy, mode_of_copy
 from callfs.fs.read import stat
 from callfs.fs.tree_reader import TreeReader
 from callfs.fs.types import Replacement
 from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.buckets.versioning import versioning_of
 from callfs.model import Inode, Level, Preconditions, Principal
-from callfs.permissions import may_read_entry
+from callfs.permissions import OTHERS_MAY_READ, may_read_entry
 
 _MAX_PROBLEM_BYTES = 40_000
 """The progress is stored in one record."""
@@ -48,6 +48,9 @@ class Selected:
     source: str
     destination: str
     overwrite: bool
+
+
+Report = Callable[[Selected, BaseException | None], None]
 
 
 class Progress(msgspec.Struct):
@@ -87,6 +90,7 @@ class Selection:
     :param directory_id: the directory that must still contain the destinations. It is never created again.
     :param share: see :func:`callfs.permissions.is_copy_private`.
     :param save: stores the progress, or raises.
+    :param report: receives each selected entry when it has ended, with the error if it was not copied.
     """
 
     context: FileContext
@@ -95,6 +99,7 @@ class Selection:
     share: bool
     progress: Progress
     save: Callable[[], Awaitable[None]]
+    report: Report
 
     async def copy(self, entry: Selected) -> None:
         """Copy one entry, and add the result to the progress."""
@@ -102,8 +107,13 @@ class Selection:
         progress.current = entry.destination
         try:
             await self._copy(entry)
-        except CallFSError as error:
+        except BaseException as error:
+            self.report(entry, error)
+            if not isinstance(error, CallFSError):
+                raise
             progress.skip(entry.source, error)
+        else:
+            self.report(entry, None)
         progress.copied += progress.skipped == skipped
 
     async def _copy(self, entry: Selected) -> None:
@@ -136,6 +146,27 @@ class _TolerantCopy(Copy):
     def __init__(self, selection: Selection, principal: Principal, request: Replacement) -> None:
         super().__init__(selection.context, principal, request, selection.share)
         self._selection = selection
+        self._private: set[str] = set()
+        """The source directories whose copies are private."""
+
+    async def _mode(self) -> int:
+        mode = await super()._mode()
+        self._note_mode(self._request.source, mode)
+        return mode
+
+    def _note_mode(self, source: Inode, mode: int) -> None:
+        if not mode & OTHERS_MAY_READ:
+            self._private.add(source.path)
+
+    async def _keeps_mode(self, entry: Inode) -> bool:
+        """Return whether only an entry's own mode counts, although an ancestor may have become private by now."""
+        # The contents of a private copy keep their modes, so that it can be shared later in one step.
+        if not self._private.isdisjoint(paths.ancestors(entry.path)):
+            return True
+        if not self._share:
+            return False
+        chain = await self._context.metadata.get_chain(paths.parent(entry.path))
+        return all(each.mode & OTHERS_MAY_READ for each in chain[paths.depth(self._request.source.path) :])
 
     async def run_in_place(self) -> None:
         """Copy a directory to where it could not be renamed: with only ``append``, or in a versioned bucket."""
@@ -174,10 +205,12 @@ class _TolerantCopy(Copy):
             raise _unreadable(principal, entry)
         if any(paths.is_too_long(each + relative) for each in (top, self._request.destination)):
             raise InvalidPath(f"the path of the copy would be longer than {paths.MAX_PATH_BYTES} bytes")
+        share = await self._keeps_mode(entry)
         if entry.is_directory:
-            await namespace.create_directory(self._context, principal, top + relative, conditions, mode=entry.mode)
+            mode = await mode_of_copy(self._context, entry, top + relative, share)
+            await namespace.create_directory(self._context, principal, top + relative, conditions, mode=mode)
+            self._note_mode(entry, mode)
             return
-        # The top decides whether the copy is private. Its contents keep their modes, so it can be shared later.
         spec = WriteSpec(create_only=True, preconditions=conditions)
-        written = await copy_file(self._context, principal, entry.path, top + relative, spec, share=True)
+        written = await copy_file(self._context, principal, entry.path, top + relative, spec, share)
         self._selection.progress.add_file(written.inode)

@@ -1,8 +1,10 @@
 """Copies that run in the background."""
 
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.logger import globalLogPublisher
 from twisted.trial.unittest import TestCase
 
-from callfs.errors import PeerUnavailable, QuotaExceeded
+from callfs.errors import OutcomeUnknown, PeerUnavailable, QuotaExceeded
 from callfs.fs.copies import background
 from callfs.fs.grants import change_grants
 from callfs.model import Level, Principal
@@ -38,11 +40,11 @@ class TestCopies(RouteCase):
         assert (await self.start(*entries, principal=principal, **fields)).status == 202
         return await self.result(principal)
 
-    async def held(self, *entries):
+    async def held(self, *entries, **fields):
         """Start a copy, and hold it before it publishes its first file."""
         self.store.steps.hold("CreateFile")
         arrival = self.store.steps.arrival("CreateFile")
-        copy = (await self.start(*entries)).json()
+        copy = (await self.start(*entries, **fields)).json()
         await arrival
         await self.idle()
         return copy
@@ -123,6 +125,45 @@ class TestCopies(RouteCase):
         await self.copy("/from/box/sub", "/from/box/sub/b", "/from/box/a", share=True)
         tree = await self.tree()
         assert [tree[each] for each in ("/sub", "/b", "/a")] == [0o755, 0o644, 0o600]
+
+    async def test_a_source_that_becomes_private_is_not_published(self):
+        await self.put("/from/box/z")
+        for share, closed in ((False, "/from"), (True, "/from/box")):
+            await self.held({"source": "/from/box", "name": f"{share}"}, share=share)
+            await self.patch(closed, {"mode": "0700"})
+            self.store.steps.release("CreateFile")
+            assert (await self.result())["state"] == "done"
+            assert await self.tree(f"/to/{share}") == {"/a": 0o644, "/sub": 0o700, "/sub/b": 0o644, "/z": 0o600}
+            await self.patch(closed, {"mode": "0755"})
+
+    async def test_a_refused_replacement_leaves_the_target_readable(self):
+        await self.patch("/from", {"mode": "0700"})
+        await self.put("/to/file")
+        for error, mode in ((QuotaExceeded("it is used up"), 0o644), (OutcomeUnknown("it may commit"), 0o600)):
+            self.store.steps.fail("PutFile", error)
+            assert (await self.copy({"source": "/from/file", "overwrite": True}))["state"] == "failed"
+            assert await self.tree() == {"/file": mode}
+
+    async def test_each_entry_is_logged(self):
+        events = []
+        globalLogPublisher.addObserver(events.append)
+        self.addCleanup(globalLogPublisher.removeObserver, events.append)
+        await self.copy("/from/file", "/missing")
+        logged = [(each["source"], each["path"], each["status"]) for each in events if each.get("method") == "COPY"]
+        assert logged == [("/from/file", "/to/file", 201), ("/missing", "/to/missing", 404)]
+
+    async def test_concurrent_starts_keep_the_limit(self):
+        self.store.steps.hold("CreateFile")
+        orders = ({"source": "/from/file", "name": f"{n}"} for n in range(2 * background.MAX_RUNNING))
+        answers = await gatherResults([Deferred.fromCoroutine(self.start(each)) for each in orders])
+        self.store.steps.release("CreateFile")
+        assert [each.status for each in answers].count(202) == background.MAX_RUNNING
+
+    async def test_an_append_key_removes_only_the_copies_of_such_keys(self):
+        key = ALICE.with_key(None, Level.APPEND, "/")
+        for principal, status in ((ALICE, 403), (key, 204)):
+            copy = await self.copy("/missing", principal=principal)
+            assert (await self.send("DELETE", f"/v1/copies/{copy['id']}", principal=key)).status == status
 
     async def test_a_destination_that_moves_is_not_created_again(self):
         await self.patch("/to", {"mode": "0700"})

@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 import posixpath
+from functools import partial
 from typing import Annotated
 
 from klein import Klein
 from msgspec import UNSET, Meta, Struct, UnsetType
+from twisted.logger import Logger, LogLevel
 
 from callfs import paths
-from callfs.errors import BadRequest
+from callfs.errors import BadRequest, CallFSError
 from callfs.fs.copies.background import BackgroundCopy, State
 from callfs.fs.copies.selection import Selected
 from callfs.fs.filesystem import Filesystem
+from callfs.telemetry.audit import AuditDetails, RequestSummary, log_request
 from callfs.web import write_options
 from callfs.web.bodies import JsonBody
+from callfs.web.errors import status_of
 from callfs.web.messages import Request
 from callfs.web.routing import Operation, route
 from callfs.web.schemas import Count
+
+_log = Logger()
 
 
 class _Source(JsonBody, frozen=True):
@@ -105,7 +111,8 @@ class CopyResource:
         directory = request.audit.destination = _absolute(body.directory)
         entries = [_selected(each, directory) for each in body.entries]
         request.audit.source = posixpath.commonpath([each.source for each in entries])
-        return _described(await self._copies.start(request.principal, directory, entries, body.share))
+        report = partial(_log_entry, request)
+        return _described(await self._copies.start(request.principal, directory, entries, body.share, report))
 
     @route(router, "/v1/copies")
     @Operation("listCopies", "files")
@@ -122,6 +129,25 @@ class CopyResource:
         A running copy stops within seconds. The entries that it has finished stay.
         """
         await self._copies.remove(request.principal, request.captured["id"])
+
+
+def _log_entry(request: Request, entry: Selected, error: BaseException | None) -> None:
+    """Log a requested entry as a request of its own, so that the audit log shows what was read and replaced."""
+    status = 201 if error is None else status_of(error) if isinstance(error, CallFSError) else 499
+    summary = RequestSummary(
+        method="COPY",
+        route="/v1/copies",
+        status=status,
+        bytes_in=0,
+        bytes_out=0,
+        duration_seconds=0,
+        request_id=request.request_id,
+        user=request.principal.user,
+        client_address=request.client_address,
+        aborted=status == 499,
+        audit=AuditDetails(path=entry.destination, source=entry.source, key_id=request.principal.key_id),
+    )
+    log_request(_log, summary, LogLevel.info)
 
 
 def _absolute(text: str) -> str:

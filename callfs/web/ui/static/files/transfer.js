@@ -1,6 +1,6 @@
 // Moves and copies entries into another folder.
 
-import { ApiError, call, get, request, urlOf } from "../common/api.js";
+import { ApiError, call, get, urlOf } from "../common/api.js";
 import { confirm, showDialog } from "../common/dialogs.js";
 import { countText } from "../common/format.js";
 import { isWithin, join, nameOf, parentOf } from "../common/paths.js";
@@ -9,8 +9,9 @@ import { notify } from "../common/toasts.js";
 import { subjectText } from "../sharing/access.js";
 import { conflictResolver, keepsReplaced, withFreeName } from "./conflicts.js";
 import { startCopy } from "./copies.js";
-import { isFolder, isPrivate } from "./kinds.js";
+import { isFolder, isPrivate, modeWith } from "./kinds.js";
 import { forEach, labelOf, restore } from "./operations.js";
+import { stat } from "./stat.js";
 
 const LOOKUPS_AT_ONCE = 20;
 
@@ -32,19 +33,19 @@ async function readersOf(folder) {
   return { names: [...new Set(subjects)].map(subjectText).join(", "), isOpen: !access.private.length };
 }
 
-/** Return "file", "directory", "private" for an entry that the user cannot read, or undefined if the path is free. */
-async function typeAt(path) {
+/** Return the entry at a path, or undefined if the path is free. One that the user cannot read has no attributes. */
+async function entryAt(path) {
   try {
-    return (await request("HEAD", urlOf(path))).headers.get("X-CallFS-Type");
+    return await stat(path);
   } catch (error) {
-    if (error.status === 403) return "private";
+    if (error.status === 403) return {};
     if (error.status !== 404) throw error;
   }
 }
 
 /**
  * Decide where each entry goes, and ask about the names that are in use. Nothing is changed yet.
- * Return a `{entry, path, overwrite}` for each entry that is not skipped, or undefined if the user cancels.
+ * Return a `{entry, path, existing, overwrite}` for each entry that is not skipped, or undefined if the user cancels.
  */
 async function plan(entries, folder, options) {
   const resolve = conflictResolver(options);
@@ -52,20 +53,20 @@ async function plan(entries, folder, options) {
   // An entry whose own name is free must not lose it to the numbered name of another.
   const wanted = new Set(entries.map((entry) => join(folder, entry.name)));
   async function claim(path) {
-    if (steps.has(path) || wanted.has(path) || (await typeAt(path))) throw new ApiError(409, "FILE_ALREADY_EXISTS", `${nameOf(path)} already exists.`);
+    if (steps.has(path) || wanted.has(path) || (await entryAt(path))) throw new ApiError(409, "FILE_ALREADY_EXISTS", `${nameOf(path)} already exists.`);
     return path;
   }
-  const types = [];
+  const found = [];
   for (const [index, entry] of entries.entries()) {
-    if (index === types.length) types.push(...(await Promise.all(entries.slice(index, index + LOOKUPS_AT_ONCE).map(({ name }) => typeAt(join(folder, name))))));
+    if (index === found.length) found.push(...(await Promise.all(entries.slice(index, index + LOOKUPS_AT_ONCE).map(({ name }) => entryAt(join(folder, name))))));
     let path = join(folder, entry.name);
-    const type = steps.has(path) ? "planned" : types[index];
+    const existing = steps.has(path) ? {} : found[index];
     // A search can select the file that is in the way, which must not be replaced before its own turn.
-    const canReplace = type === "file" && !isFolder(entry) && !entries.some((each) => each.path === path);
-    const choice = !type ? "free" : path === entry.path ? "keep" : await resolve(path, { canReplace, hasMore: entry !== entries.at(-1) });
+    const canReplace = existing?.type === "file" && !isFolder(entry) && !entries.some((each) => each.path === path);
+    const choice = !existing ? "free" : path === entry.path ? "keep" : await resolve(path, { canReplace, hasMore: entry !== entries.at(-1) });
     if (!choice) return undefined;
     if (choice === "keep") path = await withFreeName(path, isFolder(entry), claim);
-    if (choice !== "skip") steps.set(path, { entry, path, overwrite: choice === "replace" && canReplace });
+    if (choice !== "skip") steps.set(path, { entry, path, existing, overwrite: choice === "replace" && canReplace });
   }
   return [...steps.values()];
 }
@@ -90,9 +91,11 @@ export async function move(entries, folder) {
   const steps = await plan(movable, folder, { isMove: true });
   if (!steps) return;
   const hasTrash = steps.some((step) => step.overwrite) && (await keepsReplaced(folder, true));
-  const moved = await forEach(steps.map(({ entry, path, overwrite }) => ({ ...entry, destination: path, overwrite })), ["move", "Moving"], async (entry) => {
-    const { path, destination, overwrite } = entry;
-    await call("PATCH", urlOf(path), { destination, overwrite });
+  // A file that replaces a private one becomes private, as it does in an upload or a copy.
+  const moves = steps.map(({ entry, path, existing, overwrite }) => ({ ...entry, destination: path, overwrite, closes: overwrite && isPrivate(existing) && !isPrivate(entry) }));
+  const moved = await forEach(moves, ["move", "Moving"], async (entry) => {
+    const { path, destination, overwrite, closes } = entry;
+    await call("PATCH", urlOf(path), { destination, overwrite, mode: closes ? modeWith(entry, true) : undefined });
     return { ...entry, replaced: overwrite && hasTrash && (await lastReplaced(destination).catch(() => undefined)) };
   });
   const text = `${moved.length ? `Moved ${labelOf(moved)}.` : ""}${skippedText(movable, steps)}`.trim();
@@ -102,8 +105,8 @@ export async function move(entries, folder) {
 /** Move entries back, and restore the files that they replaced. */
 async function undoMove(moved) {
   const returned = await forEach(moved, ["move back", "Moving back"], async (entry, fail) => {
-    const { path, destination, overwrite, replaced } = entry;
-    await call("PATCH", urlOf(destination), { destination: path });
+    const { path, destination, overwrite, replaced, closes, mode } = entry;
+    await call("PATCH", urlOf(destination), { destination: path, mode: closes ? mode : undefined });
     if (replaced) await restore({ path: destination, version: replaced.version }).catch((error) => fail(error, destination));
     else if (overwrite) fail(new Error("the file that was replaced is not in the trash"), destination);
     return entry;
