@@ -209,7 +209,7 @@ def test_move_out_of_a_private_folder_is_confirmed(page, alice, bob, home):
     page.go_back()
     entry(page, "private").wait_for()
     button(page, "Move here").click()
-    expect(dialog(page)).to_contain_text("other users will be able to read")
+    expect(dialog(page)).to_contain_text("all users who are not restricted, so they will be able to read")
     assert alice.names(home) == ["private"]
     button(dialog(page), "Move").click()
     page.wait_for_selector("text=Moved a.txt.")

@@ -153,6 +153,33 @@ def test_a_copy_into_a_share_asks(page, alice, bob, admin, home, answer, status)
     assert bob.get(f"{home}/team/box (2)/a.txt").status == status
 
 
+def test_a_move_or_copy_names_who_gains_access(page, alice, admin, home):
+    for name in ("linked/x", "granted/x", "a.txt", "b.txt"):
+        alice.stored(f"{home}/{name}")
+    alice.patch(home, mode="0700")
+    admin.set_grants(f"{home}/granted", {"user:bob": "read"})
+    share(page, "linked")
+    create_link(page)
+    page.keyboard.press("Escape")
+    button(page, "Clear the selection").click()
+    expect(entry(page, "linked")).to_contain_text("has a link")
+    expect(entry(page, "granted")).to_contain_text("shared")
+    for folder, reader in (("linked", f"anyone with your link to {home}/linked"), ("granted", "bob")):
+        entry(page, "a.txt").drag_to(entry(page, folder))
+        expect(dialog(page)).to_contain_text(f"shared with {reader}, so")
+        button(page, "Cancel").click()
+    alice.patch(f"{home}/b.txt", mode="0600")
+    expect(entry(page, "b.txt")).to_contain_text("private")
+    select(page, "b.txt")
+    button(page, "Copy").click()
+    entry(page, "linked").click()
+    entry(page, "x").wait_for()
+    button(page, "Copy here").click()
+    expect(dialog(page)).to_contain_text("anyone with your link")
+    button(page, "Cancel").click()
+    assert alice.names(f"{home}/linked") == alice.names(f"{home}/granted") == ["x"]
+
+
 def test_the_dialog_shows_and_ends_public_reads(blank, start_daemon):
     daemon = start_daemon(s3_settings())
     s3, visitor = s3_client(daemon, "carol"), RawS3(daemon, None)

@@ -85,6 +85,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     :param backend: the backend that stores the content.
     :param instance_id: the node that stores the content.
     :param details: present only with details=true, for a file that the caller can read.
+    :param is_shared: present only in a listing with actions=true, for a readable directory that has a grant of its
+        own for others than its owner.
     """
 
     name: str
@@ -100,6 +102,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     instance_id: str | None
     actions: Actions | UnsetType = UNSET
     details: EntryDetails | UnsetType = UNSET
+    is_shared: bool | UnsetType = UNSET
 
 
 def entry(inode: Inode, instance_id: str) -> Entry:

@@ -247,6 +247,20 @@ class TestInitialAttributes(GrantCase):
 
 
 class TestSubjects(GrantCase):
+    async def test_a_listing_marks_shared_directories_for_their_readers(self):
+        for name in ("open", "closed", "plain"):
+            await self.put(f"/a/{name}/file")
+        for name in ("open", "closed"):
+            await self.grant(f"/a/{name}", TEAM, "read")
+        await self.chmod("/a/closed", "0700")
+        for principal, query, names in (
+            (ALICE, "", []),
+            (ALICE, "?actions=true", ["closed", "open"]),
+            (BOB, "?actions=true", ["open"]),
+        ):
+            items = (await self.send("GET", f"/v1/directories/a{query}", principal=principal)).json()["items"]
+            assert [each["name"] for each in items if "is_shared" in each] == names
+
     async def test_a_restricted_user_gets_only_their_associates(self):
         accounts = self.filesystem.accounts
         for name, groups, is_disabled in (

@@ -19,7 +19,8 @@ from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.listing import Listing
 from callfs.fs.types import Page
-from callfs.model import Principal
+from callfs.grants import USER, settings_of
+from callfs.model import Inode, Principal
 from callfs.web.messages import Request, Response
 from callfs.web.parameters import parse_integer_or_none
 from callfs.web.query import Parameter
@@ -67,10 +68,15 @@ def _encode(
             entry(inode, instance_id),
             actions=UNSET if actions is None else actions[inode.path],
             details=UNSET if details_for is None else details(inode, details_for),
+            is_shared=(actions is not None and "read" in actions[inode.path] and _is_shared(inode)) or UNSET,
         )
         for inode in page.entries
     )
     return [msgspec.json.encode(each) for each in entries]
+
+
+def _is_shared(inode: Inode) -> bool:
+    return bool(settings_of(inode).grants.keys() - {USER + inode.owner})
 
 
 DEFAULT_DEPTH = 100

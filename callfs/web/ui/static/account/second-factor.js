@@ -34,7 +34,7 @@ function showRecoveryCodes(user, codes) {
       <a class="button" href=${file} download="callfs-recovery-codes.txt">Download</a>
       <button class="main" onClick=${() => close()}>Done</button>
     </p>
-  `);
+  `, { onCancel: (event) => event.preventDefault() });
 }
 
 async function setUp(user, onChanged) {

@@ -1,6 +1,7 @@
 // The signed-in state: where the key is stored, the session cookie, and sharing both between tabs.
 
 import { call, credential, get, request, urlOf } from "../common/api.js";
+import { confirm } from "../common/dialogs.js";
 import { Store } from "../common/hooks.js";
 import { navigate } from "../common/router.js";
 
@@ -68,6 +69,9 @@ function revoking(job) {
 
 /** Sign out of all tabs. The sign-in page reports a session that the server could not end. */
 export async function signOut() {
+  const copies = isSession() ? await get("copies").then(({ items }) => items, () => []) : [];
+  const warning = "A copy is still running, and stops if you sign out. If you only close the tab, it continues.";
+  if (copies.some(({ state }) => state === "running") && !(await confirm("Sign out?", warning, "Sign out"))) return;
   const problems = [];
   await revoking(async () => {
     for (const route of isSession() ? ["session", "login"] : ["session"]) {

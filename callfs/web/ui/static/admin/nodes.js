@@ -17,7 +17,7 @@ const state = (node) => html`
 function space({ instance_id: id, zone, free_bytes: free, used_bytes: used, reclaimable_bytes: reclaimable }) {
   if (free === null) return zone === null ? "No disk" : "Unknown";
   return html`
-    ${sizeText(free)} of ${sizeText(free + used)}
+    ${sizeText(used)} of ${sizeText(free + used)} used, ${sizeText(free)} free
     <${Meter} label="Used space on ${id}" used=${used} limit=${free + used} />
     ${reclaimable > 0 && html`<small>The history can free ${sizeText(reclaimable)} more</small>`}
   `;
@@ -26,7 +26,7 @@ function space({ instance_id: id, zone, free_bytes: free, used_bytes: used, recl
 const COLUMNS = [
   ["Node", (node) => html`${node.instance_id}<small>${node.url}</small>`],
   ["State", state],
-  ["Free space", space],
+  ["Space", space],
   ["Zone", (node) => node.zone ?? "None"],
   ["Raft role", (node) => sentence(node.role ?? "none")],
   ["Version", (node) => node.version ?? "Unknown"],

@@ -76,7 +76,7 @@ function MethodFields({ methods }) {
 async function addAccount(onAdded) {
   const [groups, needsHttps] = await Promise.all([loadGroups(), get("login").catch((error) => error.status === 403)]);
   const fields = html`
-    <${Field} name="user" label="User name" maxlength="64" autocomplete="off" hint="They get a private home folder of this name." required />
+    <${Field} name="user" label="User name" maxlength="64" autocomplete="off" hint="Letters without accents, digits and . _ @ -. Capitals count. They get a private home folder of this name." required />
     <${MethodFields} methods=${needsHttps ? ["key"] : Object.keys(METHODS)} />
     ${accountFields(NEW_USER, ["is_restricted", "is_admin"], groups)}
     <${Field} name="new_group" label="Add to a new group" placeholder="For example: family" maxlength="64" autocomplete="off" />
@@ -87,7 +87,10 @@ async function addAccount(onAdded) {
     const quota = changedSettings(QUOTA_SETTINGS, {}, values);
     // An administrator cannot be restricted, so that choice overrides the preselected restriction.
     const is_restricted = values.is_restricted && !is_admin;
-    const { key, warning } = await call("POST", "users", { user, is_admin, is_restricted, quota, create_key: method === "key" });
+    const { key, warning } = await call("POST", "users", { user, is_admin, is_restricted, quota, create_key: method === "key" }).catch((error) => {
+      // The server's advice is for the command line.
+      throw error.message.startsWith(`user ${user} already exists`) ? new Error(`User ${user} already exists. Choose another name.`) : error;
+    });
     // The user exists now, so the form cannot be submitted again. Each further step reports its own failure.
     const problems = warning ? [warning] : [];
     const attempt = (step, request) => request.catch((error) => void problems.push(`${step}: ${error.message}`));

@@ -5,6 +5,7 @@ const UNITS = ["bytes", "KB", "MB", "GB", "TB", "PB"];
 const INTEGER = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const TENTHS = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 const DAY = new Intl.DateTimeFormat(undefined, { dateStyle: "medium" });
+const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
 const MINUTE = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
 
 /** Format a size: "3.2 MB". */
@@ -16,6 +17,12 @@ export function sizeText(bytes) {
 
 /** Format a timestamp, with the time of day if `precise`. */
 export const dateText = (text, precise = false) => (precise ? MINUTE : DAY).format(new Date(text));
+
+/** Format a timestamp for a list: the time if it is today, and otherwise the date. */
+export function shortDateText(text) {
+  const date = new Date(text);
+  return (date.toDateString() === new Date().toDateString() ? TIME : DAY).format(date);
+}
 
 /** Format a duration: "2 min". */
 export function durationText(seconds) {

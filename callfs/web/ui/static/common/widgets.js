@@ -2,7 +2,7 @@
 
 import { sentence } from "./format.js";
 import { Icon } from "./icons.js";
-import { html, useId, useRef, useState } from "./preact.js";
+import { html, useEffect, useId, useRef, useState } from "./preact.js";
 
 /** Show an error, if there is one. */
 export const Problem = ({ error }) => error && html`<p class="problem" role="alert">${sentence(error.message)}</p>`;
@@ -100,7 +100,7 @@ export const Check = ({ label, initial, ...attributes }) => html`
 `;
 
 /** Text that is ready to copy, such as a link or a secret. */
-export function Copyable({ label, text }) {
+export function Copyable({ label, text, copiesAtOnce = false }) {
   const field = useRef();
   const [isCopied, setCopied] = useState(false);
   const id = useId();
@@ -111,6 +111,8 @@ export function Copyable({ label, text }) {
     else if (!document.execCommand("copy")) throw new Error("The browser refused to copy. Copy the selected text manually.");
     setCopied(true);
   }
+  // A browser may refuse this without a recent click. The button then still says "Copy".
+  useEffect(() => void (copiesAtOnce && copy().catch(() => {})), []);
   const rows = text.split("\n").length;
   const shared = { id, ref: field, value: text, readOnly: true, onFocus: ({ target }) => target.select() };
   return html`

@@ -1,6 +1,6 @@
 // Shows a listing as rows or as a grid. Only the visible entries are in the DOM.
 
-import { dateText, sizeText } from "../common/format.js";
+import { dateText, shortDateText, sizeText } from "../common/format.js";
 import { useUpdate } from "../common/hooks.js";
 import { Icon } from "../common/icons.js";
 import { below } from "../common/menu.js";
@@ -19,11 +19,15 @@ const EXTRA_ROWS = 2;
 // Browsers limit the height of an element. Beyond this, one pixel of scrolling moves the entries further.
 const MAX_HEIGHT = 15_000_000;
 
-function Entry({ entry, isGrid, showsFolder }) {
+const Mark = ({ icon, text }) => html`<span class="mark" title=${text}><${Icon} name=${icon} /><span class="invisible">${text}</span></span>`;
+
+function Entry({ entry, isGrid, showsFolder, hasLink }) {
   const name = html`
     <span class="label" title=${entry.path}>
       <bdi class="name">${entry.name}</bdi>
-      ${isPrivate(entry) && html`<${Icon} name="lock" /><span class="invisible">private</span>`}
+      ${entry.is_shared && html`<${Mark} icon="people" text="shared" />`}
+      ${hasLink && html`<${Mark} icon="link" text="has a link" />`}
+      ${isPrivate(entry) && !entry.is_shared && !hasLink && html`<${Mark} icon="lock" text="private" />`}
       ${showsFolder && !isGrid && html`<bdi class="place">${parentOf(entry.path)}</bdi>`}
     </span>
   `;
@@ -35,7 +39,7 @@ function Entry({ entry, isGrid, showsFolder }) {
     ${tick}<${Thumbnail} entry=${entry} />${name}
     <span class="owner">${entry.owner}</span>
     <span class="size">${isFolder(entry) ? "" : sizeText(entry.size)}</span>
-    <time datetime=${entry.mtime} title=${dateText(entry.mtime, true)}>${dateText(entry.mtime)}</time>
+    <time datetime=${entry.mtime} title=${dateText(entry.mtime, true)}>${shortDateText(entry.mtime)}</time>
     ${more}
   `;
 }
@@ -52,12 +56,12 @@ function measure(box, count, isGrid) {
 }
 
 /**
- * A list box of entries. `selection` maps paths to entries.
+ * A list box of entries. `selection` maps paths to entries, and `linked` has the paths with a link of the user.
  * `shortcuts` maps keys to functions, which are called with the selection or else the active entry.
  * `onMenu` is called with entries and a position, and with no entries for the listing itself.
  * `viewed` is the path in the viewer, which becomes the active entry.
  */
-export function Entries({ listing, isGrid, selection, onSelect, onOpen, onMenu, shortcuts, viewed }) {
+export function Entries({ listing, isGrid, linked, selection, onSelect, onOpen, onMenu, shortcuts, viewed }) {
   const box = useRef();
   const update = useUpdate();
   // The path keeps the active entry in place when others are added or removed.
@@ -204,7 +208,7 @@ export function Entries({ listing, isGrid, selection, onSelect, onOpen, onMenu, 
         data-index=${index} onClick=${(event) => onClick(event, entry, index)}
         ...${dragSource(entry, selection)} ...${may("create", entry) && dropTarget(entry.path)}
       >
-        <${Entry} entry=${entry} isGrid=${isGrid} showsFolder=${!listing.isFolder} />
+        <${Entry} entry=${entry} isGrid=${isGrid} showsFolder=${!listing.isFolder} hasLink=${linked.has(entry.path)} />
       </div>
     `);
   }

@@ -2,7 +2,6 @@
 
 import { Icon } from "../common/icons.js";
 import { MenuButton } from "../common/menu.js";
-import { nameOf } from "../common/paths.js";
 import { html, useLayoutEffect, useRef } from "../common/preact.js";
 import { hrefOf, navigate } from "../common/router.js";
 import { notifyError } from "../common/toasts.js";
@@ -31,13 +30,13 @@ export function SearchBox({ listing, folder, query }) {
 }
 
 /** Chooses between a search of everything and a search below a folder. */
-export function SearchScope({ folder, query: { search, here } }) {
+export function SearchScope({ folder, label, query: { search, here } }) {
   const choice = (text, isHere) => html`
     <button class="chip" aria-pressed=${isHere === Boolean(here)} onClick=${() => navigate(hrefOf(folder, { search, here: isHere ? 1 : undefined }), { replace: true })}>
       ${text}
     </button>
   `;
-  return html`${choice("Everywhere", false)}${choice(html`In <bdi>${nameOf(folder)}</bdi>`, true)}`;
+  return html`${choice("Everywhere", false)}${choice(html`In <bdi>${label}</bdi>`, true)}`;
 }
 
 /** Column headings for a wide list, and a menu of orders otherwise. */

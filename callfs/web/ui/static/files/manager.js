@@ -7,6 +7,7 @@ import { html, useLayoutEffect, useMemo, useState } from "../common/preact.js";
 import { hrefOf, navigate } from "../common/router.js";
 import { notifyError } from "../common/toasts.js";
 import { Empty, Tool } from "../common/widgets.js";
+import { useLinkedPaths } from "../sharing/links.js";
 import { UploadInputs } from "../uploads/panel.js";
 import { entryActions, folderActions, pending } from "./actions.js";
 import { Breadcrumbs, trailTo } from "./breadcrumbs.js";
@@ -59,7 +60,7 @@ function DestinationBar({ verb, entries, listing }) {
   }
   return html`
     <div class="bar chosen" role="toolbar" aria-label=${verb}>
-      <strong class="prompt" role="status">Open the destination<span class="wordy">${` for ${operations.labelOf(entries)}`}</span></strong>
+      <strong class="prompt" role="status">Open the destination for <bdi>${operations.labelOf(entries)}</bdi></strong>
       ${may("create", listing.directory) && html`
         <${Tool} icon="newFolder" label="New folder" onClick=${() => operations.newFolder(listing.folder)} />
         <button class="main" onClick=${finish}>${verb} here</button>
@@ -111,6 +112,7 @@ export function FileManager({ me, places, page, folder, query }) {
   const title = steps.at(-1).label;
   useTitle(title);
   const [selection, select] = useSelection(listing);
+  const linked = useLinkedPaths();
   const isGrid = layout.use() === "grid";
   const [isPhone, isNarrow] = [useMedia("(max-width: 44rem)"), useMedia("(max-width: 60rem)")];
   const [showsDetails, setShowsDetails] = useState(false);
@@ -163,7 +165,7 @@ export function FileManager({ me, places, page, folder, query }) {
         </div>
       `}
       <div class="bar" role="toolbar" aria-label="Folder" hidden=${Boolean(destination) || selected.length > 0}>
-        ${query.search && folder !== me.path && html`<${SearchScope} folder=${folder} query=${query} />`}
+        ${query.search && folder !== me.path && html`<${SearchScope} folder=${folder} label=${steps[0].label} query=${query} />`}
         <${Tools} title=${title} actions=${folderActions(context)} visible=${isNarrow && NARROW_FOLDER_ACTIONS} />
       </div>
       <div id="panes">
@@ -171,7 +173,7 @@ export function FileManager({ me, places, page, folder, query }) {
           ${listing.error && html`<p class="problem banner" role="alert">${sentence(listing.error.message)}</p>`}
           <${Columns} listing=${listing} selection=${selection} onSelect=${select} hasHeadings=${!isGrid && !isNarrow} />
           ${isEmpty && html`<div id="no-entries"><${NoEntries} ...${{ listing, me, places }} /></div>`}
-          <${Entries} ...${{ listing, isGrid, selection, shortcuts }} onSelect=${select} onOpen=${open} onMenu=${openMenu} viewed=${query.view} />
+          <${Entries} ...${{ listing, isGrid, linked, selection, shortcuts }} onSelect=${select} onOpen=${open} onMenu=${openMenu} viewed=${query.view} />
           <footer class="hint"><p id="note" role="status">${task?.text ?? summaryOf(listing)}</p><${SystemFiles} listing=${listing} /></footer>
         </div>
         ${showsDetails && html`<${Details} entry=${detailed} onClose=${() => (setShowsDetails(false), focusList())} />`}

@@ -6,7 +6,7 @@ import { countText } from "../common/format.js";
 import { isWithin, join, nameOf, parentOf } from "../common/paths.js";
 import { html } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
-import { subjectText } from "../sharing/access.js";
+import { newReaders } from "../sharing/readers.js";
 import { conflictResolver, keepsReplaced, withFreeName } from "./conflicts.js";
 import { startCopy } from "./copies.js";
 import { isFolder, isPrivate, modeWith } from "./kinds.js";
@@ -23,14 +23,6 @@ async function leavesPrivate(entries, folder) {
   const byParent = new Map(entries.filter((entry) => !isPrivate(entry)).map((entry) => [parentOf(entry.path), entry]));
   for (const entry of byParent.values()) if (await isCopyPrivate(entry, join(folder, entry.name))) return true;
   return false;
-}
-
-/** Return the other users and groups that have a grant on a folder, and whether it is not private. */
-async function readersOf(folder) {
-  const access = await get(urlOf(folder, { links: false }, "grants"));
-  const coversNewFiles = ({ source, allows, is_suspended: isSuspended }) => !source || (source === "policy" && allows === "download" && !isSuspended);
-  const subjects = access.grants.filter((each) => coversNewFiles(each) && !each.blocked_by && each.subject !== `user:${access.user}`).map((each) => each.subject);
-  return { names: [...new Set(subjects)].map(subjectText).join(", "), isOpen: !access.private.length };
 }
 
 /** Return the entry at a path, or undefined if the path is free. One that the user cannot read has no attributes. */
@@ -71,6 +63,7 @@ async function plan(entries, folder, options) {
   return [...steps.values()];
 }
 
+const sharedText = (names) => `The destination is shared with ${names}, so they will be able to read what you put there.`;
 const skippedText = (entries, steps) => (steps.length < entries.length ? ` Skipped ${countText(entries.length - steps.length, "item")}.` : "");
 
 /** Return the file that has just been replaced at a path, if the trash has it. */
@@ -83,11 +76,8 @@ async function lastReplaced(path) {
 export async function move(entries, folder) {
   const movable = entries.filter((entry) => parentOf(entry.path) !== folder);
   if (!movable.length) return notify(`${labelOf(entries)} ${entries.length === 1 ? "is" : "are"} already in this folder.`);
-  if (await leavesPrivate(movable, folder)) {
-    const { names, isOpen } = await readersOf(folder);
-    const warning = `The destination is ${isOpen ? "not private" : `shared with ${names}`}, so other users will be able to read what you move there.`;
-    if ((isOpen || names) && !(await confirm("Move out of a private folder?", warning, "Move"))) return;
-  }
+  const { all } = await newReaders(movable, folder);
+  if (all && !(await confirm(`Share ${labelOf(movable)} by moving?`, sharedText(all), "Move"))) return;
   const steps = await plan(movable, folder, { isMove: true });
   if (!steps) return;
   const hasTrash = steps.some((step) => step.overwrite) && (await keepsReplaced(folder, true));
@@ -114,26 +104,35 @@ async function undoMove(moved) {
   if (returned.length) notify(`Moved ${labelOf(returned)} back.`);
 }
 
-/** Ask whether copies out of a private folder are for the people named. Resolve to undefined if the user cancels. */
-const askToShare = (names) =>
+/** Ask whether copies out of a private folder are for their new readers. Resolve to undefined if the user cancels. */
+const askToShare = ({ all, always }) =>
   showDialog("Share the copy?", (close) => html`
-    <p>The original is in a private folder. The destination is shared with <bdi>${names}</bdi>.</p>
+    <p>The original is in a private folder. The destination is shared with <bdi>${all}</bdi>.</p>
+    ${always && html`<p class="warning">Even a private copy can be read by <bdi>${always}</bdi>.</p>`}
     <div class="buttons">
-      <button onClick=${() => close(false)}>Keep it private</button>
+      <button onClick=${() => close()}>Cancel</button>
+      <button onClick=${() => close(false)}>${always ? "Share only by link" : "Keep it private"}</button>
       <button class="main" onClick=${() => close(true)}>Share it</button>
     </div>
   `);
 
+/** Ask about the users who would gain access through a copy. Resolve to `share`, or to undefined if the user cancels. */
+async function confirmReaders(entries, folder) {
+  const readers = await newReaders(entries, folder);
+  if (!readers.invited) return false;
+  if (await leavesPrivate(entries, folder)) return askToShare(readers);
+  return (await confirm("Share the copy?", sharedText(readers.all), "Copy")) ? false : undefined;
+}
+
 /** Start to copy entries into a folder. The server does the work, and copies.js reports the result. */
 export async function copy(entries, folder) {
   if (entries.every((entry) => isWithin(folder, entry.path))) throw new Error("A folder cannot be copied into itself.");
-  const { names } = await readersOf(folder);
-  const share = names && (await leavesPrivate(entries, folder)) ? await askToShare(names) : false;
+  const share = await confirmReaders(entries, folder);
   if (share === undefined) return;
   const steps = await plan(entries, folder);
   if (!steps) return;
   if (!steps.length) return notify(skippedText(entries, steps).trim());
   const order = steps.map(({ entry, path, overwrite }) => ({ source: entry.path, name: nameOf(path), overwrite }));
-  const note = names && steps.some(({ entry }) => isPrivate(entry)) ? " Copies of private items are private." : "";
+  const note = steps.some(({ entry }) => isPrivate(entry)) ? " Copies of private items are private." : "";
   await startCopy({ directory: folder, entries: order, share }, note + skippedText(entries, steps));
 }

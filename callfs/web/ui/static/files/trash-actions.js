@@ -34,6 +34,7 @@ async function runAll(items, [verb, activity], { isPartial, setStatus }, job) {
       await job(item);
       done.push(item);
     } catch (error) {
+      if (error.name === "AbortError") continue;
       const reason = error.status === 403 ? "No permission" : error.message;
       if (!skipped.has(reason)) skipped.set(reason, []);
       skipped.get(reason).push(item.path);
@@ -52,7 +53,7 @@ async function restoreElsewhere(item, problem, restoreTo) {
   const initial = join(parentOf(item.path), withSuffix(item.name, "restored"));
   const fields = html`<p>Cannot restore it in place: ${problem.message}</p><${Field} label="Restore to" name="path" initial=${initial} required />`;
   const restored = await showForm(`Restore ${item.name}`, fields, { label: "Restore", submit: ({ path }) => restoreTo(path) });
-  if (!restored) throw problem;
+  if (!restored) throw new DOMException("The user canceled.", "AbortError");
   return restored;
 }
 

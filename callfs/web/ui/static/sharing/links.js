@@ -1,18 +1,20 @@
 // Creates, lists and revokes share links.
 
 import { session } from "../account/session.js";
-import { call, urlOf } from "../common/api.js";
+import { call, get, urlOf } from "../common/api.js";
 import { confirm, showDialog } from "../common/dialogs.js";
 import { countText, dateText } from "../common/format.js";
-import { useTitle } from "../common/hooks.js";
+import { useEvent, useLoad, useTitle } from "../common/hooks.js";
 import { usePages } from "../common/pages.js";
 import { html, useState } from "../common/preact.js";
 import { Action, Copyable, Empty, Field, Form, Loaded, Table } from "../common/widgets.js";
+import { modified } from "../files/operations.js";
 import { order } from "../files/preferences.js";
 
 const UNLIMITED = 0;
 // Without write permission, a link has at most this many uses and lasts at most a day.
 const MAX_USES = 10_000;
+const MAX_MARKED_LINKS = 500;
 const DAY = 86_400;
 const LIFETIMES = [[3600, "1 hour"], [DAY, "1 day"], [7 * DAY, "1 week"], [30 * DAY, "30 days"], [365 * DAY, "1 year"]];
 const USES = [[UNLIMITED, "without limit"], [MAX_USES, "10,000 times"], [50, "50 times"], [5, "5 times"], [1, "once"]];
@@ -28,6 +30,16 @@ const SUMMARY = ["Your links", (link) => html`${purposeText(link)}<small>${usesT
 
 const useLinks = (all) => usePages((cursor) => urlOf("", { all, cursor, limit: 1000 }, "links"), "links", [all]);
 
+/** Return the set of paths that the user's links lead to. Of very many links, those that expire first count. */
+export function useLinkedPaths() {
+  const { data, reload } = useLoad(async (signal) => {
+    const { links } = await get(urlOf("", { limit: MAX_MARKED_LINKS }, "links"), signal);
+    return new Set(links.map(({ path }) => path));
+  });
+  useEvent("change", reload, modified);
+  return data ?? new Set();
+}
+
 /** Return the address of a link. A gallery shows a folder in the order in which its owner sees it. */
 function addressOf(url, { type, kind }) {
   if (type !== "directory" || kind !== "download" || order.value === "name") return url;
@@ -36,7 +48,7 @@ function addressOf(url, { type, kind }) {
 
 async function showAddress(link) {
   const { url } = await call("POST", `links/${link.id}/address`);
-  showDialog(`Link to ${link.path}`, () => html`<${Copyable} label="Link address" text=${addressOf(url, link)} />`);
+  showDialog(`Link to ${link.path}`, () => html`<${Copyable} label="Link address" text=${addressOf(url, link)} copiesAtOnce />`);
 }
 
 function LinkTable({ links, columns, onRevoked, empty }) {

@@ -36,7 +36,7 @@ function People({ entry, result }) {
 function Sharing({ entry }) {
   const access = useAccess(entry.path);
   return html`
-    <section><${EntryLinks} entry=${entry} onChanged=${access.reload} /></section>
+    <section><${EntryLinks} entry=${entry} onChanged=${() => (access.reload(), markModified())} /></section>
     <section><${People} entry=${entry} result=${access} /></section>
   `;
 }

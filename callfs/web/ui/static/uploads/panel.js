@@ -2,7 +2,7 @@
 
 import { countText, durationText, numberText, sizeText } from "../common/format.js";
 import { Store, useEvent } from "../common/hooks.js";
-import { html, useRef, useState } from "../common/preact.js";
+import { html, useEffect, useRef, useState } from "../common/preact.js";
 import { notifyError } from "../common/toasts.js";
 import { ReplaceWarning } from "../files/conflicts.js";
 import { filesOf, Uploads } from "./queue.js";
@@ -10,6 +10,7 @@ import { discard, matches, unfinished } from "./sending.js";
 
 const MAX_SHOWN_PROBLEMS = 20;
 const MAX_SHOWN_CONFLICTS = 3;
+const FINISHED_VISIBLE_MS = 20_000;
 const progress = new Store();
 const update = () => progress.set();
 
@@ -80,7 +81,7 @@ const Interrupted = ({ saved }) => html`
 `;
 
 const Conflicts = ({ conflicts }) => html`
-  <li>
+  <div class="conflicts">
     <p>${conflicts.length === 1 ? `${conflicts[0].path} already exists.` : `${countText(conflicts.length, "file")} already exist.`}</p>
     ${conflicts.length > 1 && conflicts.slice(0, MAX_SHOWN_CONFLICTS).map(({ path }) => html`<small class="hint">${path}</small>`)}
     ${conflicts.length > MAX_SHOWN_CONFLICTS && html`<small class="hint">and ${numberText(conflicts.length - MAX_SHOWN_CONFLICTS)} more</small>`}
@@ -88,7 +89,7 @@ const Conflicts = ({ conflicts }) => html`
     <button class="main" onClick=${() => uploads.resolveConflicts({ keepsBoth: true })}>Keep both</button>
     <button class="danger" onClick=${() => uploads.resolveConflicts({ replace: true })}>Replace</button>
     <button onClick=${() => uploads.skipConflicts()}>Skip</button>
-  </li>
+  </div>
 `;
 
 function stateOf({ busy, paused, offline, total, failed, conflicts, skipped }) {
@@ -110,6 +111,11 @@ export function UploadPanel() {
   const [isDismissed, setDismissed] = useState(false);
   const { busy, paused, total, sent, conflicts, failed } = uploads;
   const interrupted = busy || isDismissed ? [] : unfinished();
+  const isAllStored = !busy && total.files > 0 && uploads.stored.files === total.files;
+  useEffect(() => {
+    const timer = isAllStored && setTimeout(() => uploads.busy || uploads.cancel(), FINISHED_VISIBLE_MS);
+    return () => clearTimeout(timer);
+  }, [isAllStored]);
   if (!total.files && !interrupted.length) return null;
   function close() {
     setDismissed(!busy);
@@ -127,8 +133,8 @@ export function UploadPanel() {
         <progress max="1" value=${busy ? sent / Math.max(total.bytes, 1) : uploads.stored.files / total.files} aria-label="All uploads" />
         <p class="hint">${detailOf(uploads)}</p>
       `}
+      ${!busy && conflicts.length > 0 && html`<${Conflicts} conflicts=${conflicts} />`}
       <ul>
-        ${!busy && conflicts.length > 0 && html`<${Conflicts} conflicts=${conflicts} />`}
         ${failed.slice(-MAX_SHOWN_PROBLEMS).map(({ path, error }) => html`<li class="problem">${path}: ${error.message}</li>`)}
         ${interrupted.map((saved) => html`<${Interrupted} key=${saved.url} saved=${saved} />`)}
       </ul>
