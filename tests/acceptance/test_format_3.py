@@ -34,6 +34,8 @@ from tests.support.waiting import eventually
 
 STORES = ("sqlite", "raft", "postgres", "redis")
 SETTINGS = {"limits": ROOMY_LIMITS | {"max_retention": "36500d"}, "erasure": {"enabled": True}}
+FALSE_ALARM = "survive 1 needs 2 zones and the cluster has 1; the target is 0 until you add nodes"
+"""The release gave this warning on every single node, although nobody had chosen the policy."""
 
 
 def run(*arguments):
@@ -155,7 +157,7 @@ def differences(before, now, where=""):
     elif isinstance(before, list) and isinstance(now, list) and len(before) == len(now):
         for index, pair in enumerate(zip(before, now, strict=True)):
             yield from differences(*pair, f"{where}[{index}]")
-    elif before != now:
+    elif before != now and (before, now) != ([FALSE_ALARM], []):
         yield f"{where}: was {before!r}, is {now!r}"
 
 

@@ -141,8 +141,7 @@ def test_password(page, node, admin):
         page.keyboard.press("Enter")
         page.wait_for_selector(f"text={result}")
     page.click("#files")
-    page.click("#trail >> text=Files")
-    entry(page, "home").wait_for()
+    page.wait_for_selector("text=This folder is empty")
     session = page.evaluate("sessionStorage['callfs-key']")
     page.click("#sign-out")
     page.wait_for_selector("#sign-in")
@@ -310,7 +309,7 @@ def test_limited_key(page, node, admin):
     page.goto(node.origin)
     enter_key(page, key.key)
     entry(page, "a.txt").wait_for()
-    assert page.locator("#menu a").all_inner_texts() == ["Files", "Shared", "Links", "carol"]
+    assert page.locator("#menu a").all_inner_texts() == ["Files", "Recent", "Shared", "Links", "carol"]
     page.click("#account")
     page.wait_for_selector("text=limited to read in /reports")
     page.wait_for_selector("text=no limit")

@@ -14,14 +14,22 @@ TOP = "document.getElementById('list').scrollTop"
 
 
 @pytest.fixture
-def member(blank, daemon, admin, alice, home):
+def node(start_daemon):
+    """A node without the public folders of other tests, which are shared with everybody."""
+    return start_daemon(secure=True)
+
+
+@pytest.fixture
+def member(blank, node):
     """The first screen of a new, restricted user, with whom alice shares one folder."""
-    name = f"member-{home[-8:]}"
-    key = admin.add_user(name, restricted=True).key
-    alice.stored(f"{home}/Family/2024/Re\u0301sume\u0301 final.txt", b"text")
-    alice.stored(f"{home}/resume of alice.txt")
-    alice.request("PATCH", f"/v1/grants{home}/Family", json.dumps({"grants": {f"user:{name}": "write"}}).encode())
-    sign_in(blank, daemon.origin, key)
+    alice = node.client("alice")
+    key = (
+        node.client("carol").request("POST", "/v1/users", b'{"user": "dana", "is_restricted": true}').json()["key"]
+    )
+    alice.stored("/box/Family/2024/Re\u0301sume\u0301 final.txt", b"text")
+    alice.stored("/box/resume of alice.txt")
+    assert alice.request("PATCH", "/v1/grants/box/Family", b'{"grants": {"user:dana": "write"}}').status == 200
+    sign_in(blank, node.origin, key)
     blank.wait_for_selector("text=This folder is empty")
     return blank
 
@@ -55,10 +63,10 @@ def test_one_search_covers_everything_that_is_readable(member):
         expect(member.get_by_role("option")).to_have_count(count)
 
 
-def test_recent_files(member, alice, home):
+def test_recent_files(member, node):
     member.click("#recent")
     shows(member, "Re\u0301sume\u0301 final.txt")
-    alice.stored(f"{home}/Family/z.png", picture())
+    node.client("alice").stored("/box/Family/z.png", picture())
     shows(member, "z.png", "Re\u0301sume\u0301 final.txt")
     assert_accessible(member)
     entry(member, "z.png").click()
@@ -79,6 +87,7 @@ def test_the_view_the_order_and_the_position_are_remembered(page, alice, home):
     shows(page, "b", "a")
     for step in (page.go_back, page.reload):
         step()
+        page.wait_for_selector("text=60 items")
         wait_for(page, lambda: page.evaluate(TOP) == 1800)
         expect(entry(page, "17")).to_be_in_viewport()
     button(page, "Grid view").click()

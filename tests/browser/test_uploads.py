@@ -101,7 +101,8 @@ def test_a_large_upload_gives_up_and_can_be_retried(page, alice, home, tmp_path,
     (tmp_path / "film").write_bytes(bytes(8_000_001))
     use_small_chunks(page)
     page.reload()
-    page.evaluate("() => { const wait = setTimeout; setTimeout = (call, delay) => wait(call, delay / 100); }")
+    # Shorten the delays between attempts, but not the time for which the result stays visible.
+    page.evaluate("() => { const wait = setTimeout; setTimeout = (f, ms) => wait(f, ms > 15000 ? ms : ms / 100); }")
     refusal = {"status": status, "json": {"code": code, "message": "it is in use"}}
     page.route("**/v1/uploads/*", lambda route: route.fulfill(**refusal))
     page.set_input_files("#pick-files", str(tmp_path / "film"))

@@ -72,6 +72,7 @@ class TestTakingDown(SynchronousTestCase):
             transfers=SimpleNamespace(stop=self.step("transfers"), abort=self.step("transfers cut")),
             filesystem=SimpleNamespace(
                 changes=SimpleNamespace(stop=self.step("feed")),
+                copies=SimpleNamespace(stop=self.step("copies")),
                 wait_for_background_tasks=uploads,
                 uploads=SimpleNamespace(stop=self.step("unfinished uploads")),
             ),
@@ -98,7 +99,7 @@ class TestTakingDown(SynchronousTestCase):
         """Everything ends in the order of who needs whom, nothing is cut, and no timer stays."""
         self.successResultOf(self.begin())
         listeners = ("processes", "site", "webhooks", "feed", "transfers", "metrics site")
-        before = (*listeners, "thumbnails", "settled", "unfinished uploads")
+        before = (*listeners, "thumbnails", "copies", "settled", "unfinished uploads")
         care = ("presence", "scrubber", "reconciler", "janitor")
         assert tuple(self.done) == (*before, *care, "localfs", "s3", "peers", "locks", "store", "unlock", "pools")
         assert self.clock.getDelayedCalls() == []

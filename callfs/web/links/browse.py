@@ -16,7 +16,6 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from callfs import paths
 from callfs.errors import FileNotFound, NotFound, PermissionDenied
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.links.shared import SharedLinks
 from callfs.fs.types import FoundLink
 from callfs.model import Inode, InodeType, LinkKind
 from callfs.telemetry.metrics import Metrics
@@ -51,6 +50,8 @@ PATTERN = "/download/{token}/{path}"
 
 ListEntries = Callable[[str, int], Awaitable[list[Inode]]]
 """A function that returns a number of entries whose names follow a name."""
+SortEntries = Callable[[Callable[[list[Inode]], list[Inode]], list[Inode]], Awaitable[list[Inode]]]
+"""A function that runs a sort off the reactor."""
 
 _OFFSET = Parameter(
     "offset",
@@ -168,7 +169,10 @@ class BrowseResource:
             list_entries = partial(self._links.list_entries, found, chain)
             if wants_page(request):
                 return pages.directory_page(
-                    request, found, await read_batch(request, self._links, list_entries), self._has_thumbnails
+                    request,
+                    found,
+                    await read_batch(request, self._links.sort_entries, list_entries),
+                    self._has_thumbnails,
                 )
             return await listing_response(request, list_entries)
         if wants_page(request) and not inode.is_directory:
@@ -184,13 +188,11 @@ async def listing_response(request: Request, list_entries: ListEntries) -> Respo
     return json_response(request, listing, headers={"Vary": "Accept", **NO_STORE})
 
 
-async def read_batch(request: Request, links: SharedLinks, list_entries: ListEntries) -> gallery.Batch:
+async def read_batch(request: Request, sort: SortEntries, list_entries: ListEntries) -> gallery.Batch:
     """Return the sorted entries for a page for browsers. A very large directory is sorted in parts."""
     ordering, offset, limit = ordering_of(request), _OFFSET.of(request), _limit_of(request)
     entries, cursor = await _read_entries(request, list_entries, MAX_LIMIT)
-    shown = await links.sort_entries(
-        ordering.sorted, [each for each in entries if not gallery.is_system_file(each)]
-    )
+    shown = await sort(ordering.sorted, [each for each in entries if not gallery.is_system_file(each)])
     return gallery.Batch(shown, CURSOR.of(request), cursor, offset, limit)
 
 

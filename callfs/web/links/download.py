@@ -118,7 +118,9 @@ class DownloadResource:
             return await self._transfers.send(request, found, found.inode)
         if found.inode.is_directory:
             chain = await self._links.locate(found, paths.ROOT)
-            batch = await read_batch(request, self._links, partial(self._links.list_entries, found, chain))
+            batch = await read_batch(
+                request, self._links.sort_entries, partial(self._links.list_entries, found, chain)
+            )
             return pages.directory_page(request, found, batch, self._has_thumbnails)
         return pages.file_page(request, found, found.inode, self._has_thumbnails)
 

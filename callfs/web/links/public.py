@@ -123,7 +123,7 @@ class PublicResource:
 
         if not wants_page(request):
             return await listing_response(request, readable_entries)
-        batch = await read_batch(request, self._filesystem.links, readable_entries)
+        batch = await read_batch(request, self._filesystem.links.sort_entries, readable_entries)
         return html_response(gallery.directory_page(self._presentation(request), self._trail(chain), batch))
 
     def _presentation(self, request: Request) -> gallery.Presentation:

@@ -102,9 +102,8 @@ class TestDescription(RouteCase):
                 operation = described["paths"][row.pattern][method.lower()]
                 is_public = row.access is Access.PUBLIC
                 assert (operation.get("security") == []) is is_public
-                assert ("401" in operation["responses"]) is (
-                    not is_public or operation["operationId"] in ("login", "finishOidc")
-                )
+                sign_ins = ("login", "finishOidc", "checkInvitation", "acceptInvitation")
+                assert ("401" in operation["responses"]) is (not is_public or operation["operationId"] in sign_ins)
 
     async def test_the_real_answers_fit_the_schemas(self) -> None:
         """What the routes return is what the description promises."""
