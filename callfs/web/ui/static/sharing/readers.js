@@ -33,11 +33,12 @@ const namesOf = (readers) => [...new Set(readers.map(({ text }) => text))].join(
 export async function newReaders(entries, folder) {
   const there = await readersOf(folder);
   const gained = new Set();
-  for (const parent of new Set(entries.map(({ path }) => parentOf(path)))) {
+  const parentsOf = (some) => new Set(some.map(({ path }) => parentOf(path)));
+  const withReadable = parentsOf(entries.filter((entry) => !isPrivate(entry)));
+  for (const parent of there.size ? parentsOf(entries) : []) {
     // The user may have a grant on an entry, but not on its parent.
     const here = await readersOf(parent).catch((error) => ([403, 404].includes(error.status) ? new Map() : Promise.reject(error)));
-    const hasReadable = entries.some((entry) => parentOf(entry.path) === parent && !isPrivate(entry));
-    for (const [id, reader] of there) if (!here.has(id) && (hasReadable || reader.seesPrivate)) gained.add(reader);
+    for (const [id, reader] of there) if (!here.has(id) && (withReadable.has(parent) || reader.seesPrivate)) gained.add(reader);
   }
   const readers = [...gained];
   return {
