@@ -37,7 +37,7 @@ def test_only_administrators_get_the_console(blank, daemon, carol, is_limited_ad
         key = carol.request("POST", "/v1/keys", b'{"level": "write"}').json()["key"]
     sign_in(blank, daemon.origin, key, "admin/users")
     expect(blank.get_by_role("heading", name="Page not found")).to_be_visible()
-    expect(blank.get_by_role("link", name="Admin")).to_have_count(0)
+    expect(blank.get_by_role("link", name="Admin", exact=True)).to_have_count(0)
     for route in ("status", "nodes", "policies", "accounts", "groups", "webhooks", "user-usage", "links?all=true"):
         response = blank.request.get(f"{daemon.origin}/v1/{route}", headers={"Authorization": f"Bearer {key}"})
         assert response.status == 403, route
@@ -45,7 +45,7 @@ def test_only_administrators_get_the_console(blank, daemon, carol, is_limited_ad
 
 def test_navigation_by_keyboard(blank, daemon):
     sign_in(blank, daemon.origin, daemon.keys["carol"])
-    blank.get_by_role("link", name="Admin").press("Enter")
+    blank.get_by_role("link", name="Admin", exact=True).press("Enter")
     expect(tab(blank, "Health")).to_have_attribute("aria-current", "page")
     tab(blank, "Health").focus()
     for name in ("Users", "Groups", "Policies", "Webhooks", "Links", "Nodes"):

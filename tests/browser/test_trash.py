@@ -210,7 +210,7 @@ def test_restore_one_file_of_a_deleted_folder(page, alice, home):
     open_trash(page, home)
     expect(names(page)).to_have_text(["box"])
     for name in ("box", "inner"):
-        page.get_by_role("link", name=name).click()
+        page.locator("main").get_by_role("link", name=name).click()
     button(row(page, "a.txt"), "Restore").click()
     expect(names(page)).to_have_text(["b.txt"])
     assert alice.names(f"{home}/box/inner") == ["a.txt"]

@@ -167,7 +167,7 @@ def test_markdown_headings_and_front_matter(page, alice, home):
     expect(page.locator("article h2")).to_have_count(2)
     page.get_by_role("link", name="Here", exact=True).click()
     expect(page.locator("article h2").last).to_be_in_viewport()
-    page.get_by_role("link", name="There").click()
+    page.get_by_role("link", name="There", exact=True).click()
     expect(page.locator("article h1")).to_be_in_viewport()
 
 

@@ -12,6 +12,7 @@ import { isFolder } from "./kinds.js";
 import { labelOf, markModified, running } from "./operations.js";
 
 const MAX_NAMES = 5;
+const STATUS_INTERVAL_MS = 1000;
 const NOT_LOADED = "More items were not loaded yet, and are still in the trash.";
 
 const depthOf = (item) => item.path.split("/").length;
@@ -28,8 +29,13 @@ async function runAll(items, [verb, activity], { isPartial, setStatus }, job) {
   const skipped = new Map();
   const task = { text: `${activity} ${labelOf(items)}…` };
   running.set([...running.value, task]);
+  let reportedAt = -Infinity;
   for (const [index, item] of items.entries()) {
-    setStatus(`${activity} ${numberText(index + 1)} of ${numberText(items.length)}…`);
+    // Each report renders the whole list again, which takes longer than a request.
+    if (performance.now() - reportedAt > STATUS_INTERVAL_MS) {
+      setStatus(`${activity} ${numberText(index + 1)} of ${numberText(items.length)}…`);
+      reportedAt = performance.now();
+    }
     try {
       await job(item);
       done.push(item);
