@@ -246,6 +246,7 @@ def test_an_administrators_session_cannot_reset_its_own_factor(node, admin):
     assert call(node, "PATCH", "users/wanda", node.keys["carol"], is_admin=True).status == 200
     key = enable_factor(node, key)[1].json()["session"]["key"]
     assert call(node, "DELETE", "users/wanda/second-factor", key).status == 409
+    assert call(node, "DELETE", "users/bob/second-factor", key).status == 204
 
 
 def test_the_root_user_has_no_second_factor(start_daemon):

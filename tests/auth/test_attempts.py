@@ -326,6 +326,18 @@ class TestSessions(SignInCase):
             await self.advance(2)
             await ending
 
+    async def test_neither_does_a_key_that_was_rotated_or_whose_user_was_disabled(self):
+        rotate = partial(self.other.accounts.keys.rotate, "dora", True)
+        disable = partial(self.other.accounts.change, "dora", partial(replace, is_disabled=True))
+        for end in (rotate, disable):
+            caller = await self.filesystem.users.resolve("dora", (await self.dora()).keys[0])
+            ending = started(end())
+            await self.idle()
+            with pytest.raises(AuthenticationFailed):
+                await self.accounts.change("dora", partial(replace, password=None), caller)
+            await self.advance(2)
+            await ending
+
     async def test_ending_the_others_spares_only_a_valid_session(self):
         own, other = await self.login(), await self.login()
         principal = await self.sign_in(other.token)

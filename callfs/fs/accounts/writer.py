@@ -128,15 +128,12 @@ async def guard_caller(context: FileContext, caller: Principal | None) -> Sequen
     """
     if caller is None or caller.key_id is None:
         return ()
-    known = await context.users.credential(caller.key_id)
     stored = await (SESSIONS if is_session(caller.key_id) else KEYS).read(context.metadata, caller.key_id)
     user = await context.users.record(caller.user)
     if (
-        known is None
-        or stored is None
+        stored is None
         or user is None
         or user.is_disabled
-        or stored.value.digests != known.key.digests
         or (is_session(caller.key_id) and stored.value.session_epoch != user.session_epoch)
     ):
         raise AuthenticationFailed("the credentials are no longer valid")
