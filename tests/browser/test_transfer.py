@@ -63,6 +63,15 @@ def test_a_move_over_a_private_file_stays_private(page, alice, bob, home, before
     assert (bob.content(f"{home}/from/a.txt"), bob.get(f"{home}/a.txt").status) == (b"new", 403)
 
 
+def test_replace_warns_about_a_link_to_the_file(page, admin, home, before):
+    admin.share(f"{home}/a.txt")
+    transfer(page, "Copy", "a.txt", "b.txt")
+    expect(dialog(page)).to_contain_text("There is a link to the existing file")
+    answer(page, "a.txt", "Skip")
+    expect(dialog(page)).to_contain_text("b.txt already exists")
+    expect(dialog(page)).not_to_contain_text("will show the new content")
+
+
 def test_one_answer_for_all_conflicts(page, admin, home, before):
     transfer(page, "Copy", "a.txt", "b.txt")
     dialog(page).get_by_label("Do this for all conflicts").check()

@@ -8,7 +8,7 @@ import { html, useRef } from "../common/preact.js";
 import { Check } from "../common/widgets.js";
 
 export const MAX_NUMBER = 1000;
-const MAX_POLICY_QUERIES = 20;
+const MAX_QUERIES = 20;
 
 /** Return a path with a number in its name: "/a.txt" becomes "/a (2).txt". */
 export const numbered = (path, number, isFolder = false) =>
@@ -31,11 +31,29 @@ export async function keepsReplaced(folder, isMove, signal) {
   return keep.value > 0 && (isMove || overwrites.value);
 }
 
-/** Says what becomes of the files at `paths` if they are replaced. It warns until it knows better. */
-export function ReplaceWarning({ paths, isMove }) {
+async function hasOwnLink(path, signal) {
+  const { links } = await get(urlOf(path, {}, "grants"), signal);
+  return links.some((link) => link.path === path);
+}
+
+function LinkWarning({ paths }) {
+  const { data: linked } = useLoad(
+    (signal) => paths.length <= MAX_QUERIES && Promise.all(paths.map((path) => hasOwnLink(path, signal))),
+    [paths.join("\n")],
+  );
+  if (linked && !linked.some(Boolean)) return null;
+  return html`<p class="warning">${linked ? "There is a link to the existing file. It" : "Any link to a replaced file"} will show the new content, even if that is private.</p>`;
+}
+
+/** Says what becomes of the files at `paths` and their links if they are replaced. It warns until it knows better. */
+export const ReplaceWarning = ({ paths, isMove }) => html`
+  <${VersionWarning} paths=${paths} isMove=${isMove} />${!isMove && html`<${LinkWarning} paths=${paths} />`}
+`;
+
+function VersionWarning({ paths, isMove }) {
   const folders = [...new Set(paths.map(parentOf))];
   const { data: kept } = useLoad(
-    (signal) => folders.length <= MAX_POLICY_QUERIES && Promise.all(folders.map((folder) => keepsReplaced(folder, isMove, signal))),
+    (signal) => folders.length <= MAX_QUERIES && Promise.all(folders.map((folder) => keepsReplaced(folder, isMove, signal))),
     [folders.join("\n")],
   );
   if (kept && kept.every(Boolean)) return html`<p class="hint">Replace keeps the old ${isMove ? "file in the trash" : "content as a version"}.</p>`;
