@@ -157,6 +157,35 @@ class Signal:
             self._waiters.remove(waiter)
 
 
+async def uninterrupted(work: Coroutine[Deferred[Any], Any, T]) -> T:
+    """
+    Run a coroutine to its end, and raise a cancellation only then.
+
+    Unlike with :func:`shielded`, the caller's cleanup cannot overtake the work.
+    """
+    outcomes: list[T | Failure] = []
+    ended, cancellation = Signal(), None
+
+    def on_done(outcome: T | Failure) -> None:
+        outcomes.append(outcome)
+        ended.fire()
+
+    Task(work, on_done)
+    while not outcomes:
+        try:
+            await ended.wait()
+        except CancelledError as error:
+            cancellation = error
+    (outcome,) = outcomes
+    if cancellation is not None:
+        if isinstance(outcome, Failure):
+            _log_unattended(outcome)
+        raise cancellation
+    if isinstance(outcome, Failure):
+        outcome.raiseException()
+    return outcome
+
+
 def with_timeout(
     deferred: Deferred[T], seconds: float, clock: IReactorTime, error: Callable[[], Exception]
 ) -> Deferred[T]:

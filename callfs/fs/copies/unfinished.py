@@ -14,7 +14,7 @@ from callfs.fs import namespace
 from callfs.fs.context import FileContext
 from callfs.metadata.commands import AttributeChanges, NoteCopy
 from callfs.model import Preconditions, Principal
-from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.deferreds import returns_deferred, uninterrupted
 from callfs.storage.context import microseconds
 
 LEASE_SECONDS = 600.0
@@ -87,16 +87,17 @@ class UnfinishedCopies:
         context = self._context
         inode_id = context.new_inode_id()
         directory = CopyDirectory(context, paths.join(parent, _PREFIX + context.token_bytes(8).hex()), inode_id)
-        await directory.record_lease(context.now() + microseconds(LEASE_SECONDS))
         renewal = LoopingCall(directory.renew)
         renewal.clock = context.clock
         ended = renewal.start(RENEWAL_INTERVAL_SECONDS, now=False)
-        try:
+
+        async def create() -> None:
+            await directory.record_lease(context.now() + microseconds(LEASE_SECONDS))
             await namespace.create_directory(context, principal, directory.path, preconditions, inode_id)
             private = AttributeChanges(mode=_PRIVATE_MODE)
             await namespace.set_attributes(context, principal, directory.path, private, preconditions)
-            yield directory
-        finally:
+
+        async def remove() -> None:
             renewal.stop()
             await ended
             # If the removal fails, the lease stays recorded and the janitor cleans up later.
@@ -109,3 +110,10 @@ class UnfinishedCopies:
                     with suppress(FileNotFound):
                         await namespace.remove(context, principal, path, True, False, tokens, is_scratch=True)
                 await directory.record_lease(0)
+
+        try:
+            # A canceled command is still applied, which must not happen after the removal.
+            await uninterrupted(create())
+            yield directory
+        finally:
+            await uninterrupted(remove())

@@ -7,6 +7,7 @@ from twisted.trial.unittest import TestCase
 from callfs.errors import OutcomeUnknown, PeerUnavailable, QuotaExceeded
 from callfs.fs.copies import background
 from callfs.fs.grants import change_grants
+from callfs.jobs.maintenance.janitor import copy_leases
 from callfs.model import Level, Principal
 from tests.support.engine import ADMIN, ALICE, BOB
 from tests.support.routes import RouteCase
@@ -202,6 +203,30 @@ class TestCopies(RouteCase):
         self.filesystem.copies.stop()
         self.store.steps.release("CreateFile")
         assert ((await self.result())["state"], await self.tree()) == ("interrupted", {})
+
+    async def stopped_at(self, step):
+        """Shut down while a directory copy is at a step, and return the paths that it leaves."""
+        self.store.steps.hold(step)
+        arrival = self.store.steps.arrival(step)
+        await self.start("/from/box")
+        await arrival
+        await self.idle()
+        self.filesystem.copies.stop()
+        await self.idle()
+        self.store.steps.release(step)
+        assert (await self.result())["state"] == "interrupted"
+        assert await copy_leases(self.store) == {}
+        return [each.path for each in (await self.filesystem.session(ALICE).list_page("/to")).entries]
+
+    async def test_shutdown_while_the_lease_is_recorded(self):
+        assert await self.stopped_at("applied NoteCopy") == []
+
+    async def test_shutdown_while_the_temporary_directory_is_created(self):
+        assert await self.stopped_at("CreateDirectory") == []
+
+    async def test_shutdown_while_the_temporary_directory_is_removed(self):
+        self.store.steps.fail("Move", PeerUnavailable("no answer"))
+        assert await self.stopped_at("Remove") == []
 
     async def test_a_copy_whose_process_is_silent_counts_as_interrupted(self):
         await self.held("/from/box")
