@@ -2,6 +2,8 @@
 
 from unittest import mock
 
+from twisted.internet.defer import CancelledError
+
 from callfs.errors import Conflict, FileAlreadyExists, FileNotFound, PermissionDenied, PreconditionFailed
 from callfs.fs import namespace
 from callfs.metadata.buckets.versions import SetVersioning
@@ -9,7 +11,7 @@ from callfs.metadata.commands import AttributeChanges
 from callfs.model import NO_PRECONDITIONS, Level
 from tests.fs.test_history import CARL
 from tests.fs.test_history_identity import DORA, IdentityCase
-from tests.support.engine import ADMIN, ALICE
+from tests.support.engine import ADMIN, ALICE, started
 
 
 class RestoringCase(IdentityCase):
@@ -18,6 +20,27 @@ class RestoringCase(IdentityCase):
 
     async def entries(self, top):
         return {each.path: (each.owner, each.mode) for each in await self.store.walk(top)}
+
+    async def disconnect_after(self, command, restore):
+        self.store.steps.hold(f"applied {command}")
+        arrival, running = self.store.steps.arrival(f"applied {command}"), started(restore)
+        await arrival
+        running.cancel()
+        self.store.steps.release(f"applied {command}")
+        await self.refused(CancelledError, running)
+        await self.filesystem.wait_for_background_tasks()
+
+
+class TestMerges(RestoringCase):
+    async def test_a_disconnect_leaves_no_temporary_directory(self):
+        for name in "fg":
+            await self.put(f"/top/d/{name}")
+        before = await self.entries("/top")
+        await self.remove("/top/d/f")
+        await self.remove("/top/d")
+        await self.history.restore(ALICE, "/top/d/f")
+        await self.disconnect_after("Restore", self.history.restore(ALICE, "/top/d"))
+        assert await self.entries("/top") == before
 
 
 class TestCopies(RestoringCase):
@@ -61,6 +84,12 @@ class TestCopies(RestoringCase):
             b"1",
             [b"replaced"],
         )
+
+    async def test_a_disconnect_leaves_no_temporary_file(self):
+        await self.put("/other/f", b"replaced", principal=DORA)
+        restore = self.history.restore(DORA, "/team/f", destination="/other/f", overwrite=True)
+        await self.disconnect_after("CreateFile", restore)
+        assert (list(await self.entries("/other")), await self.content("/other/f", DORA)) == (["/other/f"], b"1")
 
     async def test_a_failed_replacement_leaves_no_copy(self):
         await self.put("/other/f", b"shared", principal=CARL)

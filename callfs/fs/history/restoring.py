@@ -60,7 +60,7 @@ class Restoring:
             if item.inode.is_directory and live[-1].path == item.path and _is_stand_in(live[-1]):
                 check_private_ancestors(item.path, item.place, live)
                 if versioning_of(live) is None:
-                    return await self._merge(item, live[-1])
+                    return await self._context.background.run(self._merge(item, live[-1]))
                 return await self._restore_files(item, overwrite)
         try:
             return await self._apply(item, destination, overwrite)
@@ -186,7 +186,7 @@ class Restoring:
         if not overwrite or live[-1].path != destination:
             top = await self._copy_entry(item, destination)
         elif versioning_of(live) is None:
-            top = await self._replace(item, destination)
+            top = await self._context.background.run(self._replace(item, destination))
         else:  # nothing can be moved there, and a write would keep the file's readers and links
             raise FileAlreadyExists(
                 f"a copy from the history cannot replace {destination} in a versioned bucket; delete it first",
