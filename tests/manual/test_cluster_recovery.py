@@ -35,7 +35,7 @@ def test_recovery(new_machine):
     assert first.client().put("/file", content, "erasure=true").status == 201
     first.run("install -d -o callfs /backup")
     first.run(block("backup", "--cluster"))
-    (backup,) = first.path("/backup").iterdir()
+    (backup,) = first.path("/backup").glob("*Z")
     for machine in machines:
         lose(machine, "*")
         shutil.copytree(backup, machine.path("/backup/2026-12-25T220608Z"))
