@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from callfs.auth.authenticator import ANONYMOUS
 from callfs.errors import BadRequest, CallFSError, MethodNotAllowed, NotFound
+from callfs.fs.accounts.writer import CALLER
 from callfs.model import Principal
 from callfs.web import write_options
 from callfs.web.application import Match, is_served_before_ready
@@ -132,6 +133,7 @@ class RestFrontEnd(FrontEnd):
                 pass  # raised again after authentication
         principal = ANONYMOUS if is_public else await self.authenticate(incoming, entry.access)
         incoming.user = principal.user
+        CALLER.set(principal)
         if not (incoming.body.complete or is_public):
             incoming.body.sender = Sender(principal, partial(self.authenticate, incoming, entry.access))
         request = incoming.request(principal, target or route.target())

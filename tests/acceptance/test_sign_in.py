@@ -8,6 +8,7 @@ import signal
 import sys
 import time
 from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import datetime
 
@@ -239,6 +240,18 @@ def test_the_provider_signs_in_without_the_code(node, provider, admin):
     enable_factor(node, session_of(node, admin, "vera")["key"])
     admin.set_identity("vera", "v")
     assert through(provider, node, sub="v").status == 201
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_an_administrator_cannot_undo_their_demotion(start_daemon, workers):
+    node = start_daemon({"server": {"workers": workers}})
+    key = call(node, "POST", "users", node.keys["carol"], user="ada", is_admin=True).json()["key"]
+    with ThreadPoolExecutor(1) as pool:
+        assert call(node, "GET", "users", key).status == 200
+        demotion = pool.submit(call, node, "PATCH", "users/ada", node.keys["carol"], is_admin=False)
+        eventually(lambda: not call(node, "GET", "users/ada", node.keys["carol"]).json()["is_admin"])
+        assert call(node, "PATCH", "users/ada", key, is_admin=True).status == 403
+    assert (demotion.result().status, call(node, "GET", "users", key).status) == (200, 403)
 
 
 def test_an_administrators_session_cannot_reset_its_own_factor(node, admin):

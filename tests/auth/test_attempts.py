@@ -20,6 +20,7 @@ from callfs.errors import (
     CodeRequired,
     Conflict,
     NotFound,
+    PermissionDenied,
     RateLimited,
     ServiceUnavailable,
 )
@@ -27,10 +28,10 @@ from callfs.fs.accounts import codes
 from callfs.fs.accounts.invitations import INVITATION_SECONDS
 from callfs.fs.accounts.keys import SESSION_SECONDS, NewKey, SessionTerms
 from callfs.fs.accounts.second_factors import FIRST_DELAY_SECONDS, FREE_FAILURES, MAX_DELAY_SECONDS
+from callfs.fs.accounts.writer import CALLER
 from callfs.metadata.accounts import USERS
 from callfs.metadata.export_format import TableRecord, feature_of
 from callfs.metadata.features import Feature
-from callfs.model import Principal
 from callfs.offline.keys import NO_KEYS
 from callfs.offline.saved_secrets import secret_problems
 from callfs.telemetry.metrics import Metrics
@@ -40,7 +41,6 @@ from tests.support.engine import outcome, started
 
 PASSWORD = "her password"
 SECRET = "JBSWY3DPEHPK3PXPJBSWY3DPEHPK3PXP"
-DORA = Principal("dora")
 TERMS = SessionTerms("192.0.2.1", "Firefox on Linux")
 
 
@@ -73,7 +73,7 @@ class SignInCase(AccountCase):
 
     async def enable(self):
         """Enable dora's second factor, wait until its code has expired, and return the recovery codes."""
-        _, recovery_codes = await self.done(self.factors.enable(DORA, await self.dora(), SECRET, self.code()))
+        _, recovery_codes = await self.done(self.factors.enable("dora", await self.dora(), SECRET, self.code()))
         await self.advance(90)
         return recovery_codes
 
@@ -112,22 +112,22 @@ class SignInCase(AccountCase):
 class TestSecondFactor(SignInCase):
     async def test_it_is_enabled_only_by_a_correct_code(self):
         session, verified = await self.login(), await self.dora()
-        await self.refused(BadRequest, self.factors.enable(DORA, verified, SECRET, self.code(5)))
+        await self.refused(BadRequest, self.factors.enable("dora", verified, SECRET, self.code(5)))
         assert await self.login()
-        await self.done(self.factors.enable(DORA, verified, SECRET, self.code()))
+        await self.done(self.factors.enable("dora", verified, SECRET, self.code()))
         assert not await self.is_accepted(session.token)
         await self.refused(CodeRequired, self.login())
-        await self.refused(Conflict, self.factors.enable(DORA, verified, SECRET, self.code(1)))
+        await self.refused(Conflict, self.factors.enable("dora", verified, SECRET, self.code(1)))
         await self.refused(AuthenticationFailed, self.login(self.code(-1)))
 
     async def test_a_change_needs_the_password_that_was_verified(self):
         verified = await self.dora()
         await self.set("dora", password=None)
-        await self.refused(Conflict, self.factors.enable(DORA, verified, SECRET, self.code()))
-        await self.refused(Conflict, self.factors.enable(DORA, await self.dora(), SECRET, self.code()))
+        await self.refused(Conflict, self.factors.enable("dora", verified, SECRET, self.code()))
+        await self.refused(Conflict, self.factors.enable("dora", await self.dora(), SECRET, self.code()))
         await self.set("dora", password="another hash")
         await self.enable()
-        await self.refused(Conflict, self.factors.disable(DORA, verified))
+        await self.refused(Conflict, self.factors.disable("dora", verified))
 
     async def test_a_code_works_once_and_only_with_the_password(self):
         await self.enable()
@@ -179,7 +179,7 @@ class TestSecondFactor(SignInCase):
         await self.login(old[0].upper().replace("-", " "))
         await self.refused(AuthenticationFailed, self.login(old[0]))
         await self.login(old[2])
-        new = await self.factors.replace_recovery_codes(DORA, await self.dora())
+        new = await self.factors.replace_recovery_codes("dora", await self.dora())
         await self.refused(AuthenticationFailed, self.login(old[1]))
         await self.login(new[1])
         stored = (await self.record()).value
@@ -217,7 +217,7 @@ class TestSecondFactor(SignInCase):
         assert feature_of(await self.record()) == Feature.FORMAT_3
         with mock.patch.object(self.store, "supports", lambda feature: feature < Feature.FORMAT_4, create=True):
             await self.refused(
-                ServiceUnavailable, self.factors.enable(DORA, await self.dora(), SECRET, self.code())
+                ServiceUnavailable, self.factors.enable("dora", await self.dora(), SECRET, self.code())
             )
             await self.refused(ServiceUnavailable, self.invitations.issue("dora"))
             assert await self.login()
@@ -311,6 +311,24 @@ class TestSessions(SignInCase):
         await self.advance(SESSION_SECONDS)
         assert await self.listed() == [long.id]
 
+    async def assert_changes_nothing(self, caller, error=AuthenticationFailed):
+        token = CALLER.set(caller)
+        for change in (
+            partial(self.accounts.change, "dora", partial(replace, is_admin=True, is_disabled=False)),
+            partial(self.accounts.add, "erin"),
+            partial(self.accounts.keys.create, "dora"),
+            partial(self.accounts.groups.add, "team", ()),
+        ):
+            with pytest.raises(error):
+                await change()
+        CALLER.reset(token)
+
+    async def test_a_demoted_administrator_who_is_still_cached_changes_nothing(self):
+        await self.done(self.accounts.change("dora", partial(replace, is_admin=True)))
+        caller = await self.filesystem.users.resolve("dora", (await self.dora()).keys[0])
+        await self.done(self.other.accounts.change("dora", partial(replace, is_admin=False)))
+        await self.assert_changes_nothing(caller, PermissionDenied)
+
     async def test_an_ended_session_that_is_still_cached_changes_nothing(self):
         sessions = self.other.accounts.sessions
         for end in (lambda _: sessions.end_all("dora", None), lambda key_id: sessions.end("dora", key_id)):
@@ -319,10 +337,7 @@ class TestSessions(SignInCase):
             ending = started(end(session.id))
             await self.idle()
             assert await self.filesystem.users.resolve("dora", session.id) == caller
-            with pytest.raises(AuthenticationFailed):
-                await self.accounts.change("dora", partial(replace, password=None), caller)
-            with pytest.raises(AuthenticationFailed):
-                await self.factors.enable(caller, await self.dora(), SECRET, self.code())
+            await self.assert_changes_nothing(caller)
             await self.advance(2)
             await ending
 
@@ -333,8 +348,7 @@ class TestSessions(SignInCase):
             caller = await self.filesystem.users.resolve("dora", (await self.dora()).keys[0])
             ending = started(end())
             await self.idle()
-            with pytest.raises(AuthenticationFailed):
-                await self.accounts.change("dora", partial(replace, password=None), caller)
+            await self.assert_changes_nothing(caller)
             await self.advance(2)
             await ending
 

@@ -28,6 +28,7 @@ from callfs.errors import (
     RequestTimeout,
     ServiceUnavailable,
 )
+from callfs.fs.accounts.writer import CALLER
 from callfs.model import INTERNAL_USER, Principal
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import IpcHandlers
@@ -337,6 +338,7 @@ class ForwardedRequestHandler:
             forwarded.request_id, forwarded.principal.user, tracing.parse_trace(forwarded.headers)
         )
         tracing.enter(origin or local_origin)
+        CALLER.set(forwarded.principal)
         route = getattr(self._resources[forwarded.resource], forwarded.route)
         running = self._running[forwarded.number] = Deferred.fromCoroutine(route(self._request(forwarded)))
         try:

@@ -21,7 +21,6 @@ from callfs.fs.accounts.writer import (
     Write,
     blank_user,
     commit,
-    guard_caller,
     no_such_user,
     read_account,
     require_support,
@@ -37,7 +36,6 @@ from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.features import Feature
 from callfs.metadata.quotas import NOTHING, user_account
 from callfs.metadata.records import SEPARATOR, Stored
-from callfs.model import Principal
 from callfs.runtime.deferreds import returns_deferred
 
 _log = Logger()
@@ -152,19 +150,17 @@ class Accounts:
         user, token = await commit(context, plan)
         return NewUser(user, token, *await create_home(context, name))
 
-    async def change(self, name: str, change: Callable[[User], User], caller: Principal | None = None) -> User:
+    async def change(self, name: str, change: Callable[[User], User]) -> User:
         """
         Change a user's record, and return it once the change is in effect everywhere.
 
         :param change: returns the new record, given the current one. It may be called more than once.
-        :param caller: the principal whose credentials must still be valid when the change is committed.
         :raises callfs.errors.NotFound: the user does not exist.
         :raises Conflict: the identity is taken, or the change needs a stored user.
         """
 
         async def plan() -> Change[User]:
             account = await read_account(self._context, name)
-            guards = await guard_caller(self._context, caller)
             user = change(account.user)
             if user.configured_on is not None and (user.is_admin or user.is_disabled or user.is_restricted):
                 raise Conflict(
@@ -174,7 +170,7 @@ class Accounts:
             await self._check(account, user)
             is_stored = user == account.user and account.data is not None
             grace = await grace_writes(self._context, name, account.user.quota, user.quota)
-            return Change(user, () if is_stored else (*guards, *account.replace(user), *grace))
+            return Change(user, () if is_stored else (*account.replace(user), *grace))
 
         return await commit(self._context, plan)
 

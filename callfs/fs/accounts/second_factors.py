@@ -14,11 +14,10 @@ from msgspec.structs import replace
 
 from callfs.errors import AuthenticationFailed, BadRequest, Conflict, RateLimited
 from callfs.fs.accounts import codes
-from callfs.fs.accounts.writer import Change, commit, guard_caller, read_account
+from callfs.fs.accounts.writer import Change, commit, read_account
 from callfs.fs.context import FileContext
 from callfs.metadata.accounts import SecondFactor, User
 from callfs.metadata.features import Feature, require
-from callfs.model import Principal
 from callfs.storage.context import MICROSECONDS
 
 FREE_FAILURES = 5
@@ -46,7 +45,7 @@ class SecondFactors:
         self._check_can_enable(user)
         return codes.new_secret(self._context.token_bytes)
 
-    async def enable(self, caller: Principal, verified: User, secret: str, code: str) -> tuple[User, list[str]]:
+    async def enable(self, name: str, verified: User, secret: str, code: str) -> tuple[User, list[str]]:
         """
         Enable the second factor and end all sessions. Return the new record and the recovery codes.
 
@@ -63,13 +62,13 @@ class SecondFactors:
             factor = SecondFactor(sealed_secret=self._seal(user, secret), last_step=step, recovery_digests=digests)
             return replace(user, second_factor=factor).without_sessions()
 
-        return await self._change(caller, verified, change, ends_sessions=True), recovery_codes
+        return await self._change(name, verified, change, ends_sessions=True), recovery_codes
 
-    async def disable(self, caller: Principal, verified: User) -> None:
+    async def disable(self, name: str, verified: User) -> None:
         """Remove the second factor, if there is one."""
-        await self._change(caller, verified, lambda user: replace(user, second_factor=None))
+        await self._change(name, verified, lambda user: replace(user, second_factor=None))
 
-    async def replace_recovery_codes(self, caller: Principal, verified: User) -> list[str]:
+    async def replace_recovery_codes(self, name: str, verified: User) -> list[str]:
         """
         Replace all recovery codes, and return the new ones.
 
@@ -82,7 +81,7 @@ class SecondFactors:
                 raise Conflict("you have no second factor; set one up first")
             return replace(user, second_factor=replace(user.second_factor, recovery_digests=digests))
 
-        await self._change(caller, verified, change)
+        await self._change(name, verified, change)
         return recovery_codes
 
     async def verify(self, name: str, code: str) -> None:
@@ -142,15 +141,14 @@ class SecondFactors:
         return new, tuple(codes.recovery_digest(user.id, each) for each in new)
 
     async def _change(
-        self, caller: Principal, verified: User, change: Callable[[User], User], ends_sessions: bool = False
+        self, name: str, verified: User, change: Callable[[User], User], ends_sessions: bool = False
     ) -> User:
         async def plan() -> Change[User]:
-            account = await read_account(self._context, caller.user)
-            guards = await guard_caller(self._context, caller)
+            account = await read_account(self._context, name)
             if account.user.password != verified.password:
                 raise Conflict("the password has just been changed by another request")
             user = change(account.user)
-            return Change(user, (*guards, *account.replace(user)), invalidates=ends_sessions)
+            return Change(user, tuple(account.replace(user)), invalidates=ends_sessions)
 
         return await commit(self._context, plan)
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from callfs.errors import AuthenticationFailed, NotFound
 from callfs.fs.accounts.keys import Keys, NewKey, SessionTerms
-from callfs.fs.accounts.writer import Change, commit, read_account
+from callfs.fs.accounts.writer import CALLER, Change, commit, read_account
 from callfs.fs.context import FileContext
 from callfs.metadata.accounts import SESSIONS, Key, User, is_session
 from callfs.metadata.records import Stored
@@ -88,6 +88,7 @@ class Sessions:
         """
         seconds = ((ended.expires_at or 0) - self._context.now()) // MICROSECONDS
         terms = SessionTerms(ended.client_address, ended.label, seconds)
+        CALLER.set(None)  # their credentials have just ended
         return await self._keys.create_session(ended.user, changed, ended.root_tag, terms)
 
 

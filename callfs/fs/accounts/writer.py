@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 import msgspec
 from twisted.internet.task import deferLater
 
-from callfs.errors import AuthenticationFailed, Conflict, NotFound, ServiceUnavailable
+from callfs.errors import AuthenticationFailed, Conflict, NotFound, PermissionDenied, ServiceUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.users import TRUST_SECONDS
 from callfs.metadata.accounts import (
@@ -33,6 +34,9 @@ Write = SetRecord | DropRecords
 
 SETTLE_SECONDS = TRUST_SECONDS + 0.2
 """The time after a commit by which no process trusts what it cached before."""
+
+CALLER: ContextVar[Principal | None] = ContextVar("callfs_caller", default=None)
+"""The sender of the current request, whose credentials must still be valid when a change is committed."""
 
 _MAX_ATTEMPTS = 200
 
@@ -118,14 +122,16 @@ async def read_account(context: FileContext, name: str) -> Account:
     return Account(name, blank_user(context, name), None, context.now())
 
 
-async def guard_caller(context: FileContext, caller: Principal | None) -> Sequence[Write]:
+async def _guard_caller(context: FileContext, writes: Sequence[Write]) -> Sequence[Write]:
     """
-    Return the writes that make a change conflict with the end of the caller's key or session.
+    Check the :data:`CALLER`, and return the write that makes a change conflict with the end of their credentials.
 
-    A request is authenticated from a cache, so it could otherwise undo the change that ended its credentials.
+    A request is authenticated from a cache, so it could otherwise undo the change that ended them.
 
     :raises AuthenticationFailed: they have ended.
+    :raises PermissionDenied: the caller has been demoted.
     """
+    caller = CALLER.get()
     if caller is None or caller.key_id is None:
         return ()
     stored = await (SESSIONS if is_session(caller.key_id) else KEYS).read(context.metadata, caller.key_id)
@@ -137,7 +143,10 @@ async def guard_caller(context: FileContext, caller: Principal | None) -> Sequen
         or (is_session(caller.key_id) and stored.value.session_epoch != user.session_epoch)
     ):
         raise AuthenticationFailed("the credentials are no longer valid")
-    return (stored.replace(stored.value),)
+    if caller.is_admin and not (context.users.configured(caller.user) or user).is_admin:
+        raise PermissionDenied("you are no longer an administrator")
+    is_written = any(isinstance(each, SetRecord) and each.key == stored.key for each in writes)
+    return () if is_written else (stored.replace(stored.value),)
 
 
 def no_such_user(name: str) -> NotFound:
@@ -156,6 +165,8 @@ async def commit(context: FileContext, plan: Callable[[], Awaitable[Change[R]]],
     for _ in range(_MAX_ATTEMPTS):
         change = await plan()
         writes = tuple(change.writes)
+        if writes:
+            writes = (*await _guard_caller(context, writes), *writes)
         if writes and change.invalidates:
             writes += (drop(REVISIONS, REVISION_NAME), REVISIONS.create(REVISION_NAME, context.token_bytes(16)))
         try:

@@ -142,7 +142,7 @@ class PasswordResource:
                 raise Conflict("the password has just been changed by another request")
             return replace(user, password=new).without_sessions()
 
-        return await self._accounts.change(name, change, principal)
+        return await self._accounts.change(name, change)
 
     @route(router, _PASSWORD, methods=("DELETE",), access=Access.ADMIN, action="remove a password", subject="user")
     @Operation("removePassword", "sign-in", "The user has no password.", errors=(404,))

@@ -105,7 +105,7 @@ class SecondFactorResource:
         self._refuse_root(name)
         verified = await self._verified(request, body)
         ended = await self._accounts.sessions.current(request.principal)
-        user, recovery_codes = await self._factors.enable(request.principal, verified, body.secret, body.code)
+        user, recovery_codes = await self._factors.enable(name, verified, body.secret, body.code)
         session = None if ended is None else NewSession.of(await self._accounts.sessions.renew(ended, user))
         return json_response(request, _Activated(recovery_codes, session), 200, NO_STORE)
 
@@ -113,14 +113,14 @@ class SecondFactorResource:
     @Operation("disableSecondFactor", "sign-in", "It is turned off.", errors=_ERRORS, description=TLS_RULE)
     async def disable(self, request: Request, body: _Confirmation) -> None:
         """Turn off the caller's second factor."""
-        await self._factors.disable(request.principal, await self._verified(request, body))
+        await self._factors.disable(request.principal.user, await self._verified(request, body))
 
     @route(router, f"{_OWN}/recovery-codes", methods=("POST",), precheck=require_unlimited)
     @Operation("replaceRecoveryCodes", "sign-in", errors=_ERRORS, description=TLS_RULE, returns=_RecoveryCodes)
     async def replace_recovery_codes(self, request: Request, body: _Confirmation) -> Response:
         """Replace the caller's recovery codes."""
         verified = await self._verified(request, body)
-        recovery_codes = await self._factors.replace_recovery_codes(request.principal, verified)
+        recovery_codes = await self._factors.replace_recovery_codes(request.principal.user, verified)
         return json_response(request, _RecoveryCodes(recovery_codes), 200, NO_STORE)
 
     @route(
