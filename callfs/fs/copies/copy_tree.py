@@ -12,7 +12,6 @@ from callfs.errors import (
     Conflict,
     FileNotFound,
     InvalidPath,
-    OutcomeUnknown,
     PermissionDenied,
     PreconditionFailed,
 )
@@ -89,10 +88,9 @@ class Copy:
                 self._context, self._principal, source.path, target.path, WriteSpec(preconditions=of_target)
             )
         except CallFSError as error:
-            # After an unknown outcome, the private content can still arrive.
-            if closes and not isinstance(error, OutcomeUnknown):
-                with suppress(CallFSError):
-                    await self._set(target.path, AttributeChanges(mode=target.mode), (target.etag or "",))
+            # The mode is not restored, because another write of private content may rely on it by now.
+            if closes:
+                error.message += f"; {target.path} was made private for the copy, and stays private"
             raise
         # A write keeps the properties that the source lacks.
         stale = (_properties(written.inode) or {}).keys() - (source.headers or {}).keys()
@@ -113,6 +111,7 @@ class Copy:
                 await staging.check()
                 raise
             await staging.check()
+            mode &= await self._mode()  # the source may have become private meanwhile
             if replaced is None or replaced.is_directory or source.is_directory:
                 predecessor, changes = None, AttributeChanges(mode=restricted(mode, replaced))
             else:

@@ -4,7 +4,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.logger import globalLogPublisher
 from twisted.trial.unittest import TestCase
 
-from callfs.errors import OutcomeUnknown, PeerUnavailable, QuotaExceeded
+from callfs.errors import PeerUnavailable, QuotaExceeded
 from callfs.fs.copies import background
 from callfs.fs.grants import change_grants
 from callfs.jobs.maintenance.janitor import copy_leases
@@ -137,13 +137,13 @@ class TestCopies(RouteCase):
             assert await self.tree(f"/to/{share}") == {"/a": 0o644, "/sub": 0o700, "/sub/b": 0o644, "/z": 0o600}
             await self.patch(closed, {"mode": "0755"})
 
-    async def test_a_refused_replacement_leaves_the_target_readable(self):
+    async def test_a_refused_replacement_reports_that_the_target_stays_private(self):
         await self.patch("/from", {"mode": "0700"})
         await self.put("/to/file")
-        for error, mode in ((QuotaExceeded("it is used up"), 0o644), (OutcomeUnknown("it may commit"), 0o600)):
-            self.store.steps.fail("PutFile", error)
-            assert (await self.copy({"source": "/from/file", "overwrite": True}))["state"] == "failed"
-            assert await self.tree() == {"/file": mode}
+        self.store.steps.fail("PutFile", QuotaExceeded("it is used up"))
+        (problem,) = (await self.copy({"source": "/from/file", "overwrite": True}))["problems"]
+        assert problem["message"] == "it is used up; /to/file was made private for the copy, and stays private"
+        assert await self.tree() == {"/file": 0o600}
 
     async def test_each_entry_is_logged(self):
         events = []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from callfs.fs import listing
 from callfs.fs.types import MoveRequest
-from tests.support.engine import ALICE, BOB
+from tests.support.engine import ALICE, BOB, started
 from tests.web.webdav.case import WebdavCase
 
 
@@ -39,6 +39,17 @@ class TestCopying(WebdavCase):
         assert await self.status("COPY", "/outer", to="/copy") == 400
         assert await self.store.inner.get("/copy") is None
         assert b"propfind-finite-depth" in (await self.dav("PROPFIND", "/outer", depth="infinity")).body
+
+    async def test_a_source_that_becomes_private(self):
+        for name in "az":
+            await self.put(f"/from/d/{name}")
+        self.store.steps.hold("CreateFile")
+        arrival, copy = self.store.steps.arrival("CreateFile"), started(self.status("COPY", "/from/d", to="/d"))
+        await arrival
+        await self.patch("/from", {"mode": "0700"})
+        self.store.steps.release("CreateFile")
+        assert await copy == 201
+        assert await self.status("GET", "/d/z", by=BOB) in (403, 404)
 
     async def test_out_of_a_private_directory(self) -> None:
         """Others cannot read the copy of a file or directory that only an ancestor protected."""
