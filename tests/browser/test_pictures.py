@@ -166,6 +166,20 @@ def test_share_delete_and_undo(page, alice, admin, home):
     entry(page, "1.png").wait_for()
 
 
+def test_a_deletion_skips_a_deleted_file_that_is_still_listed(page, alice, home):
+    for name in ("a.png", "b.png", "c.png"):
+        alice.stored(f"{home}/{name}", picture())
+    page.wait_for_selector("text=3 items")
+    entry(page, "a.png").click()
+    expect(page.locator("#viewer").get_by_text("1 of 3")).to_be_visible()
+    page.route("**/v1/directories/**", lambda route: None)
+    assert alice.request("DELETE", f"/v1/files{home}/b.png").status in (200, 204)
+    button(page.locator("#viewer"), "Delete").click()
+    button(page.get_by_role("dialog", name="Delete"), "Delete").click()
+    shows(page, "c.png")
+    page.unroute_all(behavior="ignoreErrors")
+
+
 def test_a_failed_deletion_stays_on_the_file(page, alice, home):
     for name in ("a.png", "b.png"):
         alice.stored(f"{home}/{name}", picture())

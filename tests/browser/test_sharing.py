@@ -180,6 +180,22 @@ def test_a_move_or_copy_names_who_gains_access(page, alice, admin, home):
     assert alice.names(f"{home}/linked") == alice.names(f"{home}/granted") == ["x"]
 
 
+def test_a_move_names_the_owner_of_a_private_folder(page, alice, bob, admin, home):
+    bob.made(f"{home}/inbox")
+    admin.set_grants(f"{home}/inbox", {"user:alice": "write"})
+    bob.patch(f"{home}/inbox", mode="0700")
+    alice.stored(f"{home}/own/a.txt")
+    alice.patch(f"{home}/own", mode="0700")
+    entry(page, "own").click()
+    select(page, "a.txt")
+    button(page, "Move").click()
+    page.go_back()
+    entry(page, "inbox").click()
+    page.wait_for_url("**/inbox*")
+    button(page, "Move here").click()
+    expect(dialog(page)).to_contain_text("shared with bob, so")
+
+
 def test_the_dialog_shows_and_ends_public_reads(blank, start_daemon):
     daemon = start_daemon(s3_settings())
     s3, visitor = s3_client(daemon, "carol"), RawS3(daemon, None)

@@ -67,12 +67,21 @@ function Pdf({ entry }) {
 const PLAYERS = { video: Player, audio: Player, pdf: Pdf };
 
 /** Return the nearest readable file before (-1) or after (1) an index, if there is one. */
-async function neighbor(listing, index, step) {
+async function neighbor(listing, index, step, skipped = []) {
   for (let edge = index; index >= 0 && edge >= 0 && edge < listing.count; edge += step * NEIGHBOR_WINDOW) {
     const entries = await (step > 0 ? listing.slice(edge + 1, edge + 1 + NEIGHBOR_WINDOW) : listing.slice(Math.max(edge - NEIGHBOR_WINDOW, 0), edge));
-    const found = entries[step > 0 ? "find" : "findLast"](isViewable);
+    const found = entries[step > 0 ? "find" : "findLast"]((entry) => isViewable(entry) && !skipped.includes(entry.path));
     if (found) return found;
   }
+}
+
+const isGone = (path) => stat(path).then(() => false, ({ status }) => status === 404);
+
+/** Return the file to show once another is deleted. The listing may still contain files that were deleted just before. */
+async function successor(listing, path, skipped = []) {
+  const find = (step) => neighbor(listing, listing.indexOf(path), step, skipped);
+  const other = (await find(1)) ?? (await find(-1));
+  return other && (await isGone(other.path)) ? successor(listing, path, [...skipped, other.path]) : other;
 }
 
 /** Return the place of an index among the files that the viewer steps through: "3 of 120". */
@@ -140,12 +149,12 @@ export function Viewer({ listing, query }) {
   }
   const close = () => (history.state?.isViewer ? history.back() : navigate(hrefAt(undefined), { replace: true }));
   async function removeAndAdvance() {
-    const other = (await neighbor(listing, index, 1)) ?? (await neighbor(listing, index, -1));
+    const other = await successor(listing, path);
     setDeleting(entry);
     try {
       // `remove` reports its own failure, after which the file is still there.
-      const isGone = (await remove([entry])) && (await stat(path).then(() => false, ({ status }) => status === 404));
-      if (isGone && route.value.query.view === path) other ? show(other) : close();
+      const isDeleted = (await remove([entry])) && (await isGone(path));
+      if (isDeleted && route.value.query.view === path) other ? show(other) : close();
     } finally {
       setDeleting(undefined);
     }

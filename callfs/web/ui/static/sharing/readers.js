@@ -7,11 +7,12 @@ import { subjectText } from "./access.js";
 
 const OTHERS = "all users who are not restricted";
 
-/** Return the ways in to a new file of a folder, as a map from an ID to `{text, seesPrivate}`. */
+/** Return the ways in to a new file of a folder, as a map from an ID to `{text, seesPrivate, isOwner}`. */
 async function readersOf(folder) {
-  const { user, grants, links, private: closed } = await get(urlOf(folder, {}, "grants"));
+  const { user, grants, links, owners, private: closed } = await get(urlOf(folder, {}, "grants"));
   const coversNewFiles = ({ source, allows, is_suspended: isSuspended }) => !source || (source === "policy" && allows === "download" && !isSuspended);
   const granted = grants.filter((each) => coversNewFiles(each) && !each.blocked_by && each.subject !== `user:${user}`);
+  const otherOwners = owners.filter((each) => closed.length && each.user !== user && each.level !== "none" && !granted.some(({ subject }) => subject === `user:${each.user}`));
   // A link shows the private files of its creator.
   function ofLink({ path, created_by: creator, expires_at: expiry }) {
     const text = `anyone with ${creator === user ? "your" : `${creator}'s`} link to ${path}`;
@@ -19,6 +20,7 @@ async function readersOf(folder) {
   }
   return new Map([
     ...granted.map(({ subject }) => [subject, { text: subjectText(subject) }]),
+    ...otherOwners.map((each) => [`user:${each.user}`, { text: each.user, isOwner: true }]),
     ...links.filter(({ kind }) => kind === "download").map(ofLink),
     ...(closed.length ? [] : [[OTHERS, { text: OTHERS }]]),
   ]);
@@ -38,7 +40,9 @@ export async function newReaders(entries, folder) {
   for (const parent of there.size ? parentsOf(entries) : []) {
     // The user may have a grant on an entry, but not on its parent.
     const here = await readersOf(parent).catch((error) => ([403, 404].includes(error.status) ? new Map() : Promise.reject(error)));
-    for (const [id, reader] of there) if (!here.has(id) && (withReadable.has(parent) || reader.seesPrivate)) gained.add(reader);
+    // Ownership counts only for users who are not restricted.
+    const readsHere = (id, { isOwner }) => here.has(id) || (isOwner && here.has(OTHERS));
+    for (const [id, reader] of there) if (!readsHere(id, reader) && (withReadable.has(parent) || reader.seesPrivate)) gained.add(reader);
   }
   const readers = [...gained];
   return {
