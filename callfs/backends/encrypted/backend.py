@@ -52,6 +52,7 @@ class _EncryptedBackend:
         self._keys = keys
         self._jobs = jobs
         self._commits = BackgroundTasks()
+        self._active: set[EncryptedStagedBlob] = set()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._backend, name)
@@ -68,7 +69,7 @@ class _EncryptedBackend:
     async def _stage(self, blob_id: str, size: int | None, hashers: Sequence[Hasher]) -> IStagedBlob:
         message = encryptor(await self._keys.require(key_number(blob_id)), context_of("blob", blob_id))
         staged = await self._backend.stage(blob_id, None if size is None else encrypted_size(size))
-        return EncryptedStagedBlob(staged, message, hashers, self._jobs, self._commits)
+        return EncryptedStagedBlob(staged, message, hashers, self._jobs, self._commits, self._active)
 
     def store(self, blob_id: str, data: bytes) -> Deferred[CommittedBlob]:
         if key_number(blob_id):

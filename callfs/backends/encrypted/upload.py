@@ -13,7 +13,10 @@ from callfs.backends.interfaces import CommittedBlob, Hasher, IStagedBlob
 from callfs.runtime.deferreds import BackgroundTasks, returns_deferred, shielded
 from callfs.runtime.threads import JobRunner
 
-_BATCH_BYTES = 512 * 1024
+_MIN_BATCH_BYTES = 128 * 1024
+_MAX_BATCH_BYTES = 512 * 1024
+_TOTAL_BATCH_BYTES = 4 * 1024 * 1024
+"""Shared by all staged blobs of a backend, because an erasure-coded upload stages one for each shard."""
 
 
 @implementer(IStagedBlob)
@@ -24,6 +27,7 @@ class EncryptedStagedBlob:
     :param staged: receives the message.
     :param hashers: hash objects to update with the plaintext, in addition to SHA-256.
     :param commits: runs the commit, which the backend waits for before it closes.
+    :param active: the backend's unfinished staged blobs. This one adds and removes itself.
     """
 
     def __init__(
@@ -33,6 +37,7 @@ class EncryptedStagedBlob:
         hashers: Sequence[Hasher],
         jobs: JobRunner,
         commits: BackgroundTasks,
+        active: set[EncryptedStagedBlob],
     ) -> None:
         self._staged = staged
         self._encryptor = encryptor
@@ -40,6 +45,8 @@ class EncryptedStagedBlob:
         self._hashers = (self._sha256, *hashers)
         self._jobs = jobs
         self._commits = commits
+        self._active = active
+        active.add(self)
         self._chunks: list[bytes] = []
         self._size = 0
         self._sent_size = 0
@@ -50,7 +57,8 @@ class EncryptedStagedBlob:
 
     def write(self, data: bytes) -> Deferred[None]:
         """See :meth:`IStagedBlob.write`. A failure is reported by a later call."""
-        if self._size + len(data) - self._sent_size < _BATCH_BYTES and self._is_usable:
+        batch_bytes = min(max(_TOTAL_BATCH_BYTES // max(len(self._active), 1), _MIN_BATCH_BYTES), _MAX_BATCH_BYTES)
+        if self._size + len(data) - self._sent_size < batch_bytes and self._is_usable:
             self._buffer(data)
             return succeed(None)
         return self._write(data)
@@ -72,7 +80,9 @@ class EncryptedStagedBlob:
         """Encrypt and write the buffered content. A failure is stored for the next call."""
         chunks, self._chunks, self._sent_size = self._chunks, [], self._size
         try:
-            for part in await self._jobs.run(self._encrypt, chunks, is_last):
+            parts = await self._jobs.run(self._encrypt, chunks, is_last)
+            chunks.clear()  # frees the memory while the writes wait
+            for part in parts:
                 if part and not self._is_aborted:
                     await self._staged.write(part)
         except Exception as error:
@@ -93,6 +103,7 @@ class EncryptedStagedBlob:
         if self._committing is not None or self._is_aborted:
             raise ValueError("this blob was committed or aborted")
         self._committing = Deferred()
+        self._active.discard(self)
         return await self._commits.run(self._commit(self._committing))
 
     async def _commit(self, ended: Deferred[object]) -> CommittedBlob:
@@ -117,6 +128,7 @@ class EncryptedStagedBlob:
         if self._committing is not None:
             await shielded(self._committing)
         self._is_aborted, self._chunks = True, []
+        self._active.discard(self)
         await self._staged.abort()  # first, because it ends a write that has stalled
         await shielded(self._sending)
 

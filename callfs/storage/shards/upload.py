@@ -142,9 +142,11 @@ class CodedUpload:
         self._sending = self._encode_and_write(buffers)
 
     @returns_deferred
-    async def _encode_and_write(self, buffers: Sequence[bytes]) -> None:
+    async def _encode_and_write(self, buffers: list[bytes]) -> None:
         try:
-            await self._staged.write(await self._jobs.run(self._encoder.encode_stripes, buffers))
+            shards = await self._jobs.run(self._encoder.encode_stripes, buffers)
+            buffers.clear()  # frees the memory while the writes wait
+            await self._staged.write(shards)
         except Exception as error:
             self._failure = error
 
