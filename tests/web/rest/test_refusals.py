@@ -45,7 +45,7 @@ class TestSessions(EngineCase):
         async def hashed(password):
             return "mine"
 
-        async def change(name, function, caller):
+        async def change(name, function):
             function(replace(user, password="theirs"))
 
         user = (await self.filesystem.accounts.add("dora")).user
