@@ -7,7 +7,6 @@ import stat
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
-from http import HTTPStatus
 from typing import Protocol
 
 from callfs.cli.files.failures import FORCE_HINT, ChangedSinceListing, NameCollision, hint
@@ -19,7 +18,6 @@ from callfs.client import (
     CallFSError,
     ChecksumMismatch,
     ContentChanged,
-    Entry,
     FileAlreadyExists,
     FileNotFound,
     PreconditionFailed,
@@ -168,7 +166,7 @@ class RemoteCopier:
 
     @contextmanager
     def _restricting(self, path: str) -> Iterator[None]:
-        """Make an existing file private before it is overwritten, and undo that if it keeps its content."""
+        """Make an existing file private before it is overwritten."""
         old = None
         with suppress(FileNotFound):
             if not (existing := self.target.stat(path)).is_directory and not existing.private:
@@ -177,17 +175,10 @@ class RemoteCopier:
         try:
             yield
         except CallFSError as error:
-            if old is not None and not self._restore_mode(old, error):
+            # The mode is not restored, because another write of private content may rely on it by now.
+            if old is not None:
                 error.add_note(f"{old.path} was made private for the copy, and still is")
             raise
-
-    def _restore_mode(self, old: Entry, error: CallFSError) -> bool:
-        # Without a definite answer, the private content may still arrive.
-        if isinstance(error, ApiError) and error.status in (*range(400, 500), HTTPStatus.INSUFFICIENT_STORAGE):
-            with suppress(CallFSError):
-                self.target.client.change(old.path, mode=old.mode, if_match=old.etag)
-                return True
-        return False
 
     def _ensure_shared(self, source: str, target: str, etag: str) -> None:
         """Open a new copy that a server up to 0.3.0 has made private, because it ignores ``share``."""

@@ -230,13 +230,16 @@ def test_share_gives_a_copy_the_readers_of_the_root_of_a_share(run, team, other_
     assert team.ben.read(f"{team.share}/new") == b"new"
 
 
-def test_a_failed_overwrite_restores_the_mode(run, team):
+def test_a_failed_overwrite_reports_that_the_target_stays_private(run, team):
     plan = f"{team.share}/docs/plan"
     team.ann.write(f"{team.home}/big", bytes(100_000))
     team.ann.change(plan, mode=0o664)
     team.admin.set_user(team.ann.me().user, quota={"bytes": 150_000})
-    assert run("cp", "-f", f"{team.home}/big", plan, user="ann", status=None).returncode
-    assert (team.ben.read(plan), team.ben.stat(plan).mode) == (b"plan", 0o664)
+    failed = run("cp", "-f", f"{team.home}/big", plan, user="ann", status=None)
+    assert failed.returncode
+    assert f"{plan} was made private for the copy, and still is" in failed.stderr
+    assert (team.ann.read(plan), team.ann.stat(plan).is_private) == (b"plan", True)
+    team.ann.change(plan, mode=0o664)
     team.ann.write(f"{team.home}/small", b"secret")
     assert f"{plan} is private" in run("cp", "-f", f"{team.home}/small", plan, user="ann").stderr
 
