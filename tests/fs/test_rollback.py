@@ -39,6 +39,8 @@ class RollbackCase(HistoryCase):
 
 
 class TestRollback(RollbackCase):
+    timeout = sized(60, 600)
+
     async def test_any_history_of_writes_and_deletions(self):
         """Each rollback is itself a part of the history that later ones go through."""
         for seed in range(sized(8, 40)):
@@ -95,6 +97,37 @@ class TestRollback(RollbackCase):
         await self.filesystem.session(ALICE).set_attributes("/d/same", AttributeChanges(mode=0o600))
         restored, problems, *_ = await self.roll_back("/d", to)
         assert (restored, sorted(problems)) == ([], ["/d/changed", "/d/changed-and-deleted"])
+
+    async def test_a_file_that_was_in_the_trash_at_that_time_is_newer_whatever_happened_to_it_since(self):
+        await self.put("/d/e/f")
+        existed = await self.moment()
+        await self.remove("/d/e")
+        deleted = await self.moment()
+        await self.roll_back("/d", existed)
+        await self.put("/d/e/f", b"changed")
+        await self.roll_back("/d", existed)
+        assert await self.roll_back("/d", deleted) == ([], {}, 1, [])
+        await self.put("/d/e/f", b"changed again")
+        changed = await self.moment()
+        await self.remove("/d/e/f")
+        await self.roll_back("/d", changed)
+        assert await self.roll_back("/d", deleted) == ([], {}, 1, [])
+        await self.move("/d/e/f", "/d/g")
+        assert await self.roll_back("/d", deleted, renames=True) == ([], {}, 1, [])
+
+    async def test_content_that_was_not_kept_is_reported_after_several_restores_of_a_version(self):
+        await self.put("/d/f")
+        first = await self.moment()
+        await self.put("/d/f", b"second")
+        await self.keep("/", overwrites=False)
+        await self.put("/d/f", b"not kept")
+        lost = await self.moment()
+        await self.put("/d/f", b"fourth")
+        await self.keep("/", overwrites=True)
+        await self.roll_back("/d", first)
+        await self.put("/d/f", b"fifth")
+        await self.roll_back("/d", first)
+        assert list((await self.roll_back("/d", lost))[1]) == ["/d/f"]
 
     async def test_a_write_in_the_same_millisecond_is_later(self):
         await self.keep("/", overwrites=False)

@@ -61,7 +61,7 @@ class Renames:
         """Put back an entry that has been moved within the directory, and return whether that was needed."""
         path, self.displaced_to = target_of(departure, self._to), None
         moved, timeline = await self._current(departure), await self._timeline(path)
-        if moved is None or not self._is_inside(path, moved):
+        if moved is None or not self._is_inside(path, moved) or timeline.was_deleted(departure.inode):
             return False
         if await self._is_covered(departure, timeline):
             # The content from that time is there, or is about to be restored. Only a live file is worth moving.
@@ -102,7 +102,8 @@ class Renames:
         :param was_undoing: whether the rollback undoes renames.
         """
         path, moved = target_of(departure, self._to), await self._current(departure)
-        if await self._is_covered(departure, await self._timeline(path)):
+        timeline = await self._timeline(path)
+        if timeline.was_deleted(departure.inode) or await self._is_covered(departure, timeline):
             return None
         if moved is None:
             return "it was moved, and then destroyed or put where you have no access"

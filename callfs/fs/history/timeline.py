@@ -65,10 +65,17 @@ class Timeline:
 
     def witness_of_loss(self) -> Inode | None:
         """Return the newest sign that the path had a file at the time, although no inode is in place."""
-        inodes = ([self.live] if self.live else []) + [each.inode for each in self.versions]
-        deleted = [each for each in inodes if was_in_history(each, self.at)]
-        witnesses = (each for each in inodes if _is_witness(each, self.at))
-        return next((each for each in witnesses if not any(_is_same_file(each, other) for other in deleted)), None)
+        witnesses = (each for each in self._inodes() if _is_witness(each, self.at))
+        return next((each for each in witnesses if not self.was_deleted(each)), None)
+
+    def was_deleted(self, file: Inode) -> bool:
+        """Return whether a file that got its content after the time was in the history at that time."""
+        return was_changed_since(file, self.at) and any(
+            _is_same_file(file, each) and was_in_history(each, self.at) for each in self._inodes()
+        )
+
+    def _inodes(self) -> list[Inode]:
+        return ([self.live] if self.live else []) + [each.inode for each in self.versions]
 
 
 def _is_same_file(first: Inode, second: Inode) -> bool:

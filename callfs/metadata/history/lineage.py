@@ -62,7 +62,7 @@ class Lineage(msgspec.Struct, frozen=True, omit_defaults=True):
     :param paths: the former paths that had history, oldest first.
     :param document_id: the document, unless the inode is its first file.
     :param is_stand_in: whether it is a directory that was created as the missing parent of a restored entry.
-    :param was_version: whether it got its content from an earlier version. The file existed between its periods.
+    :param overwritten_at: the ends of the periods after which the file had other content, and was not deleted.
     """
 
     stay: Stay | None = None
@@ -71,7 +71,7 @@ class Lineage(msgspec.Struct, frozen=True, omit_defaults=True):
     document_id: str | None = None
     backup: Backup | None = None
     is_stand_in: bool = False
-    was_version: bool = False
+    overwritten_at: tuple[int, ...] = ()
 
 
 class Fate(msgspec.Struct, frozen=True, array_like=True):

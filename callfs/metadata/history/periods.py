@@ -60,7 +60,14 @@ def was_changed_since(file: Inode, at: int) -> bool:
 
 def was_in_history(inode: Inode, at: int) -> bool:
     """Return whether a time lies between the deletion of an inode and its restore."""
-    return not lineage_of(inode).was_version and any(end <= at < start for end, start in _gaps(inode))
+    overwritten_at = lineage_of(inode).overwritten_at
+    return any(end <= at < start and end not in overwritten_at for end, start in _gaps(inode))
+
+
+def overwrites_of(version: Inode, retained_at: int) -> tuple[int, ...]:
+    """Return the lineage's ``overwritten_at`` for an earlier version that is being restored."""
+    times = (*lineage_of(version).overwritten_at, retained_at)
+    return tuple(end for end, _ in _gaps(version) if end in times)
 
 
 def with_inherited_gaps(inode: Inode, ancestors: Sequence[Inode]) -> Inode:

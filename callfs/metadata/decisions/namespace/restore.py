@@ -36,7 +36,7 @@ from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.access import ItemAccess, access_to_item, place_by_rules
 from callfs.metadata.history.items import HISTORY_KINDS, ITEM_DEPTH, Kind, Retained, retained_of, unindex_item
 from callfs.metadata.history.lineage import Lineage, Stay, document_id, lineage_of, stay_of, with_lineage
-from callfs.metadata.history.periods import first_since, with_inherited_gaps, with_new_period
+from callfs.metadata.history.periods import first_since, overwrites_of, with_inherited_gaps, with_new_period
 from callfs.metadata.history.places import Place
 from callfs.metadata.history.policy import SECOND, rule_of
 from callfs.metadata.history.traces import Cause, add_trace
@@ -100,7 +100,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
         check_move_fits(move, inode, file, hidden[:-1], lookup.ancestors)
         new = _with_content(file, inode, retained, command.at)
         if facts.rules >= 4:
-            new = with_lineage(new, replace(lineage_of(new), was_version=True))
+            new = with_lineage(new, replace(lineage_of(new), overwritten_at=overwrites_of(inode, retained.at)))
         return Decision(Restored(new), (*_rewrite(command, hidden, new, lookup, facts, move.min_keep), *versioned))
     if not (facts.rules >= 4 and _undoes_own_deletion(command, retained, place, lookup)):
         check_destination(move, access.now, lookup, facts)
@@ -233,9 +233,10 @@ def _tracked(
     since = max(stay_of(former).since, first_since(former))  # the file's earlier content has items of its own
     former = with_lineage(former, Lineage(Stay(since, since), document_id=command.inode_id))
     effects = add_trace(Cause.MOVED, command.at, former, replace(retained, kind=Kind.DELETED, file_id=former.id))
+    lineage = Lineage(stay, document_id=command.inode_id, overwritten_at=overwrites_of(inode, retained.at))
     if file is None or not is_replacing:
-        return with_lineage(inode, Lineage(stay, document_id=command.inode_id, was_version=True)), effects
-    inode = with_lineage(inode, Lineage(stay, None, lineage_of(file).paths, document_id(file), was_version=True))
+        return with_lineage(inode, lineage), effects
+    inode = with_lineage(inode, replace(lineage, paths=lineage_of(file).paths, document_id=document_id(file)))
     return inode, (*effects, *record_fate(document_id(file), replace(inode, path=lookup.path), lookup.ancestors))
 
 
