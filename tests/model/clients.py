@@ -11,6 +11,7 @@ import os
 import shutil
 import time
 from contextlib import suppress
+from functools import partial
 from itertools import accumulate
 from pathlib import Path
 from random import Random
@@ -29,7 +30,7 @@ from callfs.model import Preconditions
 from callfs.offline.backup.cluster import ClusterBackup
 from callfs.offline.backup.rotation import prune_backups
 from callfs.offline.generation import CLUSTER, MANIFEST, Periods, name_for, read_manifest
-from callfs.storage.cluster_state import HEARTBEAT_SECONDS
+from callfs.storage.cluster_state import CACHE_SECONDS, HEARTBEAT_SECONDS
 from callfs.storage.context import StorageContext
 from tests.model.cluster import PROFILES, THRESHOLD, Process
 from tests.model.oracle import UNREADABLE, holder_of, is_coded, pieces_of
@@ -140,14 +141,15 @@ class Clients:
     async def _required(self, path):
         return self._properties.required(await self._properties.policy_at(path))
 
-    def _may_be_refused(self, node, required, new_outages, was_impaired):
+    def _may_be_refused(self, node, required, new_outages, was_impaired, unknown=()):
         """
         Return whether the faults excuse the failure of a write that is not pinned.
 
         :param required: the tolerance that the policy required at its start and at its end.
+        :param unknown: the IDs of running nodes that do not count.
         """
-        cluster = self._cluster
-        zones = {each.zone for each in cluster.up_nodes() if not each.disk.is_full and each.id not in self.draining}
+        cluster, excluded = self._cluster, {*self.draining, *unknown}
+        zones = {each.zone for each in cluster.up_nodes() if not each.disk.is_full and each.id not in excluded}
         if not node.is_up or node.disk.is_full or cluster.is_bucket_down or len(zones) <= max(required):
             return True
         # A write that began with redundancy survives the loss of one node.
@@ -175,9 +177,13 @@ class Clients:
         succeeded = await self._change(node, work, {path: data})
         required.append(await self._required(path))
         properties.client_chooses_form = False
-        if is_plain and not self._may_be_refused(node, required, cluster.outages - outages, was_impaired):
+        may_be_refused = partial(self._may_be_refused, node, required, cluster.outages - outages, was_impaired)
+        if is_plain and not may_be_refused():
             assert succeeded, f"the write of {path} failed although enough nodes are available"
-            assert cluster.clock.seconds() - began <= MAX_DELAY_SECONDS, f"the write of {path} was stalled"
+            # Heartbeats are cached. A write that knows of no spare node yet waits for a frozen one first.
+            restarted = [each.id for each in cluster.up_nodes() if began - each.started_at < CACHE_SECONDS]
+            is_prompt = cluster.clock.seconds() - began <= MAX_DELAY_SECONDS
+            assert is_prompt or may_be_refused(restarted), f"the write of {path} was stalled"
         return succeeded
 
     async def _upload(self, uploads, path, data, is_deferred, options):

@@ -230,13 +230,14 @@ class Node:
     A machine.
 
     :ivar server: the daemon that last accepted requests.
+    :ivar started_at: when that daemon was started, in seconds.
     :ivar clock_error: how far its system clock is ahead, in microseconds.
     :ivar damaged_inline: the IDs of the inline content that is damaged in its copy of the metadata.
     """
 
     def __init__(self, name, zone, disk):
         self.id, self.zone, self.disk = name, zone, disk
-        self.clock_error, self.damaged_inline = 0, set()
+        self.started_at, self.clock_error, self.damaged_inline = 0.0, 0, set()
         self.server = SimpleNamespace(state=State.DEAD, crash=lambda: None)
 
     @property
@@ -336,6 +337,7 @@ class Cluster:
 
     async def start(self, node):
         await self.finish(Deferred.fromCoroutine(Daemon(self, node).start()))
+        node.started_at = self.clock.seconds()
 
     async def add_node(self):
         number = len(self.all_nodes)
