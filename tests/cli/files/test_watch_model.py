@@ -121,7 +121,9 @@ def target(request, daemon, files, home, tmp_path, monkeypatch):
         monkeypatch.setenv(f"XDG_{name}_HOME", str(tmp_path / name))
     login = (daemon.origin, daemon.keys["alice"])
     log_in(os.environ, main=login, offsite=login)
-    return Target(files, f"{home}/copy" if request.param == "server" else tmp_path / "copy")
+    yield Target(files, f"{home}/copy" if request.param == "server" else tmp_path / "copy")
+    if request.param == "server":
+        files.forget_sync_state(f"{home}/copy")  # a user may sync into fewer directories than there are seeds
 
 
 @pytest.mark.parametrize("seed", SEEDS)
