@@ -36,7 +36,7 @@ layer / 0
 for directory; do
     [ "$(stat -c %d "$directory")" = "$(stat -c %d /)" ] || layer "$directory" $((layers += 1))
     # The service user must reach the interpreter and the source, even below /root.
-    while [ "$directory" != / ]; do chmod o+x "root$directory"; directory=$(dirname "$directory"); done
+    while [ "$directory" != / ]; do chmod go+x "root$directory"; directory=$(dirname "$directory"); done
 done
 mount -t proc proc root/proc
 mount -t tmpfs -o mode=755 run root/run
