@@ -218,7 +218,9 @@ def test_an_object_with_one_plaintext_copy_is_not_reported(start_s3, tmp_path, n
     node.write_config({"ha": {"replication_enabled": True, "replica_backend": "localfs"}})
     node.restart()
     s3.put_object(Bucket=bucket, Key="replicated", Body=b"x")
-    eventually(lambda: not reported(s3, bucket, "replicated"), what="the plaintext replica")
+    # HEAD and GET disagree if the replica arrives between them, so they are compared only afterward.
+    eventually(lambda: "ServerSideEncryption" not in s3.head_object(Bucket=bucket, Key="replicated"))
+    assert not reported(s3, bucket, "replicated")
 
 
 @pytest.mark.full
