@@ -69,10 +69,10 @@ class Timeline:
         return next((each for each in witnesses if not self.was_deleted(each)), None)
 
     def was_deleted(self, file: Inode) -> bool:
-        """Return whether a file that got its content after the time was in the history at that time."""
-        return was_changed_since(file, self.at) and any(
-            _is_same_file(file, each) and was_in_history(each, self.at) for each in self._inodes()
-        )
+        """Return whether the path had nothing at the time, because a file that has changed since was deleted."""
+        if not was_changed_since(file, self.at) or self.in_place() is not None:
+            return False
+        return any(_is_same_file(file, each) and was_in_history(each, self.at) for each in self._inodes())
 
     def _inodes(self) -> list[Inode]:
         return ([self.live] if self.live else []) + [each.inode for each in self.versions]
