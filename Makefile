@@ -153,28 +153,60 @@ $(VENV)/bin/python:
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || etc/dev/apt-install python3-venv
 	$(PYTHON) -m venv $(VENV)
 
+LOCK := debian/requirements.txt
+UV   := $(BIN)/uv --quiet --system-certs
+
+$(BIN)/uv: | $(VENV)/bin/python
+	$(BIN)/pip install --quiet uv==0.13.15
+
+.PHONY: lock
+# The dry runs check that every dependency except zfec has wheels for every supported system.
+lock: $(BIN)/uv ## update the locked dependencies from setup.cfg: [UPGRADE=all] [UPGRADE=name]
+	$(UV) pip compile setup.cfg --universal --python-version 3.11 --generate-hashes --output-file $(LOCK) \
+	  --custom-compile-command 'make lock' $(if $(filter all,$(UPGRADE)),--upgrade,$(UPGRADE:%=--upgrade-package %))
+	for machine in x86_64 aarch64; do for version in 3.11 3.12 3.13 3.14; do \
+	  $(UV) pip install --dry-run --reinstall --python $(BIN)/python --only-binary :all: --no-binary zfec -r $(LOCK) \
+	    --python-platform $$machine-manylinux_2_36 --python-version $$version || exit 1; \
+	done; done
+
+# pip cannot mix requirements with and without hashes. The locked dependencies are therefore installed first, and
+# constraints without hashes keep the later installations from replacing them.
+$(VENV)/constraints.txt: $(LOCK) | $(VENV)/bin/python
+	@echo "Installing the dependencies into $(VENV). This takes a minute or two."
+	$(BIN)/pip install --quiet --no-compile --no-deps --require-hashes -r $(LOCK)
+	@sed -n '/^[a-z]/s/ \\$$//p' $(LOCK) >$@
+
 # The installation is editable, so source changes take effect immediately. tests/test_packaging.py checks the wheel.
 # The compat mode puts the source directory on sys.path, where twistd looks for plugins.
-INSTALL := $(BIN)/pip install --quiet --config-settings editable_mode=compat
+INSTALL := $(BIN)/pip install --quiet --no-compile --config-settings editable_mode=compat -c $(VENV)/constraints.txt
 
-$(VENV)/.run-installed: setup.cfg | $(VENV)/bin/python
-	@echo "Installing CallFS and its dependencies into $(VENV). This takes a minute or two."
+$(VENV)/.run-installed: setup.cfg $(VENV)/constraints.txt
 	$(INSTALL) -e .
 	@touch $@
 
-$(VENV)/.test-installed: setup.cfg | $(VENV)/bin/python
-	@echo "Installing CallFS and the test tools into $(VENV). This takes a minute or two."
-	$(INSTALL) --no-compile -e '.[test,lint]'
+$(VENV)/.test-installed: setup.cfg $(VENV)/constraints.txt
+	@echo "Installing the test tools into $(VENV). This takes a minute or two."
+	$(INSTALL) -e '.[test,lint]'
 	@touch $(VENV)/.run-installed $@
 
-$(VENV)/.dev-installed: setup.cfg | $(VENV)/bin/python
-	$(INSTALL) --no-compile -e '.[dev]'
+$(VENV)/.dev-installed: setup.cfg $(VENV)/constraints.txt
+	$(INSTALL) -e '.[dev]'
 	@touch $(VENV)/.run-installed $(VENV)/.test-installed $@
 
-# With LOWEST, every runtime dependency is pinned to its lower bound in setup.cfg. uv finds compatible versions of the
-# test tools in seconds, where pip would backtrack through hundreds of boto3 releases.
-$(VENV)/.variant-installed: setup.cfg | $(VENV)/bin/python
-	$(BIN)/pip install --quiet uv==0.13.15
-	$(BIN)/uv pip install --quiet --python $(BIN)/python --config-settings-package callfs:editable_mode=compat \
-	  -e '.[test,test-system,docs]' $(if $(LOWEST),$$(sed -n '/^install_requires/,/^$$/s/ *\([^ ]*\) >= \([^,]*\).*/\1==\2/p' setup.cfg))
+# A variant has the locked dependencies, unless LOWEST or NEWEST selects the lowest or newest that setup.cfg allows.
+ifdef LOWEST
+VERSIONS := $$(sed -n '/^install_requires/,/^$$/s/ *\([^ ]*\) >= \([^,]*\).*/\1==\2/p' setup.cfg)
+else ifdef NEWEST
+VERSIONS := --upgrade
+.PHONY: $(VENV)/.variant-installed
+else
+VERSIONS := -r $(LOCK)
+endif
+
+# uv finds compatible versions of the test tools in seconds, where pip would backtrack through hundreds of boto3
+# releases. The file .unlocked tells tests/test_packaging.py that the versions differ on purpose.
+$(VENV)/.variant-installed: setup.cfg $(LOCK) | $(BIN)/uv
+	$(UV) pip install --python $(BIN)/python --config-settings-package callfs:editable_mode=compat \
+	  -e '.[test,test-system,docs]' $(VERSIONS)
+	@$(if $(LOWEST)$(NEWEST),touch,rm -f) $(VENV)/.unlocked
 	@touch $@

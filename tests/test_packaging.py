@@ -13,7 +13,7 @@ import tarfile
 import zipfile
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from importlib.metadata import packages_distributions
+from importlib.metadata import distribution, packages_distributions
 from pathlib import Path
 
 import pytest
@@ -162,18 +162,28 @@ def test_libraries_whose_private_names_are_used_have_an_upper_bound(name: str) -
     assert "<" in {each.operator for each in requirements()[name].specifier}
 
 
-def test_debian_package_has_what_is_needed() -> None:
-    """What the Debian package brings is of the versions that setup.cfg asks for; else run debian/lock."""
-    brought = dict(
-        re.findall(r"^([\w.-]+)==(\S+)", (SOURCE / "debian" / "requirements.txt").read_text(), re.MULTILINE)
-    )
-    versions = {canonicalize_name(name): version for name, version in brought.items()}
-    needed = requirements().values()
+def locked_versions() -> dict[str, str]:
+    """Return the versions that the lock file selects for this interpreter."""
+    lines = re.findall(r"(?m)^(\w.*) \\$", (SOURCE / "debian" / "requirements.txt").read_text())
+    return {
+        canonicalize_name(each.name): str(each.specifier).removeprefix("==")
+        for each in map(Requirement, lines)
+        if each.marker is None or each.marker.evaluate()
+    }
+
+
+def test_lock_satisfies_the_requirements() -> None:
+    locked, needed = locked_versions(), requirements()
     assert len(needed) > 10
-    for each in needed:
-        version = versions.get(canonicalize_name(each.name), "")
-        assert version, each.name
-        assert version in each.specifier, each.name
+    for name, requirement in needed.items():
+        assert name in locked, "run 'make lock'"
+        assert locked[name] in requirement.specifier, f"{name}: run 'make lock'"
+
+
+@pytest.mark.skipif(Path(sys.prefix, ".unlocked").exists(), reason="LOWEST or NEWEST selected other versions")
+def test_tests_run_with_the_locked_versions() -> None:
+    locked = locked_versions()
+    assert {name: distribution(name).version for name in locked} == locked, "reinstall with 'make clean test'"
 
 
 def test_one_version_everywhere(built: Built) -> None:

@@ -17,8 +17,8 @@ def error_codes(output):
 def test_readme(new_machine):
     """``make run`` prints a key that works, in a checkout whose dependencies are installed."""
     machine = new_machine()
-    machine.run('cp "$SOURCE"/{Makefile,setup.cfg} . && ln -s "$VENV" .venv && unset VENV')
-    machine.run("touch .venv/.run-installed")
+    machine.run('cp -r "$SOURCE"/{Makefile,setup.cfg,debian} . && ln -s "$VENV" .venv && unset VENV')
+    machine.run("touch .venv/constraints.txt .venv/.run-installed")
     machine.run(f"{{ {block('README', 'make run')} }} > printed 2>&1 &")
     machine.wait_ready()
     machine.wait_for("grep Bearer printed")

@@ -9,7 +9,7 @@ from PIL import Image, ImageDraw, ImageFilter
 HEIC = (Path(__file__).parents[1] / "data" / "pictures" / "portrait.heic").read_bytes()
 """
 A picture of 64 by 128 pixels in Display P3: (200, 100, 50) above (0, 0, 255). As from an iPhone, it is stored on
-its side, and both the container and the EXIF data say so. It was made with pillow-heif; pi-heif cannot encode.
+its side, and both the container and the EXIF data say so. It was made with pillow-heif.
 """
 
 

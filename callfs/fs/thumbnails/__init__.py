@@ -8,6 +8,6 @@ content does not hold a decoder.
 - ``generator``: the node's queue of thumbnails to generate, in the main process
 - ``cache``: the cache of thumbnails and of permanent failures
 - ``decoder``: starts and controls a decoder process
-- ``decoder_main``: the program of that process, and the only module that imports Pillow and pi-heif
+- ``decoder_main``: the program of that process, and the only module that imports Pillow and pillow-heif
 - ``types``: sizes, limits and results
 """

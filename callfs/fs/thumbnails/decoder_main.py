@@ -20,7 +20,7 @@ import warnings
 from contextlib import suppress
 from functools import cache
 
-import pi_heif
+import pillow_heif
 from PIL import AvifImagePlugin, ExifTags, Image, ImageCms, ImageFilter
 
 FORMATS = ("JPEG", "PNG", "GIF", "WEBP", "AVIF", "HEIF", "BMP")
@@ -67,7 +67,7 @@ def restrict_process() -> None:
     for name in _LAZY_IMPORTS:
         importlib.import_module(name)
     AvifImagePlugin.DEFAULT_MAX_THREADS = 1
-    pi_heif.register_heif_opener(decode_threads=1, thumbnails=False, depth_images=False, aux_images=False)
+    pillow_heif.register_heif_opener(decode_threads=1, thumbnails=False, depth_images=False, aux_images=False)
     Image.preinit()
     Image.MAX_IMAGE_PIXELS = MAX_PIXELS * 2
     warnings.simplefilter("ignore")
@@ -120,7 +120,7 @@ def _color_table(data: bytes) -> ImageFilter.Color3DLUT | None:
     """Return the filter that converts a HEIF or AVIF image to sRGB, if it needs one."""
     try:
         # Pillow does not report the color space of AVIF, but libheif reads the container of both formats.
-        space = pi_heif.open_heif(data).info["nclx_profile"]
+        space = pillow_heif.open_heif(data).info["nclx_profile"]
     except (KeyError, ValueError, EOFError, SyntaxError, RuntimeError):
         return None
     primaries = space["color_primaries"] if space["color_primaries"] in _TO_SRGB else _BT_709
