@@ -69,6 +69,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "healthcheck": healthcheck.measure,
     "web-ui": web_ui.measure,
     "thumbnails": thumbnails.measure,
+    "heic": thumbnails.measure_heic,
     "photos": photos.measure,
     "du": usage.measure,
     "grants": grants.measure,

@@ -1,4 +1,4 @@
-"""Measures how much the generation of thumbnails delays small GETs."""
+"""Measures how much the generation of thumbnails delays small GETs, and the cost of HEIC tiles."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from pathlib import Path
 from benchmarks.clients import send_request
 from benchmarks.figures import FULL, Figure, Scale
 from benchmarks.servers import daemon
-from benchmarks.wrk import LoadGenerator
-from tests.support.images import photo
+from benchmarks.wrk import LoadGenerator, cpu_seconds
+from tests.support.images import decoded, heic, photo
 
 _BROWSER_CONNECTIONS = 6
 _DISTINCT_PHOTOS = 5
@@ -49,3 +49,21 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
             yield Figure(title, during / without, detail)
             detail = f"photos of {len(photos[0]) / 1e6:.1f} MB"
             yield Figure(f"thumbnails during GETs, {name}", count / seconds, detail, unit="/s")
+
+
+def measure_heic(directory: Path, scale: Scale) -> Iterator[Figure]:
+    """Compare the CPU time for the tile of a 12-megapixel HEIC photo with and without an embedded preview."""
+    source = decoded(photo())
+    photos = [heic(source, thumbnails=[320]), heic(source)]
+    with daemon(directory / "node", {}) as (node, server):
+
+        def tile_seconds(content: bytes) -> float:
+            send_request(server, "PUT", "/v1/files/photo.heic", content)
+            before = cpu_seconds(node.pid)
+            send_request(server, "GET", "/v1/files/photo.heic?thumbnail=square")
+            return cpu_seconds(node.pid) - before
+
+        tile_seconds(photos[0])  # starts the decoder
+        fast, slow = (statistics.median(tile_seconds(each) for _ in range(scale.rounds)) for each in photos)
+    detail = f"{fast * 1000:.0f} vs. {slow * 1000:.0f} ms; a photo of {len(photos[0]) / 1e6:.1f} MB"
+    yield Figure("CPU time of a HEIC tile, with vs. without a preview", fast / slow, detail)

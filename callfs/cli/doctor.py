@@ -32,6 +32,7 @@ from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_shared_bucket
 from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError, StartupError
+from callfs.fs.thumbnails.decoder import sandbox_problem
 from callfs.jobs.health.encryption import check_encryption
 from callfs.jobs.health.machine import check_machine
 from callfs.jobs.health.store import (
@@ -60,9 +61,9 @@ def doctor() -> None:
     """
     Check the configuration and everything that it refers to, and suggest fixes.
 
-    Checks directories, free space and quotas, certificates, the open file limit, the metadata store, S3, the local
-    daemon, the other nodes and their clocks, and the redundancy of all files. Also shows the size of the history,
-    and files in the data directory or the bucket that CallFS does not serve.
+    Checks directories, free space and quotas, certificates, the open file limit, the thumbnail sandbox, the
+    metadata store, S3, the local daemon, the other nodes and their clocks, and the redundancy of all files. Also
+    shows the size of the history, and files in the data directory or the bucket that CallFS does not serve.
 
     The output includes the findings of `callfs status`. Those marked NOTE, such as a single disk or an old backup,
     do not affect the exit status.
@@ -89,6 +90,7 @@ def doctor() -> None:
     show(Finding("configuration", text, is_advisory=True) for text in loaded.doubts)
     show(check_machine(config, running_pid(config)))
     show(check_host_keys(config))
+    show(check_thumbnail_sandbox(config))
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         nodes: list[Instance] = []
@@ -141,6 +143,15 @@ def check_host_keys(config: Config) -> list[Finding]:
     except StartupError as error:
         return [warning("SFTP host keys", str(error))]
     return [Finding("SFTP host keys")]
+
+
+def check_thumbnail_sandbox(config: Config) -> list[Finding]:
+    """Report a system that cannot confine the thumbnail decoders."""
+    if not config.thumbnails.enabled or (problem := sandbox_problem()) is None:
+        return []
+    text = f"{problem}, so a flaw in an image decoder could let an uploaded image destroy files"
+    step = "install libseccomp2 and use a kernel with CONFIG_SECCOMP_FILTER, or set thumbnails.enabled to false"
+    return [warning("thumbnail sandbox", text, step)]
 
 
 async def check_local_checksums(config: Config, store: IMetadataStore) -> list[Finding]:

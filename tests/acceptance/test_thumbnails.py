@@ -13,7 +13,7 @@ from PIL import ExifTags, Image, ImageCms, ImageOps
 
 from callfs.fs.thumbnails.cache import FILE_NAME
 from tests.support.cluster import running_cluster
-from tests.support.images import HEIC, decoded, encoded, photo, plain
+from tests.support.images import HEIC, decoded, encoded, heic, photo, plain
 from tests.support.s3 import shared_server
 from tests.support.waiting import eventually
 
@@ -92,6 +92,28 @@ class TestImages:
         assert is_near(image.getpixel((9, -9)), (0, 0, 255))
         assert b"SECRET" in HEIC
         assert b"SECRET" not in alice.get(path, "thumbnail=320").body
+
+    @pytest.mark.parametrize("orientation", [1, 6])
+    def test_a_heic_tile_is_upright_and_has_its_full_size(self, alice, home, orientation):
+        source, exif = Image.new("RGB", (960, 720), "blue"), Image.Exif()
+        source.paste("red", (0, 0, 480, 360))
+        exif[ExifTags.Base.Orientation] = orientation
+        path = alice.stored(f"{home}/picture", heic(source, thumbnails=[320], exif=exif.tobytes()))
+        tile, whole = thumbnail(alice, path, "square"), thumbnail(alice, path, 640)
+        assert (tile.size, whole.size) == ((320, 320), (640, 480) if orientation == 1 else (480, 640))
+        for corner in ((9, 9), (-9, 9), (9, -9), (-9, -9)):
+            assert is_near(tile.getpixel(corner), whole.getpixel(corner))
+
+    @pytest.mark.parametrize(
+        ("preview", "served"), [(160, [160]), (320, [160, 320, "square"]), (800, [160, 320, "square"])]
+    )
+    def test_a_heic_tile_needs_only_the_preview(self, alice, home, preview, served):
+        data = bytearray(heic(Image.new("RGB", (960, 720), "red"), thumbnails=[preview]))
+        start = data.index(b"mdat") + 4
+        data[start : start + 4] = b"\xff" * 4  # the length of the main image's first unit
+        path = alice.stored(f"{home}/picture", bytes(data))
+        statuses = {size: alice.get(path, f"thumbnail={size}").status for size in (160, 320, "square", 640)}
+        assert statuses == {size: 200 if size in served else 415 for size in statuses}
 
     @pytest.mark.parametrize(("transfer", "white"), [(16, 148), (18, 191)], ids=["PQ", "HLG"])
     def test_hdr_is_not_gray(self, alice, home, transfer, white):
@@ -305,11 +327,17 @@ class TestCache:
         assert (b"?thumbnail" in page, b"?embedded" in page) == (False, True)
 
 
+def seccomp_filters(pid):
+    return int(Path(f"/proc/{pid}/status").read_text().partition("Seccomp_filters:")[2].split()[0])
+
+
 def assert_decoder_is_restricted(daemon):
     (pid,) = eventually(lambda: len(found := decoders(daemon)) == 1 and found)
     process = Path(f"/proc/{pid}")
     limits = {line[:25].strip(): line[25:].split()[1] for line in (process / "limits").read_text().splitlines()}
     assert [limits[f"Max {each}"] for each in ("address space", "open files")] == [str(1 << 30), "0"]
+    assert seccomp_filters(pid) == seccomp_filters(daemon.pid) + 1
+    assert os.listdir(process / "task") == [str(pid)]
     assert (process / "environ").read_bytes() == b""
     assert sorted(os.listdir(process / "fd")) == ["0", "1", "2"]
     assert os.getpriority(os.PRIO_PROCESS, pid) == min(19, os.getpriority(os.PRIO_PROCESS, daemon.pid) + 10)

@@ -4,6 +4,7 @@ import io
 import random
 from pathlib import Path
 
+import pillow_heif
 from PIL import Image, ImageDraw, ImageFilter
 
 HEIC = (Path(__file__).parents[1] / "data" / "pictures" / "portrait.heic").read_bytes()
@@ -16,6 +17,13 @@ its side, and both the container and the EXIF data say so. It was made with pill
 def encoded(image, kind="JPEG", **options):
     output = io.BytesIO()
     image.save(output, kind, **options)
+    return output.getvalue()
+
+
+def heic(image, **options):
+    """Return an image as HEIC. The option ``thumbnails`` lists the longer sides of its embedded previews."""
+    output = io.BytesIO()
+    pillow_heif.from_pillow(image).save(output, enc_params={"preset": "ultrafast"}, **options)
     return output.getvalue()
 
 

@@ -1,7 +1,7 @@
 """
 Thumbnails of images. The callers check permissions.
 
-Pillow runs in separate processes that have memory and CPU limits and cannot open files. A job that waits for its
+Pillow runs in separate processes that have memory and CPU limits and cannot access files. A job that waits for its
 content does not hold a decoder.
 
 - ``service``: the interface for request handlers, in every process of a node
@@ -9,5 +9,6 @@ content does not hold a decoder.
 - ``cache``: the cache of thumbnails and of permanent failures
 - ``decoder``: starts and controls a decoder process
 - ``decoder_main``: the program of that process, and the only module that imports Pillow and pillow-heif
+- ``sandbox``: the system call filter of that process
 - ``types``: sizes, limits and results
 """

@@ -31,8 +31,7 @@ STARVED_SECONDS = 3.0
 TIMEOUT_SECONDS = 120.0
 """The time to wait for that one. It limits its own CPU time, so this expires only on an overloaded machine."""
 
-_PROGRAM = Path(__file__).with_name("decoder_main.py")
-_LOADER = "import runpy, sys; sys.path[:] = sys.argv[2:]; runpy.run_path(sys.argv[1], run_name='__main__')"
+_LOADER = "import sys; sys.path[:] = sys.argv[1:]; from callfs.fs.thumbnails import decoder_main; decoder_main.{}()"
 _REQUEST, _REPLY = struct.Struct("<III"), struct.Struct("<II")
 _REFUSED = 0
 _NICENESS = 10
@@ -62,15 +61,13 @@ class _Process:
         self.yields = yields
         self.socket, theirs = socket.socketpair()
         self.socket.settimeout(STARVED_SECONDS if yields else TIMEOUT_SECONDS)
-        # The environment can hold secrets, so the process gets only the module search path.
-        command = [sys.executable, "-I", "-S", "-c", _LOADER, str(_PROGRAM), *filter(os.path.isabs, sys.path)]
         with theirs:
             self.child = subprocess.Popen(  # nosec B603  # this interpreter, without a shell
-                command,
+                _command("main"),
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=theirs.fileno(),
-                env={},
+                env={},  # the environment can hold secrets
                 cwd="/",
                 process_group=0,
             )
@@ -162,6 +159,26 @@ class Decoder:
     def _cancel_idle_timer(self) -> None:
         if self._idle_timer is not None and self._idle_timer.active():
             self._idle_timer.cancel()
+
+
+def _command(function: str) -> list[str]:
+    """Return the command that runs a function of ``decoder_main`` with this process's module search path."""
+    directories = list(filter(os.path.isabs, sys.path))
+    if (own := str(Path(__file__).parents[3])) not in directories:
+        directories.insert(0, own)
+    return [sys.executable, "-I", "-S", "-c", _LOADER.format(function), *directories]
+
+
+def sandbox_problem() -> str | None:
+    """Return the reason why decoder processes cannot be confined on this system, if any. This blocks."""
+    command = _command("check")
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, env={}, timeout=TIMEOUT_SECONDS)  # nosec B603
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return str(error)
+    if done.returncode == 0:
+        return None
+    return done.stderr.strip().rpartition("\n")[2] or f"a test process ended with status {done.returncode}"
 
 
 async def _read_chunk(source: IBlobReader, offset: int) -> bytes:

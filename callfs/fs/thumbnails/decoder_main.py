@@ -23,6 +23,8 @@ from functools import cache
 import pillow_heif
 from PIL import AvifImagePlugin, ExifTags, Image, ImageCms, ImageFilter
 
+from callfs.fs.thumbnails.sandbox import SandboxUnavailable, confine
+
 FORMATS = ("JPEG", "PNG", "GIF", "WEBP", "AVIF", "HEIF", "BMP")
 MAX_PIXELS = 150_000_000
 """The most pixels to decode: an A4 page at 1200 dpi. JPEG can have more, as it is decoded at a smaller scale."""
@@ -32,6 +34,9 @@ MAX_CPU_SECONDS = 10
 _REQUEST, _REPLY = struct.Struct("<III"), struct.Struct("<II")
 _REFUSED, _JPEG, _WEBP, _FAILED = range(4)
 _QUALITY = 82
+_MAX_TILE_SIZE = 320
+_MIN_PREVIEW_SIZE = (180, 180)
+"""The smallest embedded preview that a square is enlarged from. Those of many phones have a longer side of 320."""
 _LAZY_IMPORTS = ("copy", *(f"PIL.{name}ImagePlugin" for name in ("Mpo", "WebP", "Tiff")))
 """Modules that Pillow would import on demand. TIFF is not an accepted format, but its plugin parses EXIF data."""
 _TURNS: dict[object, Image.Transpose] = {
@@ -63,11 +68,15 @@ _KNEE = 0.6
 
 
 def restrict_process() -> None:
-    """Lower the resource limits for good. Afterwards, no file or socket can be opened."""
+    """
+    Lower the resource limits and filter the system calls. Afterwards, no module can be imported.
+
+    :raises SandboxUnavailable: only the limits apply. They prevent opening a file, but not deleting one.
+    """
     for name in _LAZY_IMPORTS:
         importlib.import_module(name)
     AvifImagePlugin.DEFAULT_MAX_THREADS = 1
-    pillow_heif.register_heif_opener(decode_threads=1, thumbnails=False, depth_images=False, aux_images=False)
+    pillow_heif.register_heif_opener(decode_threads=1, depth_images=False, aux_images=False)
     Image.preinit()
     Image.MAX_IMAGE_PIXELS = MAX_PIXELS * 2
     warnings.simplefilter("ignore")
@@ -77,6 +86,7 @@ def restrict_process() -> None:
     for kind, limit in (limits | {resource.RLIMIT_AS: MAX_MEMORY_BYTES}).items():
         with suppress(ValueError):  # the inherited limit is lower
             resource.setrlimit(kind, (limit, limit))
+    confine()
 
 
 def render(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
@@ -86,7 +96,13 @@ def render(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
     image: Image.Image = Image.open(io.BytesIO(data), formats=[each for each in FORMATS if each in Image.OPEN])
     scale = min(1.0, size / (min(image.size) if is_cropped else max(image.size)))
     full_width, full_height = (max(1, round(side * scale)) for side in image.size)
-    image.draft(None, (full_width, full_height))
+    if image.format != "HEIF":
+        image.draft(None, (full_width, full_height))
+    elif size <= _MAX_TILE_SIZE:
+        # HEIF cannot be decoded at a smaller scale. Its draft is an embedded preview of at least the given size.
+        has_preview = image.draft(None, (full_width, full_height)) is not None
+        if is_cropped and not has_preview and scale < 0.5:
+            image.draft(None, _MIN_PREVIEW_SIZE)
     if image.width * image.height > MAX_PIXELS:
         raise MemoryError
     image.load()
@@ -188,7 +204,8 @@ def main() -> None:
         # Standard error is the same socket, so that the server can log why this program did not start. From here
         # on, a codec's warning would corrupt a reply.
         os.dup2(1, 2)
-        restrict_process()
+        with suppress(SandboxUnavailable):  # callfs doctor reports this
+            restrict_process()
         while len(header := requests.read(_REQUEST.size)) == _REQUEST.size:
             size, is_cropped, length = _REQUEST.unpack(header)
             signal.setitimer(signal.ITIMER_PROF, MAX_CPU_SECONDS)  # the signal ends the process, even in C code
@@ -197,5 +214,9 @@ def main() -> None:
             replies.flush()
 
 
-if __name__ == "__main__":
-    main()
+def check() -> None:
+    """Exit with the reason if this process cannot be confined."""
+    try:
+        restrict_process()
+    except SandboxUnavailable as error:
+        raise SystemExit(str(error)) from error
