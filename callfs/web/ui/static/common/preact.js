@@ -6,6 +6,7 @@ import { h } from "../vendor/preact.js";
 
 export { render } from "../vendor/preact.js";
 export { useEffect, useLayoutEffect, useMemo, useReducer, useRef, useState } from "../vendor/preact-hooks.js";
+/** @type {(strings: TemplateStringsArray, ...values: unknown[]) => unknown} */
 export const html = htm.bind(h);
 
 let lastId = 0;

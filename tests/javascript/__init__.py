@@ -1,0 +1,1 @@
+"""Lint and type checks of the JavaScript files."""
