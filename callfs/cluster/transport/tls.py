@@ -7,21 +7,24 @@ Both sides present a certificate from the same CA. The names in it are checked d
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime
+from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from OpenSSL import SSL, crypto
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.endpoints import wrapClientTLS
-from twisted.internet.error import VerifyError
 from twisted.internet.interfaces import (
     IOpenSSLClientConnectionCreator,
     IOpenSSLServerConnectionCreator,
     IStreamClientEndpoint,
 )
 from twisted.internet.protocol import Factory
-from twisted.internet.ssl import Certificate, CertificateOptions, PrivateCertificate, trustRootFromCertificates
+from twisted.internet.ssl import Certificate, CertificateOptions, trustRootFromCertificates
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from zope.interface import implementer
 
@@ -71,28 +74,32 @@ class _Credentials:
     """The certificate, key and CA certificates from one load of the files."""
 
     def __init__(self, cert_file: Path, key_file: Path, ca_file: Path) -> None:
-        chain = _PEM_CERTIFICATE.findall(cert_file.read_bytes())
+        chain = [x509.load_pem_x509_certificate(pem) for pem in _PEM_CERTIFICATE.findall(cert_file.read_bytes())]
         ca_certificates = [Certificate.loadPEM(pem) for pem in _PEM_CERTIFICATE.findall(ca_file.read_bytes())]
         if not chain or not ca_certificates:
             raise TLSUnusable("raft.tls_cert_file and raft.tls_ca_file must contain PEM certificates")
-        own = PrivateCertificate.loadPEM(key_file.read_bytes() + b"\n" + chain[0])
-        self.names = SubjectAltNames.from_certificate(own.original.to_cryptography())
-        issuers = [each for each in ca_certificates if each.getSubject() == own.getIssuer()]
-        self.expires_at = min(_expiry(own), max(map(_expiry, issuers), default=_expiry(own)))
+        self.names = SubjectAltNames.from_certificate(chain[0])
+        self.expires_at = _expiry(chain[0], ca_certificates)
+        # Twisted passes these on to pyOpenSSL, which has deprecated the types that Twisted declares.
+        own: dict[str, Any] = {
+            "privateKey": load_pem_private_key(key_file.read_bytes(), None),
+            "certificate": chain[0],
+            "extraCertChain": chain[1:],
+        }
         # Both sides verify that the CA issued the peer's certificate. Its names can be checked only after the peer
         # has identified itself.
-        self.options = CertificateOptions(
-            privateKey=own.privateKey.original,
-            certificate=own.original,
-            extraCertChain=[crypto.load_certificate(crypto.FILETYPE_PEM, pem) for pem in chain[1:]],
-            trustRoot=trustRootFromCertificates(ca_certificates),
-        )
+        self.options = CertificateOptions(trustRoot=trustRootFromCertificates(ca_certificates), **own)
         self.options.getContext().check_privatekey()
 
 
-def _expiry(certificate: Certificate) -> float:
-    text = certificate.original.get_notAfter().decode("ascii")
-    return datetime.strptime(text, "%Y%m%d%H%M%SZ").replace(tzinfo=UTC).timestamp()
+def _expiry(own: x509.Certificate, ca_certificates: list[Certificate]) -> float:
+    """Return the Unix time until which a certificate and at least one certificate of its issuer are valid."""
+    ends: list[datetime] = []
+    for each in ca_certificates:
+        with suppress(ValueError):  # a bundle can have old certificates that only OpenSSL accepts
+            if (issuer := each.original.to_cryptography()).subject == own.issuer:
+                ends.append(issuer.not_valid_after_utc)
+    return min(own.not_valid_after_utc, max(ends, default=own.not_valid_after_utc)).timestamp()
 
 
 @implementer(IOpenSSLServerConnectionCreator)
@@ -124,7 +131,7 @@ class PeerTLS:
             credentials = _Credentials(*self._files)
         except OSError as error:
             raise TLSUnusable(f"can't read {error.filename}: {error.strerror}") from error
-        except (SSL.Error, crypto.Error, VerifyError, ValueError) as error:
+        except (SSL.Error, crypto.Error, TypeError, UnsupportedAlgorithm, ValueError) as error:
             raise TLSUnusable(
                 "the files in raft.tls_cert_file, tls_key_file and tls_ca_file are invalid or don't match"
             ) from error

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from twisted.internet.defer import Deferred
-from twisted.internet.ssl import Certificate, KeyPair, PrivateCertificate
+from twisted.internet.ssl import Certificate, CertificateOptions
 from twisted.trial.unittest import TestCase
 from twisted.web.iweb import IPolicyForHTTPS
 
@@ -55,11 +55,7 @@ class Authority:
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "a node")])
         signed = self._signed(subject, key, list(names), is_authority=False)
-        pem = key.private_bytes(
-            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-        )
-        certificate = Certificate.loadPEM(signed.public_bytes(serialization.Encoding.PEM))
-        return PrivateCertificate.fromCertificateAndKeyPair(certificate, KeyPair.load(pem, 1)).options()
+        return CertificateOptions(privateKey=key, certificate=signed)
 
     def _signed(self, subject: x509.Name, key: Any, names: list[str], *, is_authority: bool) -> x509.Certificate:
         now = datetime.datetime.now(datetime.UTC)
