@@ -1,0 +1,32 @@
+"""
+Records what a release stores and publishes, in a new directory ``tests/data/format-N``::
+
+    python -m tests.releases COMMIT
+
+The command needs Git, PostgreSQL and Redis. It extracts the commit, adds this package, and runs it there. Real
+daemons serve the same requests on each metadata store, and are then killed. The release's source is not edited, but
+``launcher.py`` raises its limits on lifetimes to a century, so that the data does not expire.
+
+If a release stores something new, first add a step to ``scenario.py``. Never regenerate an existing directory.
+
+``release.json`` has the version and the commit, and ``names.json`` the published names. ``plain/`` and
+``encrypted/`` each have the dumps ``postgres.sql.xz`` and ``redis.json.xz``, and one ``<store>.tar.xz`` per store:
+
+``node-N/``
+    The data directory with its blob labels, and the SQLite database or ``raft.data_dir``. The Raft logs are
+    compacted. ``node-2`` has yet to apply most of its log, and ``node-3`` has installed a snapshot. The
+    temporary directory is removed from the path in the record of the last backup.
+``bucket.json``
+    The objects in the nodes' bucket.
+``backups/node-N/``, ``backups/cluster/``
+    Two backups each. The second is incremental, and has the secrets and the bucket's content. All lack ``/late``.
+``export.jsonl``
+    The output of ``callfs metadata export``.
+``encryption.keys``
+    The two keys of an encrypted store.
+``clients.json``
+    The secrets of the configuration, the credentials and IDs that clients hold, the SHA-256 of each file as it was
+    sent, and the release's responses to read-only REST and S3 requests.
+
+``tests/acceptance/test_released_formats.py`` and ``tests/test_released_names.py`` find new directories themselves.
+"""

@@ -1,0 +1,191 @@
+"""Runs the scenario on every metadata store. ``__main__.py`` starts this module in the extracted release."""
+
+import json
+import shutil
+import sys
+import tempfile
+import threading
+from contextlib import ExitStack, closing, contextmanager
+from datetime import UTC, datetime
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from types import SimpleNamespace
+
+from tests.acceptance.conftest import ROOMY_LIMITS
+from tests.releases.bucket import running_bucket
+from tests.releases.dumps import check_anonymous, dump_files, dump_postgres, dump_redis, save
+from tests.releases.launcher import CENTURY, COMMAND, check_origin, run
+from tests.releases.names import all_names
+from tests.releases.scenario import Scenario
+from tests.support.cluster import Cluster
+from tests.support.daemon import Daemon, merged
+from tests.support.ports import free_port
+from tests.support.postgres import running
+from tests.support.raftcluster import RaftCluster
+from tests.support.redis import RedisServer
+from tests.support.s3_api import s3_settings
+from tests.support.waiting import eventually
+
+ARCHIVED = ("node-*/root", "node-*/raft", "node-*/callfs.sqlite3*", "backups", "*.json*", "encryption.keys")
+NETWORK = "127.3.0"
+"""The stores remember addresses. No test listens on these, so a restored node reaches no other daemon."""
+SETTINGS = {
+    "auth": {"stored_users": True, "root_user": "keeper", "root_password": "password-of-the-root-user"},
+    "backend": {"inline_max_size": "64B"},
+    "erasure": {"enabled": True, "data_shards": 2, "parity_shards": 1, "chunk_size": "4KiB"},
+    "limits": ROOMY_LIMITS | {"max_retention": CENTURY},
+    "metadata_store": {"initial_keep": CENTURY},
+    "sftp": {},
+    "webhooks": {"allowed_networks": [f"{NETWORK}.9"]},
+}
+
+
+class Nodes(Cluster):
+    """A cluster of the release's daemons."""
+
+    def _daemon(self, number, folder, settings):
+        host, launcher = f"{NETWORK}.{number}", (*COMMAND, "server")
+        node = Daemon(folder, s3_settings(settings, host), host=host, launcher=launcher)
+        node.write_config({"server": {"external_url": node.origin}})
+        return node
+
+
+class RaftNodes(Nodes, RaftCluster):
+    """The same with Raft."""
+
+    def _free_address(self, number):
+        return f"{NETWORK}.{number}:{free_port()}"
+
+
+def compact_logs(cluster, scenario):
+    """Make node 3 install a snapshot, save the state of node 2, and turn compaction off."""
+    _, second, third = cluster.nodes
+    assert third.terminate() == 0
+    cluster.leader()
+    for number in range(40):
+        scenario.admin.change("/home/dana", mtime=datetime(1980 + number, 1, 1, tzinfo=UTC))
+    third.start()
+    eventually(lambda: "raft_snapshot_installed" in third.log_text())
+    for node in cluster.nodes:
+        assert node.terminate() == 0
+        node.write_config({"raft": {"snapshot_threshold": 100_000, "snapshot_interval": "24h"}})
+    shutil.copytree(second.folder / "raft/state", second.folder / "earlier-state")
+    cluster.whole()
+
+
+@contextmanager
+def rejecting_server():
+    """Yield the address of a server that answers every request with 501."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def log_message(self, *_):
+            pass
+
+    with HTTPServer((f"{NETWORK}.9", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield f"{NETWORK}.9:{server.server_port}"
+        finally:
+            server.shutdown()
+
+
+def back_up(cluster, directory, *options):
+    """Back up every node, and the cluster."""
+    directory.mkdir(exist_ok=True)
+    command = ("backup", "--keep=7", "--keep-monthly=12", "--verify-every=30", *options)
+    for node in cluster.nodes:
+        run(*command, directory / node.folder.name, "-c", node.config_path)
+    run(*command, "--cluster", directory / "cluster", "-c", cluster.nodes[0].config_path)
+
+
+def fill(cluster, scenario, directory, is_encrypted):
+    """Run the scenario, and write the backups, the export and ``clients.json``."""
+    others = cluster.nodes[1:]
+    scenario.add_accounts()
+    scenario.add_early_purge()
+    if is_encrypted:
+        scenario.add_encryption(directory / "encryption.keys", cluster.nodes)
+    if isinstance(cluster, RaftNodes):
+        compact_logs(cluster, scenario)
+    scenario.add_files()
+    back_up(cluster, directory / "backups")
+    scenario.add_policies()
+    scenario.add_history()
+    scenario.add_links()
+    scenario.add_buckets()
+    scenario.add_sign_in()
+    scenario.add_sftp()
+    scenario.add_content(is_encrypted)
+    scenario.add_renames()
+    scenario.add_public_buckets()
+    scenario.add_sync()
+    scenario.save_responses()
+    back_up(cluster, directory / "backups", "--include-s3", "--include-secrets")
+    # This file needs a copy on every node. The last node is down, so its copy stays queued.
+    if others:
+        assert others[-1].terminate() == 0
+    scenario.admin.mkdir("/late")
+    scenario.admin.set_policy("/late", storage={"survive": len(others)})
+    scenario.admin.write("/late/queued.bin", b"queued" * 20)
+    scenario.saved["cursor"] = scenario.admin.changes().cursor
+    scenario.run("metadata", "export", directory / "export.jsonl")
+    (directory / "clients.json").write_text(json.dumps(scenario.saved, indent=1, default=str) + "\n")
+
+
+def record_store(output, kind, nodes, **store):
+    """Create the archive of one store in ``output``, which is named ``plain`` or ``encrypted``."""
+    print(f"Recording {output.name}/{kind}", flush=True)
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="callfs-")))
+        bucket = stack.enter_context(running_bucket(directory / "bucket"))
+        address = stack.enter_context(rejecting_server())
+        oidc = {"issuer": f"https://{address}", "client_id": "callfs"}
+        settings = merged(SETTINGS, bucket.settings | {"auth": {"oidc": oidc}})
+        if kind == "raft":
+            cluster = RaftNodes(directory, settings | {"raft": {"snapshot_threshold": 8}}, nodes)
+        else:
+            server = SimpleNamespace(settings=lambda: {"metadata_store": {"type": kind, **store}})
+            cluster = Nodes(directory, server, settings, nodes)
+        with closing(cluster):
+            cluster.start()
+            fill(cluster, Scenario(cluster.nodes[0], f"http://{address}"), directory, output.name == "encrypted")
+        bucket.save(directory / "bucket.json")
+        for record in directory.glob("node-*/root/*backup*"):  # These name the last backup by its absolute path.
+            record.write_text(record.read_text().replace(str(directory), ""))
+        if kind == "raft":
+            # A power failure has this effect: the log is durable, but the state only as of its last checkpoint.
+            shutil.rmtree(directory / "node-2/raft/state")
+            (directory / "node-2/earlier-state").rename(directory / "node-2/raft/state")
+        save(output / f"{kind}.tar.xz", dump_files(directory, ARCHIVED))
+
+
+def record_stores(output):
+    """Create the archives and dumps of all four stores."""
+    output.mkdir()
+    record_store(output, "sqlite", 1)
+    record_store(output, "raft", 3)
+    with running() as postgres:
+        postgres.execute("CREATE SCHEMA callfs")
+        record_store(output, "postgres", 2, dsn=postgres.dsn(options="-csearch_path=callfs"))
+        save(output / "postgres.sql.xz", dump_postgres(postgres))
+    redis = RedisServer().start()
+    try:
+        record_store(output, "redis", 2, redis_addr=redis.address)
+        save(output / "redis.json.xz", dump_redis(redis))
+    finally:
+        redis.stop()
+
+
+def main(output):
+    """Write the names and the stores to a new directory."""
+    check_origin()
+    output.mkdir()
+    names = json.dumps(all_names(), indent=1).encode() + b"\n"
+    check_anonymous("names.json", names)
+    (output / "names.json").write_bytes(names)
+    record_stores(output / "plain")
+    record_stores(output / "encrypted")
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))
