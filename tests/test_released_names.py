@@ -7,7 +7,6 @@ Programs written against a release keep working: URLs, commands, configurations,
 from __future__ import annotations
 
 import json
-from functools import cache
 from pathlib import Path
 
 import pytest
@@ -17,10 +16,8 @@ from callfs import client
 from callfs.cli import main
 from callfs.config.schema import VALUE_TYPES
 from callfs.config.sources import Origin
-from callfs.web.rest.openapi import document
-from callfs.web.s3.front_end import OPERATIONS
+from tests.releases.names import client_functions, defaults, routes, s3_operations
 from tests.support.published_names import Source, classes, commands
-from tests.support.route_table import declared_routes, described_routes
 
 RELEASES = {
     path.parent.name: json.loads(path.read_text())
@@ -42,27 +39,6 @@ def released(kind):
 def source() -> Source:
     """Today's modules."""
     return Source(Path(callfs.__file__).parent)
-
-
-@cache
-def routes() -> dict[str, set[str]]:
-    """Every method and pattern, with its headers and query parameters."""
-    found: dict[tuple[str, str], set[str]] = {}
-    described = document(described_routes(), "")["paths"]
-    for entry in declared_routes():
-        for method in entry.methods:
-            parameters = described.get(entry.pattern, {}).get(method.lower(), {}).get("parameters", ())
-            headers = {f"header {each['name']}" for each in parameters if each["in"] == "header"}
-            found[method, entry.pattern] = headers | {f"query {each.name}" for each in entry.parameters}
-    return {f"{method} {pattern}": parameters for (method, pattern), parameters in found.items()}
-
-
-def s3_operations():
-    """Return the query parameters of every S3 operation, by its name and the request that selects it."""
-    return {
-        f"{each.name} {each.method} {each.target.name.lower()} {each.subresource}".strip(): each.parameters - {""}
-        for each in OPERATIONS.all.values()
-    }
 
 
 def test_metrics(source):
@@ -87,6 +63,14 @@ def test_configuration(name, before):
             None,
         )
     assert name in VALUE_TYPES
+
+
+def test_defaults():
+    """A configuration that omits a setting keeps its meaning."""
+    now = defaults()
+    for release, names in RELEASES.items():
+        before = names.get("defaults", {})
+        assert {key: now[key] for key in before} == before, release
 
 
 @released("commands")
@@ -117,7 +101,16 @@ def test_python_client(name, before):
     assert set(before["bases"]) <= set(now["bases"])
     assert set(before["attributes"]) <= set(now["attributes"])
     for method, old in before["methods"].items():
-        new = now["methods"][method]
-        assert new["positional"][: len(old["positional"])] == old["positional"], method
-        assert set(old["keyword"]) <= set(new["keyword"]), method
-        assert set(new["needed"]) <= set(old["needed"]), method
+        assert_accepts_same_calls(method, old, now["methods"][method])
+
+
+@released("client_functions")
+def test_python_client_functions(name, before):
+    """Each function of ``callfs.client`` accepts the same calls."""
+    assert_accepts_same_calls(name, before, client_functions()[name])
+
+
+def assert_accepts_same_calls(name, old, new):
+    assert new["positional"][: len(old["positional"])] == old["positional"], name
+    assert set(old["keyword"]) <= set(new["keyword"]), name
+    assert set(new["needed"]) <= set(old["needed"]), name
