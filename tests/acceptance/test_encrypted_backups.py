@@ -21,8 +21,8 @@ from callfs.offline.generation import DAMAGE_MARK, METADATA, generations, read_i
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_cluster_recovery import succeeds
 from tests.acceptance.test_encryption import ERASURE, MARKER, marked
-from tests.acceptance.test_format_3 import Installation, sha256
 from tests.cli.test_fsck_bucket import Bucket
+from tests.releases.installation import Archive, Installation, sha256
 from tests.support.daemon import Daemon, callfs, callfs_begun, merged
 from tests.support.encryption import enable, encryption, files_with, flip_bit, keygen
 from tests.support.manual import block
@@ -98,7 +98,7 @@ def copy(mixed, start_daemon):
 def test_a_store_of_the_last_release_is_encrypted_through_a_crash_and_restored_elsewhere(tmp_path, start_daemon):
     saved, backups = tmp_path / "saved.keys", tmp_path / "backups"
     (tmp_path / "old").mkdir()
-    with Installation(tmp_path / "old", "sqlite", "store") as old:
+    with Installation(tmp_path / "old", Archive(3, "sqlite"), "store") as old:
         old.prepare()
         node = old.node
         node.launcher, usual = (

@@ -1,4 +1,4 @@
-"""Loads the stores that released versions created. See ``make.py`` in each directory below ``tests/data``."""
+"""Loads the stores that released versions created. See ``tests/releases`` and ``tests/data/*/make.py``."""
 
 import json
 import lzma
@@ -6,7 +6,6 @@ from pathlib import Path
 
 FORMAT_1 = Path(__file__).parents[1] / "data" / "format-1"
 FORMAT_2 = FORMAT_1.with_name("format-2")
-FORMAT_3 = FORMAT_1.with_name("format-3")
 
 FILES = {
     FORMAT_1: {

@@ -1,151 +1,68 @@
 """
-Nodes serve everything that release 0.3.0 stored, exported or backed up, on every metadata store.
+Nodes serve everything that the releases since 0.3.0 stored, exported or backed up, on every metadata store.
 
-``tests/data/format-3/make.py`` describes the data. The tests share their nodes, so each changes only its own paths.
+``tests/releases`` describes the data. The tests of a class share their nodes, so each changes only its own paths.
 """
 
 import base64
-import hashlib
 import hmac
+import io
 import json
+import os
 import queue
-import shutil
 import sqlite3
 import threading
-from contextlib import ExitStack, closing
+from contextlib import closing
+from dataclasses import replace
+from datetime import datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from types import SimpleNamespace
 
 import msgspec
+import paramiko
+import pyotp
 import pytest
+from cryptography.cobblestone import Cobblestone256Decryptor
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
+from PIL import Image
 
-from callfs.client import AuthenticationFailed, Client, CursorExpired, FileNotFound, PermissionDenied, QuotaExceeded
-from tests.acceptance.conftest import ROOMY_LIMITS, shown_on_failure
-from tests.support import tus
-from tests.support.archives import unpack
-from tests.support.cluster import Cluster, instance_of
-from tests.support.daemon import callfs
-from tests.support.postgres import shared_server
-from tests.support.raftcluster import RaftCluster
-from tests.support.redis import RedisServer
-from tests.support.s3_api import refused, s3_client, s3_settings
-from tests.support.stored import FORMAT_3, load_postgres, load_redis
+from callfs.client import (
+    AuthenticationFailed,
+    Client,
+    ContentChanged,
+    CursorExpired,
+    FileNotFound,
+    PermissionDenied,
+    QuotaExceeded,
+)
+from tests.acceptance.conftest import shown_on_failure
+from tests.releases.installation import STORES, Installation, archives, run, sha256
+from tests.support import sftp, tus
+from tests.support.following import Following, local_snapshot, log_in, remote_snapshot, without_attributes
+from tests.support.s3_api import refused, s3_client
 from tests.support.waiting import eventually
 
-STORES = ("sqlite", "raft", "postgres", "redis")
-SETTINGS = {"limits": ROOMY_LIMITS | {"max_retention": "36500d"}, "erasure": {"enabled": True}}
 FALSE_ALARM = "survive 1 needs 2 zones and the cluster has 1; the target is 0 until you add nodes"
-"""The release gave this warning on every single node, although nobody had chosen the policy."""
+"""Release 0.3.0 gave this warning on every single node, although nobody had chosen the policy."""
 
 
-def run(*arguments):
-    done = callfs(*map(str, arguments))
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
-
-
-def sha256(content):
-    return hashlib.sha256(content).hexdigest()
-
-
-def unpack_release(store, directory):
-    """Unpack the archive of a store, and return its ``clients.json``."""
-    unpack(FORMAT_3 / f"{store}.tar.xz", directory)
-    for file in directory.glob("node-*/root/uploads/*"):
-        file.touch()  # A tus upload expires by the age of its files.
-    return json.loads((directory / "clients.json").read_text())
-
-
-class Installation(ExitStack):
+def formats(since, until=None, stores=STORES, later=()):
     """
-    The release's nodes, on new addresses.
+    Parametrize a test or class with the archives of a range of formats. Only SQLite is in the core tier.
 
-    :param origin: the source of the metadata: ``store``, ``export`` or ``backup``.
-    :ivar saved: the content of ``clients.json``.
-    :ivar node: the node that gets the requests. With Raft, it is the one that has to replay the release's log.
+    :param later: the variants that run one tier later: SQLite in the system tier, and the others in the full tier.
     """
-
-    def __init__(self, directory, store, origin):
-        super().__init__()
-        self.directory, self.store, self.origin = directory, store, origin
-        self.released = directory / "released"
-        self.saved = unpack_release(store, self.released)
-
-    def prepare(self):
-        """Configure the nodes and give them their data."""
-        self.cluster = self.enter_context(closing(self._new_cluster()))
-        self.nodes = self.cluster.nodes
-        self.node = self.nodes[:2][-1]
-        peers = {"peer_endpoints": {instance_of(node): node.origin for node in self.nodes}}
-        for node in self.nodes:
-            if self.origin != "store":
-                node.settings.get("raft", {}).pop("peers", None)
-            node.keys = self.saved["auth"]["api_key_users"]
-            node.write_config(s3_settings({"auth": self.saved["auth"], "instance_discovery": peers}, node.host))
-            old = self.released / instance_of(node)
-            if self.origin == "store":
-                shutil.copytree(old, node.folder, dirs_exist_ok=True)
-            elif self.origin == "export":
-                shutil.copytree(old / "root", node.root)
-            else:
-                backups = self.released / "backups" / ("node-1" if len(self.nodes) == 1 else "cluster")
-                run("restore", backups, "-c", node.config_path)
-        if self.origin == "export":
-            run("metadata", "import", self.released / "export.jsonl", "-c", self.nodes[0].config_path)
-
-    def _new_cluster(self):
-        count, in_place = len(list(self.released.glob("node-*"))), self.origin == "store"
-        if self.store == "raft":
-            return RaftCluster(self.directory, SETTINGS, count)
-        store = {"type": self.store}
-        if self.store == "postgres":
-            store["dsn"] = load_postgres(shared_server(), FORMAT_3) if in_place else shared_server().new_schema()
-        elif self.store == "redis":
-            redis = RedisServer().start()
-            self.callback(redis.stop)
-            store["redis_addr"] = redis.address
-            if in_place:
-                load_redis(redis, FORMAT_3)
-        return Cluster(self.directory, SimpleNamespace(settings=lambda: {"metadata_store": store}), SETTINGS, count)
-
-    def start(self):
-        """Start the nodes, and wait until they enforce quotas."""
-        first, *others = [node.launch() for node in self.nodes]
-        assert first.wait_ready(), first.tail()
-        for node in others:
-            if self.store == "raft" and self.origin != "store":
-                self.cluster.wait_listening(node)
-                run("cluster", "join", "--leader", first.origin, "-c", node.config_path)
-            assert node.wait_ready(), node.tail()
-        self.admin = self.client("carol")
-        self.s3 = self.enter_context(closing(s3_client(self.node, "carol")))
-        eventually(lambda: self.admin.usage().accuracy == "current", within_seconds=60, what="current usage")
-
-    def client(self, name):
-        """Return a client with the key or session of that name."""
-        keys = self.node.keys | self.saved["keys"] | {"session": self.saved["session"]}
-        return self.enter_context(Client(self.node.origin, keys[name]))
-
-    def http(self, user, node=None):
-        return self.enter_context(closing((node or self.node).client(user)))
-
-    def read_everything(self):
-        """Repeat the saved requests, before any test changes their results."""
-        # The release's Raft nodes each have their own state. In all other cases, one source serves every node.
-        nodes = self.nodes if (self.store, self.origin) == ("raft", "store") else [self.node]
-        self.rest = [
-            {target: client.request("GET", target).json() for target in self.saved["rest"]}
-            for client in [self.http("carol", node) for node in nodes]
-        ]
-        responses = [(name, given, getattr(self.s3, name)(**given)) for name, given, _ in self.saved["s3"]]
-        self.s3_responses = json.loads(json.dumps(responses, default=str))
-        paths = [entry.path for entry in self.admin.list(recursive=True) if not entry.is_directory]
-        self.files = {path: sha256(self.admin.read(path)) for path in paths}
-
-
-@pytest.fixture(scope="module", params=STORES)
-def store(request):
-    return request.param
+    cases = []
+    for archive in archives(since):
+        if archive.store in stores and (until is None or archive.number <= until):
+            marks = {"sqlite": [], "raft": ["slow"]}.get(archive.store, [archive.store])
+            if archive.variant in later:
+                marks.append("full" if marks else "slow")
+            cases.append(
+                pytest.param(archive, id=str(archive), marks=[getattr(pytest.mark, each) for each in marks])
+            )
+    assert cases, f"tests/data has no format {since}"
+    return pytest.mark.parametrize("archive", cases, scope="class")
 
 
 def differences(before, now, where=""):
@@ -162,8 +79,8 @@ def differences(before, now, where=""):
 
 
 @pytest.fixture(scope="class")
-def installation(request, store, tmp_path_factory):
-    with Installation(tmp_path_factory.mktemp("format-3"), store, request.cls.origin) as installation:
+def installation(request, archive, tmp_path_factory):
+    with Installation(tmp_path_factory.mktemp("released"), archive, request.cls.origin) as installation:
         installation.prepare()
         installation.start()
         installation.read_everything()
@@ -345,53 +262,238 @@ class PreservedWithDisks(Preserved):
         eventually(lambda: disks_with(old, b"queued" * 20) == len(old.nodes), within_seconds=60, what="the replica")
 
 
-def disks_with(old, content):
-    """Count the nodes that have a blob with this content."""
+def plaintext(old, blob):
+    """Return the content of a blob's file, which is decrypted as the manual describes."""
+    if blob.name[0] == "0":
+        return blob.read_bytes()
+    lines = (old.released / "encryption.keys").read_text().splitlines()
+    (secret,) = (line.split()[1] for line in lines if line.startswith(f"{blob.name[0]} "))
+    key = HKDFExpand(SHA256(), 32, b"callfs message key").derive(bytes.fromhex(secret))
+    decryptor = Cobblestone256Decryptor(key, f"callfs blob {blob.name}".encode())
+    return decryptor.update(blob.read_bytes()) + decryptor.finalize()
+
+
+def disks_with(old, content, key=""):
+    """Count the nodes that have a blob with this content, optionally under the key with this digit."""
 
     def matches(blob):
         try:
-            return blob.read_bytes() == content
+            return blob.name.startswith(key) and plaintext(old, blob) == content
         except FileNotFoundError:  # The node is collecting the release's garbage.
             return False
 
     return sum(any(map(matches, node.blobs())) for node in old.nodes)
 
 
-class TestStore(PreservedWithDisks):
+class PreservedInPlace(PreservedWithDisks):
+    """The promises that need the original metadata store."""
+
     origin = "store"
 
     def test_session(self, old):
         assert old.client("session").me().user == "dana"
 
 
+@pytest.fixture
+def logged_in(old, tmp_path, monkeypatch):
+    """Save alice's login as ``main``, and keep the state of local syncs in ``tmp_path``."""
+    for name in ("XDG_CONFIG_HOME", "XDG_STATE_HOME"):
+        monkeypatch.setenv(name, str(tmp_path))
+    log_in(os.environ, main=(old.node.origin, old.node.keys["alice"]))
+
+
+class PreservedSinceFormat4(Preserved):
+    """The promises for the data that 0.4.0 introduced."""
+
+    def test_history_across_renames(self, old):
+        bob, path = old.client("bob"), "/renames/final/report.txt"
+        versions = [item.version for item in bob.history(path)]
+        contents = [b"before the save", b"before the move" * 10, b"before the rename"]
+        assert [bob.read(path, version=version) for version in versions] == contents
+        bob.restore(path, versions[-1], overwrite=True)
+        assert bob.read(path) == b"before the rename"
+
+    def test_private_history(self, old):
+        """The version of a file that was later renamed and made private stays private."""
+        (item,) = old.client("alice").history("/renames/closed.txt")
+        for path in ("/renames/open.txt", "/renames/closed.txt"):
+            assert old.client("alice").read(path, version=item.version) == b"once readable"
+            with pytest.raises((FileNotFound, PermissionDenied)):
+                old.client("bob").read(path, version=item.version)
+
+    def test_rollback_of_a_rename(self, old):
+        before = datetime.fromisoformat(old.saved["before_damage"])
+        assert old.admin.rollback("/renames/undo", before, renames=True).is_complete
+        files = {entry.path: old.admin.read(entry.path) for entry in old.admin.list("/renames/undo")}
+        assert files == {"/renames/undo/file.txt": b"before the damage"}
+
+    def test_early_purge(self, old):
+        assert [loss.size for loss in old.admin.losses("/home/judy/purged.bin")] == [90]
+
+    def test_ssh_key(self, old):
+        """The key signs in with its level, and the server has the host key that clients know."""
+        key = paramiko.Ed25519Key.from_private_key(io.StringIO(old.saved["ssh"]["private_key"]))
+        with closing(sftp.connect(old.node, "dana", key)) as dana:
+            known = [line.split()[1] for line in old.saved["ssh"]["host_keys"]]
+            assert dana.transport.get_remote_server_key().get_base64() in known
+            assert dana.read_file("/team/plan.txt") == b"/team/plan.txt"
+            with pytest.raises(PermissionError):
+                dana.mkdir("/team/refused")
+
+    def test_second_factor(self, old):
+        assert old.admin.login_of("grace").has_second_factor
+        code = pyotp.TOTP(old.saved["second_factor"]["secret"]).now()
+        with Client(old.node.origin, old.admin.sign_in("grace", old.saved["password"], code=code)) as grace:
+            assert grace.me().user == "grace"
+
+    def test_invitations(self, old):
+        def post(route, user, **body):
+            body["token"] = old.saved["invitations"][user].rpartition("token=")[2]
+            return old.http(None).request("POST", f"/v1/login/{route}", json.dumps(body).encode()).status
+
+        assert post("invitation/accept", "ivan", password="a new password") == 201
+        assert old.admin.login_of("ivan").has_password
+        assert [post("invitation", user) for user in ("heidi", "ivan")] == [200, 401]
+
+    def test_link_address(self, old):
+        alice = old.client("alice")
+        (link,) = (each for each in alice.links() if each.is_upload)
+        assert old.saved["links"]["upload"] in alice.link_address(link.id)
+
+    def test_public_buckets(self, old):
+        with closing(s3_client(old.node, None)) as anyone:
+            for bucket in ("by-policy", "by-acl"):
+                assert (
+                    anyone.get_object(Bucket=bucket, Key="open/object")["Body"].read()
+                    == f"/{bucket}/open/object".encode()
+                )
+            for bucket, directory in (("by-policy", "closed"), ("by-acl", "closed"), ("by-acl", "moved")):
+                with refused(403, "AccessDenied"):
+                    anyone.get_object(Bucket=bucket, Key=f"{directory}/object")
+            assert anyone.list_objects_v2(Bucket="by-acl", Prefix="closed/")["KeyCount"] == 1
+            with refused(403, "AccessDenied"):
+                anyone.list_objects_v2(Bucket="by-policy")
+
+    def test_right_to_publish(self, old):
+        with closing(s3_client(old.node, "bob")) as bob:
+            bob.put_object(Bucket="by-acl", Key="new", Body=b"new", ACL="public-read")
+        assert old.http(None).request("GET", "/public/by-acl/new").body == b"new"
+        with refused(403, "AccessDenied"):
+            old.s3.put_object_acl(Bucket="blocked", Key="open/object", ACL="public-read")
+
+    def test_content_in_the_bucket(self, old):
+        old.admin.restore("/remote/deleted.bin")
+        for path, content in (
+            ("/remote/file.bin", b"/remote/file.bin" * 20),
+            ("/remote/deleted.bin", b"old object" * 20),
+        ):
+            response = old.http("alice").get(path)
+            assert (response["X-CallFS-Backend"], response.body) == ("s3", content)
+
+    def test_active_key(self, old):
+        """New content is encrypted with the key that the release enabled last, if there is one."""
+        content = b"written today" * 100
+        old.admin.write("/today.bin", content)
+        assert disks_with(old, content, key="2" if old.archive.is_encrypted else "0") >= 1
+
+
+class SyncSourceRestored:
+    """The promise for a sync whose source has a new change feed."""
+
+    @pytest.mark.usefixtures("logged_in")
+    def test_sync_protects_its_target(self, old):
+        assert old.client("alice").sync_state("/sync/target").cursor == old.saved["sync"]["cursor"]
+        with pytest.raises(ContentChanged, match="restored or migrated"):
+            Following("main:/sync/source", "main:/sync/target")
+
+
+@formats(since=3, until=3)
+class TestFormat3Store(PreservedInPlace):
+    pass
+
+
 @pytest.mark.slow
-class TestExport(PreservedWithDisks):
+@formats(since=3, until=3)
+class TestFormat3Export(PreservedWithDisks):
     origin = "export"
 
 
 @pytest.mark.slow
-class TestBackup(Preserved):
+@formats(since=3, until=3)
+class TestFormat3Backup(Preserved):
     origin = "backup"
 
 
-@pytest.mark.parametrize("made_on", ["sqlite", "raft"])
-def test_backups_without_a_node(made_on, tmp_path):
-    """Full and incremental backups of nodes and clusters are intact, and yield all files."""
-    saved = unpack_release(made_on, tmp_path)
+@formats(since=4)
+class TestStore(PreservedSinceFormat4, PreservedInPlace):
+    def test_other_sessions(self, old):
+        assert [old.client(name).me().user for name in ("long_session", "root_session")] == ["grace", "keeper"]
+
+    def test_recovery_code(self, old):
+        old.admin.sign_in("grace", old.saved["password"], code=old.saved["second_factor"]["unused_code"])
+        assert old.admin.login_of("grace").recovery_codes_left == 8  # The release used one of the ten.
+
+    def test_last_backup(self, old):
+        assert old.admin.status()["last_backup_at"] is not None
+
+    def test_thumbnail(self, old):
+        response = old.http("alice", old.nodes[0]).get("/docs/picture.png", "thumbnail=160")
+        assert Image.open(io.BytesIO(response.body)).size == (160, 100)
+
+    @pytest.mark.usefixtures("logged_in")
+    def test_sync_resumes(self, old):
+        """The sync repeats a move, which it can learn only from the feed after its saved position."""
+        alice = old.client("alice")
+        # A sync starts anew if its source has another address.
+        state = replace(alice.sync_state("/sync/target"), source=f"{old.node.origin}/sync/source")
+        alice.save_sync_state("/sync/target", state)
+        with closing(Following("main:/sync/source", "main:/sync/target")) as sync:
+            assert sync.catch_up() == ["copy added.txt", "rename new-name.txt"]
+        assert remote_snapshot(alice, "/sync/target") == remote_snapshot(alice, "/sync/source")
+
+    @pytest.mark.usefixtures("logged_in")
+    def test_local_sync_resumes(self, old, tmp_path):
+        (target := tmp_path / "copy").mkdir()
+        old.admin.download("/sync/source/new-name.txt", target / "old-name.txt")
+        state = tmp_path / f"callfs/sync/{sha256(bytes(target))[:32]}.json"
+        state.parent.mkdir()
+        state.write_text(json.dumps(old.saved["sync"]["local"] | {"source": f"{old.node.origin}/sync/source"}))
+        with closing(Following("main:/sync/source", str(target))) as sync:
+            assert "rename new-name.txt" in sync.catch_up()
+        assert local_snapshot(target) == without_attributes(remote_snapshot(old.admin, "/sync/source"))
+
+
+@formats(since=4, later=["plain", "encrypted"])  # A restore also imports an export.
+class TestExport(PreservedSinceFormat4, PreservedWithDisks, SyncSourceRestored):
+    origin = "export"
+
+
+@pytest.mark.slow
+@formats(since=4, later=["plain"])
+class TestBackup(PreservedSinceFormat4, SyncSourceRestored):
+    origin = "backup"
+
+
+@formats(since=3, stores=["sqlite", "raft"])
+def test_backups_without_a_node(archive, tmp_path):
+    """Full and incremental backups of nodes and clusters are intact, and yield all files without the bucket."""
+    saved = archive.unpack(tmp_path)
+    keys = [f"--key-file={tmp_path / 'encryption.keys'}"] if archive.is_encrypted else []
     cluster, first, *others = sorted((tmp_path / "backups").iterdir())
     disks = [f"--data-dir={max(backups.glob('*Z'))}" for backups in others]
     for backups, options in ((cluster, []), (first, disks)):
-        assert run("backup", "--verify", backups).count("intact") == 2
+        assert run("backup", "--verify", backups, *keys).count("intact") == 2
         target = tmp_path / f"from-{backups.name}"
-        run("restore", backups, "--to", target, *options)
+        run("restore", backups, "--to", target, *options, *keys)
         files = [path for path in target.rglob("*") if path.is_file()]
         assert {f"/{path.relative_to(target)}": sha256(path.read_bytes()) for path in files} == saved["files"]
 
 
-def test_blob_labels(start_daemon, tmp_path):
+@formats(since=3, stores=["sqlite"])
+def test_blob_labels(archive, start_daemon, tmp_path):
     """The labels of blobs and shards suffice to rebuild lost metadata."""
-    node = start_daemon(SETTINGS | {"backend": {"inline_max_size": 0}}, start=False)
-    unpack(FORMAT_3 / "sqlite.tar.xz", tmp_path, "--xattrs")
+    node = start_daemon(archive.settings(tmp_path) | {"backend": {"inline_max_size": 0}}, start=False)
+    archive.unpack(tmp_path, "--xattrs")
     (tmp_path / "node-1/root").rename(node.root)
     run("fsck", "--rebuild-metadata", "-c", node.config_path)
     with closing(node.start().client()) as alice:
@@ -399,7 +501,8 @@ def test_blob_labels(start_daemon, tmp_path):
         assert alice.content("/docs/shards.bin") == b"/docs/shards.bin" * 700
 
 
-def test_webhook_signature(tmp_path):
+@formats(since=3, stores=["sqlite"], later=["plain", "encrypted"])
+def test_webhook_signature(archive, tmp_path):
     """Delivery resumes, and is signed with the secret that the release gave out."""
     received = queue.Queue()
 
@@ -409,7 +512,7 @@ def test_webhook_signature(tmp_path):
             self.send_response(204)
             self.end_headers()
 
-    with HTTPServer(("127.0.0.1", 0), Receiver) as server, Installation(tmp_path, "sqlite", "store") as old:
+    with HTTPServer(("127.0.0.1", 0), Receiver) as server, Installation(tmp_path, archive, "store") as old:
         old.prepare()
         # No request changes a webhook's URL, so edit the release's database before the current code opens it.
         with closing(sqlite3.connect(old.node.database)) as database, database:
