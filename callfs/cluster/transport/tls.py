@@ -13,8 +13,6 @@ from pathlib import Path
 from typing import Any
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from OpenSSL import SSL, crypto
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.endpoints import wrapClientTLS
@@ -24,7 +22,7 @@ from twisted.internet.interfaces import (
     IStreamClientEndpoint,
 )
 from twisted.internet.protocol import Factory
-from twisted.internet.ssl import Certificate, CertificateOptions, trustRootFromCertificates
+from twisted.internet.ssl import Certificate
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from zope.interface import implementer
 
@@ -80,16 +78,33 @@ class _Credentials:
             raise TLSUnusable("raft.tls_cert_file and raft.tls_ca_file must contain PEM certificates")
         self.names = SubjectAltNames.from_certificate(chain[0])
         self.expires_at = _expiry(chain[0], ca_certificates)
-        # Twisted passes these on to pyOpenSSL, which has deprecated the types that Twisted declares.
-        own: dict[str, Any] = {
-            "privateKey": load_pem_private_key(key_file.read_bytes(), None),
-            "certificate": chain[0],
-            "extraCertChain": chain[1:],
-        }
-        # Both sides verify that the CA issued the peer's certificate. Its names can be checked only after the peer
-        # has identified itself.
-        self.options = CertificateOptions(trustRoot=trustRootFromCertificates(ca_certificates), **own)
-        self.options.getContext().check_privatekey()
+        self.context = _context(chain, key_file, ca_certificates)
+
+
+def _context(chain: list[x509.Certificate], key_file: Path, ca_certificates: list[Certificate]) -> SSL.Context:
+    """Return the context for both incoming and outgoing connections."""
+    if b"ENCRYPTED" in key_file.read_bytes():  # OpenSSL would ask for the passphrase on the terminal
+        raise TLSUnusable("raft.tls_key_file is protected by a passphrase: store the key without one")
+    context = SSL.Context(SSL.TLS_METHOD)
+    context.set_min_proto_version(SSL.TLS1_2_VERSION)
+    context.set_cipher_list(b"ECDHE+AESGCM:ECDHE+CHACHA20")
+    context.set_options(SSL.OP_CIPHER_SERVER_PREFERENCE | SSL.OP_NO_COMPRESSION | SSL.OP_NO_TICKET)
+    context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
+    context.set_session_id(b"callfs-raft")  # OpenSSL requires one with client certificates
+    context.set_mode(SSL.MODE_RELEASE_BUFFERS)
+    context.use_certificate(chain[0])
+    for intermediate in chain[1:]:
+        context.add_extra_chain_cert(intermediate)
+    context.use_privatekey_file(key_file)  # cryptography would turn an RSA-PSS key into a plain RSA key
+    context.check_privatekey()
+    # Both sides verify that the CA issued the peer's certificate. Its names can be checked only after the peer has
+    # identified itself.
+    context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT)
+    trusted = context.get_cert_store()
+    assert trusted is not None
+    for each in ca_certificates:
+        trusted.add_cert(each.original)
+    return context
 
 
 def _expiry(own: x509.Certificate, ca_certificates: list[Certificate]) -> float:
@@ -131,7 +146,7 @@ class PeerTLS:
             credentials = _Credentials(*self._files)
         except OSError as error:
             raise TLSUnusable(f"can't read {error.filename}: {error.strerror}") from error
-        except (SSL.Error, crypto.Error, TypeError, UnsupportedAlgorithm, ValueError) as error:
+        except (SSL.Error, crypto.Error, ValueError) as error:
             raise TLSUnusable(
                 "the files in raft.tls_cert_file, tls_key_file and tls_ca_file are invalid or don't match"
             ) from error
@@ -152,7 +167,7 @@ class PeerTLS:
 
     def serverConnectionForTLS(self, _protocol: object) -> SSL.Connection:
         """Create the OpenSSL connection for an incoming connection."""
-        return SSL.Connection(self._credentials.options.getContext(), None)
+        return SSL.Connection(self._credentials.context, None)
 
     def connection_to(self, host: str) -> SSL.Connection:
         """Create the OpenSSL connection for an outgoing connection to ``host``."""
