@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.forking import child_environment
 from tests.support.images import plain
+from tests.support.waiting import eventually
 
 FORBIDDEN = (
     "open('file')",
@@ -79,6 +80,7 @@ def test_a_codec_can_abort(tmp_path):
 def test_doctor_reports_a_kernel_without_seccomp(start_daemon, tmp_path):
     daemon = start_daemon(wrapper=(sys.executable, "-c", WITHOUT_SECCOMP))
     assert daemon.client().get(daemon.client().stored("/picture", plain()), "thumbnail=320").status == 200
+    eventually(lambda: "thumbnail_decoder_unconfined" in daemon.log_text())
     doctor = ("-m", "callfs", "doctor", "-c", str(daemon.config_path))
     assert "sandbox" not in python(tmp_path, *doctor).stdout
 

@@ -15,6 +15,7 @@ import subprocess  # nosec B404
 import sys
 from contextlib import suppress
 from pathlib import Path
+from typing import BinaryIO
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -33,7 +34,7 @@ TIMEOUT_SECONDS = 120.0
 
 _LOADER = "import sys; sys.path[:] = sys.argv[1:]; from callfs.fs.thumbnails import decoder_main; decoder_main.{}()"
 _REQUEST, _REPLY = struct.Struct("<III"), struct.Struct("<II")
-_REFUSED = 0
+_REFUSED, _UNCONFINED = 0, 4
 _NICENESS = 10
 _CONTENT_TYPES = {1: "image/jpeg", 2: "image/webp"}
 _MAX_REPLY_BYTES = 16 << 20
@@ -59,6 +60,7 @@ class _Process:
 
     def __init__(self, yields: bool) -> None:
         self.yields = yields
+        self.sandbox_problem: str | None = None
         self.socket, theirs = socket.socketpair()
         self.socket.settimeout(STARVED_SECONDS if yields else TIMEOUT_SECONDS)
         with theirs:
@@ -79,13 +81,10 @@ class _Process:
     def receive(self) -> Result:
         """Wait for the result of an image."""
         with self.socket.makefile("rb") as replies:
-            header = replies.read(_REPLY.size)
-            kind, length = _REPLY.unpack(header) if len(header) == _REPLY.size else (0, -1)
-            if not 0 <= length <= _MAX_REPLY_BYTES:
-                raise ConnectionError((header + replies.read(4096)).decode(errors="replace") or "no reply")
-            data = replies.read(length)
-        if len(data) < length:
-            raise ConnectionError("incomplete reply")
+            kind, data = _read_reply(replies)
+            if kind == _UNCONFINED:
+                self.sandbox_problem = data.decode(errors="replace")
+                kind, data = _read_reply(replies)
         if kind in _CONTENT_TYPES:
             return Thumbnail(_CONTENT_TYPES[kind], data)
         if kind != _REFUSED:
@@ -144,6 +143,12 @@ class Decoder:
         except BaseException:
             self.stop()  # the process is waiting for the rest of the image
             raise
+        if process.sandbox_problem and not is_reused:
+            _log.warn(
+                "the thumbnail decoder is not confined: {reason}; run callfs doctor",
+                event="thumbnail_decoder_unconfined",
+                reason=process.sandbox_problem,
+            )
         self._idle_timer = self._clock.callLater(IDLE_SECONDS, self.stop)
         return result
 
@@ -159,6 +164,17 @@ class Decoder:
     def _cancel_idle_timer(self) -> None:
         if self._idle_timer is not None and self._idle_timer.active():
             self._idle_timer.cancel()
+
+
+def _read_reply(replies: BinaryIO) -> tuple[int, bytes]:
+    header = replies.read(_REPLY.size)
+    kind, length = _REPLY.unpack(header) if len(header) == _REPLY.size else (0, -1)
+    if not 0 <= length <= _MAX_REPLY_BYTES:
+        raise ConnectionError((header + replies.read(4096)).decode(errors="replace") or "no reply")
+    data = replies.read(length)
+    if len(data) < length:
+        raise ConnectionError("incomplete reply")
+    return kind, data
 
 
 def _command(function: str) -> list[str]:

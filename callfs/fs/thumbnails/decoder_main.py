@@ -4,7 +4,7 @@ The program of a decoder process, which converts untrusted images to thumbnails.
 Standard input is a socket. Each message starts with little-endian 32-bit integers, the last of which is the length
 of the data that follows. A request has the thumbnail's size, 1 to crop it or 0, and the image. A reply has 1 and a
 JPEG image, 2 and a WebP image, 0 and the reason why the image is refused, or 3 and an error that is not the image's
-fault.
+fault. A process that cannot be confined first sends 4 and the reason.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ MAX_MEMORY_BYTES = 1 << 30
 MAX_CPU_SECONDS = 10
 
 _REQUEST, _REPLY = struct.Struct("<III"), struct.Struct("<II")
-_REFUSED, _JPEG, _WEBP, _FAILED = range(4)
+_REFUSED, _JPEG, _WEBP, _FAILED, _UNCONFINED = range(5)
 _QUALITY = 82
 _MAX_TILE_SIZE = 320
 _MIN_PREVIEW_SIZE = (180, 180)
@@ -204,8 +204,11 @@ def main() -> None:
         # Standard error is the same socket, so that the server can log why this program did not start. From here
         # on, a codec's warning would corrupt a reply.
         os.dup2(1, 2)
-        with suppress(SandboxUnavailable):  # callfs doctor reports this
+        try:
             restrict_process()
+        except SandboxUnavailable as error:
+            reason = str(error).encode()
+            replies.write(_REPLY.pack(_UNCONFINED, len(reason)) + reason)
         while len(header := requests.read(_REQUEST.size)) == _REQUEST.size:
             size, is_cropped, length = _REQUEST.unpack(header)
             signal.setitimer(signal.ITIMER_PROF, MAX_CPU_SECONDS)  # the signal ends the process, even in C code
