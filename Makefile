@@ -13,7 +13,8 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run check test test-system compile-tests test-full test-variant servers lint format types docs screenshot \
+.PHONY: help run check test test-core test-system compile-tests test-full test-variant coverage select-core servers \
+  lint bandit format types docs screenshot \
   hooks bench simulate simulate-mutants mutants fuzz soak deb test-deb test-image package-tools clean
 
 help: ## list the targets
@@ -27,14 +28,17 @@ run: $(VENV)/.run-installed ## install CallFS, start a development node and prin
 WORKERS ?= $(shell expr 2 '*' $$(nproc))
 PYTEST  := $(BIN)/python -m pytest --dist loadfile
 
-check: $(VENV)/.test-installed ## lint and types
-	@$(MAKE) --no-print-directory -j2 types lint
+check: $(VENV)/.test-installed ## lint, bandit and types
+	@$(MAKE) --no-print-directory -j2 types lint bandit
 
 test: $(VENV)/.test-installed ## lint, types and the core tests; needs no root privileges and only Python
+	@$(BIN)/python etc/dev/timed 'make test' $(MAKE) --no-print-directory test-core
+
+test-core:
 	@$(MAKE) --no-print-directory -j2 types lint compile-tests
 	$(PYTEST) -q -n $(WORKERS)
 
-test-system: servers $(VENV)/.dev-installed ## the tests that need servers, clients, a browser or root, and the slow ones
+test-system: servers $(VENV)/.dev-installed bandit ## the other tests of CI, which also need servers, clients, a browser and root
 ifeq ($(shell id -u),0)
 	$(PYTEST) -q -n $(WORKERS) --tier system --durations 10
 else
@@ -46,26 +50,42 @@ endif
 compile-tests: $(VENV)/.test-installed
 	@output=$$($(PYTEST) --collect-only -qq 2>&1) || { echo "$$output"; exit 1; }
 
-OTHER_PYTHONS ?= 3.12 3.13
+OTHER_PYTHONS ?= 3.12 3.13 3.14
 
 test-full: servers $(VENV)/.dev-installed check ## all transports, stores and seeds, lowest dependencies, other Pythons
 	@etc/dev/require awscli:aws
 	@etc/dev/require-minio $(VENV)
 	$(PYTEST) -n $(WORKERS) --tier full --durations 20
 	$(MAKE) test-variant VENV=.venv-lowest LOWEST=yes
-	@for version in $(OTHER_PYTHONS); do \
+	@missing=; for version in $(OTHER_PYTHONS); do \
 	  if python=$$(etc/dev/find-python $$version); then \
 	    $(MAKE) test-variant VENV=.venv-$$version PYTHON=$$python || exit 1; \
-	  else echo "Python $$version is not installed, so it was not tested."; fi; \
-	done
+	  else missing="$$missing $$version"; fi; \
+	done; \
+	[ -z "$$missing" ] || { echo "Not tested: Python$$missing. Install them, or set OTHER_PYTHONS." >&2; exit 1; }
 
+# Other versions of the dependencies get all tests of CI. Another Python gets the core and the libraries' interfaces.
 test-variant: $(VENV)/.variant-installed servers
-	$(PYTEST) -n $(WORKERS) -m 'not full'
+	$(PYTEST) -n $(WORKERS) $(if $(LOWEST)$(NEWEST),-m 'not full',--tier libraries)
 
-# Ruff reports the checks that bandit skips, with a reason at each exception. B101 (assert) is not a defect.
-lint: $(VENV)/.test-installed ## ruff and bandit
+TIER ?= core
+
+coverage: $(VENV)/.test-installed ## measure branch coverage, daemons included, into build/coverage: TIER=core
+	rm -rf build/coverage
+	$(PYTEST) -q -n $(WORKERS) --tier $(TIER) -p tests.coverage.plugin
+	@$(BIN)/python -m tests.coverage report
+
+PERCENT ?= 25
+
+select-core: ## after "make coverage TIER=unmarked", choose the files of make test: PERCENT=25 of that CPU time
+	$(BIN)/python -m tests.coverage select $(PERCENT)
+
+lint: $(VENV)/.test-installed ## ruff
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+
+# Ruff reports the checks that bandit skips, with a reason at each exception. B101 (assert) is not a defect.
+bandit: $(VENV)/.test-installed
 	$(BIN)/bandit --quiet --recursive --skip B101,B104,B105,B608 callfs
 
 types: $(VENV)/.test-installed ## mypy

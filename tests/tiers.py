@@ -1,14 +1,16 @@
 """
-The pytest plugin that selects tests by their markers, and reports what a run left out.
+The pytest plugin that selects tests by their files and markers, and reports what a run left out.
 
-=======  ====================  ==========================================================================
-Tier     Command               Tests
-=======  ====================  ==========================================================================
-core     ``make test``         Those without a marker below. They need only Python and an ordinary user.
-system   ``make test-system``  Those with a marker in :data:`SYSTEM`, except those marked ``full``.
-all                            Every test. This is the default if the command line names test files.
-full     ``make test-full``    Every test, with more transports, more seeds and larger data.
-=======  ====================  ==========================================================================
+=========  =====================  =========================================================================
+Tier       Command                Tests
+=========  =====================  =========================================================================
+unmarked   ``pytest DIRECTORY``   Those without a marker below. They need only Python and an ordinary user.
+core       ``make test``          The unmarked ones in the core files of ``tiers.toml``.
+system     ``make test-system``   All others, except those marked ``full``.
+libraries  ``make test-variant``  The core tier, and the tests of the libraries in ``tiers.toml``.
+all        ``pytest FILE``        Every test.
+full       ``make test-full``     Every test, with more transports, more seeds and larger data.
+=========  =====================  =========================================================================
 
 Besides its own markers, a test gets the marker ``NAME`` if one of its fixtures requests ``needs_NAME``, and the
 marker ``postgres`` or ``redis`` if it has a parameter with that value. The markers in
@@ -20,6 +22,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import tomllib
 from collections import Counter
 from pathlib import Path
 
@@ -41,8 +44,23 @@ CONDITIONAL = (
     "full_except(*contracts): mark the tests of a class as full, except those that it inherits from these classes",
 )
 
+LISTS_PATH = Path(__file__).with_suffix(".toml")
+LISTS = tomllib.loads(LISTS_PATH.read_text())
+CORE_FILES = frozenset(LISTS["required"] + LISTS["selected"])
+
+_GROUPS = {"core": "are in the core tier", "unmarked": "need only Python", **SYSTEM, **MARKERS}
+"""Every test is in exactly one of these groups."""
+_TIERS = {
+    "unmarked": {"core", "unmarked"},
+    "core": {"core"},
+    "system": {"unmarked", *SYSTEM},
+    "libraries": {"core"},
+    "all": set(_GROUPS),
+    "full": set(_GROUPS),
+}
+
 FULL_TIMEOUT_FACTOR = 5
-"""Timeouts detect hung tests. They are this much longer in the full tier, where tests do more work."""
+"""Timeouts detect hung tests. They are this much longer in the full tier and while coverage is measured."""
 
 selected = None
 """The tier of this run. It is set before the tests are collected."""
@@ -51,11 +69,23 @@ _BASE_PROGRAMS = ("sh", "bash", "cat", "cp", "env", "mkdir", "rm", "tar")
 """Programs that every Debian system has."""
 
 _LEFT_OUT = pytest.StashKey[dict]()
+_IS_UNMARKED = pytest.StashKey[bool]()
+"""Whether an unmarked test is being set up or is running."""
 
 
 def sized(usual, full):
     """Return the size of a test's data: ``full`` in the full tier, otherwise ``usual``."""
     return full if selected == "full" else usual
+
+
+def slow_after(count, cases):
+    """Return the cases of a parametrized test, with all but the first ``count`` marked ``slow``."""
+    return [*cases[:count], *(pytest.param(each, marks=pytest.mark.slow) for each in cases[count:])]
+
+
+def name_of(path):
+    """Return the name of a test file in ``tiers.toml``."""
+    return os.path.relpath(path, LISTS_PATH.parent)
 
 
 def _requirement(name):
@@ -66,17 +96,37 @@ globals().update({f"needs_{name}": _requirement(name) for name in SYSTEM})
 
 
 def pytest_addoption(parser):
-    parser.addoption(
-        "--tier", choices=("core", "system", "all", "full"), help="the tests to run; see tests/tiers.py"
-    )
+    parser.addoption("--tier", choices=list(_TIERS), help="the tests to run; see tests/tiers.py")
+
+
+def _default_tier(config):
+    if config.getoption("markexpr") or all(each.partition("::")[0].endswith(".py") for each in config.args):
+        return "all"
+    if config.getoption("keyword") or config.getoption("file_or_dir"):
+        return "unmarked"
+    return "core"
 
 
 def pytest_configure(config):
     global selected
-    names_files = all(each.partition("::")[0].endswith(".py") for each in config.args)
-    selected = config.getoption("tier") or ("all" if names_files or config.getoption("markexpr") else "core")
+    selected = config.getoption("tier") or _default_tier(config)
     for line in (*(f"{name}: tests that {meaning}" for name, meaning in MARKERS.items()), *CONDITIONAL):
         config.addinivalue_line("markers", line)
+
+
+def _is_selected_for_its_library(path):
+    return selected == "libraries" and name_of(path).startswith(tuple(LISTS["libraries"]))
+
+
+def _is_ignored(path):
+    if selected not in ("core", "libraries") or not path.match("test_*.py"):
+        return False
+    return name_of(path) not in CORE_FILES and not _is_selected_for_its_library(path)
+
+
+def pytest_ignore_collect(collection_path):
+    """Do not import the files that the tier leaves out."""
+    return _is_ignored(collection_path) or None  # False would overrule the other plugins
 
 
 def pytest_itemcollected(item):
@@ -93,21 +143,28 @@ def pytest_itemcollected(item):
         item.add_marker("full")
 
 
-def _reason(item):
-    """Return the first marker that keeps a test out of the core tier, or ``core``."""
+def _has_long_timeouts(config):
+    return selected == "full" or config.pluginmanager.has_plugin("tests.coverage.plugin")
+
+
+def _group(item):
     names = {marker.name for marker in item.iter_markers()}
-    return next((name for name in MARKERS if name in names), "core")
+    default = "core" if name_of(item.path) in CORE_FILES else "unmarked"
+    return next((name for name in MARKERS if name in names), default)
 
 
 def pytest_collection_modifyitems(config, items):
-    included = {"core": {"core"}, "system": SYSTEM}.get(selected, {"core", *MARKERS})
-    left_out = {item: reason for item in items if (reason := _reason(item)) not in included}
+    left_out = {}
+    for item in items:
+        group = _group(item)
+        if group not in _TIERS[selected] and (group == "full" or not _is_selected_for_its_library(item.path)):
+            left_out[item] = group
     items[:] = [item for item in items if item not in left_out]
     config.hook.pytest_deselected(items=list(left_out))
     config.stash[_LEFT_OUT] = dict(Counter(left_out.values()))
     if hasattr(config, "workeroutput"):
         config.workeroutput["left_out"] = config.stash[_LEFT_OUT]
-    if selected == "full" and config.getoption("timeout") is None:
+    if _has_long_timeouts(config) and config.getoption("timeout") is None:
         for item in items:
             marker = item.get_closest_marker("timeout")
             seconds = marker.args[0] if marker else float(config.getini("timeout"))
@@ -123,27 +180,39 @@ def pytest_testnodedown(node):
 
 @pytest.hookimpl(trylast=True)
 def pytest_terminal_summary(terminalreporter, config):
-    if counts := config.stash.get(_LEFT_OUT, None):
+    counts = config.stash.get(_LEFT_OUT, {})
+    files = sum(map(_is_ignored, LISTS_PATH.parent.rglob("test_*.py")))
+    if counts or files:
         terminalreporter.section("left out")
-        for name, meaning in {"core": "need only Python", **SYSTEM, **MARKERS}.items():
-            if name in counts:
-                command = {"core": "make test", "full": "make test-full"}.get(name, "make test-system")
-                terminalreporter.line(f"{command:<17}{counts[name]:>6} tests that {meaning}")
+    if files:
+        terminalreporter.line(f"{'make test-system':<17}{files:>6} test files, and from the other files:")
+    for name, meaning in _GROUPS.items():
+        if name in counts:
+            command = {"core": "make test", "full": "make test-full"}.get(name, "make test-system")
+            terminalreporter.line(f"{command:<17}{counts[name]:>6} tests that {meaning}")
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown(item):
+    item.config.stash[_IS_UNMARKED] = False  # the teardown can also stop the servers of earlier tests
+
+
+@pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item):
-    """Scale Trial's timeout, which it enforces in addition to that of pytest."""
-    if selected == "full" and isinstance(item.instance, TestCase):
+    item.config.stash[_IS_UNMARKED] = _group(item) in _TIERS["unmarked"]
+    # Trial enforces its timeout in addition to that of pytest.
+    if _has_long_timeouts(item.config) and isinstance(item.instance, TestCase):
         item.instance.timeout = item.instance.getTimeout() * FULL_TIMEOUT_FACTOR
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _only_python_in_the_core_tier():
-    """Fail a core test that runs another program or gives a file away, even on a machine that allows it."""
+def _only_python_if_unmarked(pytestconfig):
+    """Fail an unmarked test that runs another program or gives a file away, even on a machine that allows it."""
     popen, chown = subprocess.Popen.__init__, os.chown
 
     def refuse(what):
-        pytest.fail(f"a core test must not {what}; give it a marker from tests/tiers.py")
+        if pytestconfig.stash[_IS_UNMARKED]:
+            pytest.fail(f"an unmarked test must not {what}; give it a marker from tests/tiers.py")
 
     def checked_popen(self, args, *more, **options):
         program = Path("sh" if options.get("shell") else args if isinstance(args, str | Path) else args[0])
@@ -157,7 +226,7 @@ def _only_python_in_the_core_tier():
         chown(path, uid, gid, **options)
 
     with pytest.MonkeyPatch.context() as patch:
-        if selected == "core":
+        if selected in ("core", "unmarked", "system"):
             patch.setattr(subprocess.Popen, "__init__", checked_popen)
             patch.setattr(os, "chown", checked_chown)
         yield

@@ -194,6 +194,7 @@ def start_failing(daemon: Daemon, step: str) -> None:
     raise AssertionError(f"{step} is reached again and again at the start")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("step", "kind", "chunked", "size"),
     [
@@ -234,6 +235,7 @@ def test_killed_at_a_step(survivor: Daemon, step: str, kind: str, chunked: bool,
     assert_clean(survivor)
 
 
+@pytest.mark.slow
 def test_nothing_staged_remains(survivor: Daemon) -> None:
     """After all those crashes no staged file is left."""
     survivor.restart()

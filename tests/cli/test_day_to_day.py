@@ -244,7 +244,7 @@ def test_serve_where_another_program_listens(tmp_path: Path, taken_port: int) ->
 
 def test_no_room_for_the_configuration(tmp_path: Path) -> None:
     """The file that can't be written is named, and nothing of it stays."""
-    command = f"ulimit -f 0; {sys.executable} -m callfs serve {tmp_path}"
+    command = f"unset COVERAGE_PROCESS_START; ulimit -f 0; {sys.executable} -m callfs serve {tmp_path}"
     done = subprocess.run(["bash", "-c", command], capture_output=True, text=True, check=False)
     assert done.returncode == 1
     assert done.stderr == f"callfs serve: {tmp_path}/config.yaml: File too large\n"

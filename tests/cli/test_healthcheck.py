@@ -21,7 +21,8 @@ def healthcheck(daemon, *options, fresh=False, **variables):
 
 
 def takes_shortcut(daemon):
-    status, output = healthcheck(daemon, fresh=True, PYTHONPROFILEIMPORTTIME="1")
+    # coverage.py would import some of these modules itself.
+    status, output = healthcheck(daemon, fresh=True, PYTHONPROFILEIMPORTTIME="1", COVERAGE_PROCESS_START="")
     assert (status, output[:6]) == (0, "ready\n")
     return not re.search(r"\| +(click|yaml|msgspec|typing|callfs\.c\w+)$", output, re.MULTILINE)
 

@@ -6,6 +6,7 @@ Seeded histories on every metadata store.
 
 from __future__ import annotations
 
+import pytest
 from twisted.internet import reactor
 from twisted.trial.unittest import TestCase
 
@@ -22,6 +23,8 @@ from tests.support.commands import Commands
 from tests.support.engine import FAST_FOLDER
 from tests.tiers import sized
 
+CORE_SEEDS = (0, 14, 500)
+
 
 class Histories(OnDisk):
     """A mixin that adds one test for each of the class's seeds."""
@@ -30,9 +33,16 @@ class Histories(OnDisk):
 
     def __init_subclass__(cls, seeds, encrypted):
         for seed in chosen_seeds(seeds):
-            setattr(cls, f"test_seed_{seed}", lambda self, seed=seed: self.run_history(seed))
+            cls.add_test(f"test_seed_{seed}", seed, has_keys=False)
         for seed in chosen_seeds(encrypted):
-            setattr(cls, f"test_encrypted_seed_{seed}", lambda self, seed=seed: self.run_history(seed, True))
+            cls.add_test(f"test_encrypted_seed_{seed}", seed, has_keys=True)
+
+    @classmethod
+    def add_test(cls, name, seed, has_keys):
+        def test(self):
+            return self.run_history(seed, has_keys)
+
+        setattr(cls, name, test if seed in CORE_SEEDS else pytest.mark.slow(test))
 
     async def run_history(self, seed, has_keys=False):
         # With few files, only small pages exercise the cursors.

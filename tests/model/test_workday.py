@@ -21,7 +21,7 @@ from tests.support.daemon import Daemon
 from tests.support.engine import FAST_FOLDER
 from tests.support.s3_api import s3_settings
 from tests.support.sftp import sftp_settings
-from tests.tiers import sized
+from tests.tiers import sized, slow_after
 
 
 @pytest.fixture(scope="module")
@@ -58,7 +58,7 @@ def commands_in_this_process(monkeypatch):
     monkeypatch.setattr("callfs.cli.accounts.target.find_file", lambda *_: None)
 
 
-@pytest.mark.parametrize("seed", chosen_seeds(range(sized(40, 1000))))
+@pytest.mark.parametrize("seed", chosen_seeds(slow_after(4, range(sized(40, 1000)))))
 def test_a_working_day(daemons, seed, tmp_path):
     is_current = seed % 2 == 0
     office = Office(daemons(is_current), seed, Random(seed), tmp_path, is_current)

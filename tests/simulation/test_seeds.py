@@ -12,12 +12,12 @@ import pytest
 from tests.simulation.campaign import run_seed
 from tests.simulation.scenario import SCENARIOS, scenario_of
 from tests.simulation.simulation import Simulation
-from tests.tiers import sized
+from tests.tiers import sized, slow_after
 
 SEEDS = range(sized(50, 300))
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", slow_after(len(SCENARIOS), SEEDS))
 def test_seed(seed: int) -> None:
     """Nothing is violated after any step, the cluster converges, and the clients' history is linearizable."""
     outcome = run_seed(seed, None)
@@ -29,6 +29,7 @@ def test_every_scenario_has_its_seeds() -> None:
     assert {scenario_of(seed) for seed in SEEDS} == set(SCENARIOS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", ["five", "membership"])
 def test_a_seed_is_a_run(scenario: str) -> None:
     """The same seed makes the same run, event by event, in another process too, however that hashes."""

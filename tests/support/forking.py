@@ -235,15 +235,18 @@ class ForkServer:
         control, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         errors = tempfile.TemporaryFile()  # noqa: SIM115
         environment = child_environment()
+        # Coverage is measured only after the fork. Otherwise each process would save that of all imports again.
+        unmeasured = {name: value for name, value in environment.items() if name != "COVERAGE_PROCESS_START"}
+        preloaded = self._preloaded if unmeasured == environment else (*self._preloaded, "coverage")
         with theirs:
             # Not die_with_parent: it would end with the thread that happens to start it.
             process = subprocess.Popen(
-                [sys.executable, "-m", "tests.support.forkserver", str(theirs.fileno()), *self._preloaded],
+                [sys.executable, "-m", "tests.support.forkserver", str(theirs.fileno()), *preloaded],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=errors,
                 cwd=REPOSITORY,
-                env=environment,
+                env=unmeasured,
                 pass_fds=[theirs.fileno()],
                 start_new_session=True,
             )

@@ -299,4 +299,6 @@ if __name__ == "__main__":
     launch = serve(socket.socket(fileno=int(sys.argv[1])), sys.argv[2:])
     if launch is not None:
         become(launch)
+        if "COVERAGE_PROCESS_START" in os.environ:
+            importlib.import_module("coverage").process_startup()
         run(launch.arguments)

@@ -30,3 +30,12 @@ def open_files(*pids):
                 with suppress(OSError):
                     found[os.readlink(descriptor)] += 1
     return found
+
+
+def cpu_seconds(*pids):
+    """Return the CPU time of the processes, including that of the children for which they have waited."""
+    ticks = 0
+    for pid in pids:
+        with suppress(FileNotFoundError, ProcessLookupError):
+            ticks += sum(map(int, Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:15]))
+    return ticks / os.sysconf("SC_CLK_TCK")
