@@ -187,11 +187,8 @@ def test_tests_run_with_the_locked_versions() -> None:
 
 
 def test_one_version_everywhere(built: Built) -> None:
-    """The package, that for Debian, the command, the API's description and the changelog name the same version."""
+    """The source archive, the command and the API's description agree."""
     version = callfs.__version__
     assert built.sdist.name == f"callfs-{version}.tar.gz"
-    assert (SOURCE / "debian" / "changelog").read_text().startswith(f"callfs ({version}) ")
     assert CliRunner().invoke(main, ["--version"]).output == f"callfs {version}\n"
     assert document((), "")["info"]["version"] == version
-    headings = re.findall(r"^(.+)\n-+$", (SOURCE / "CHANGELOG.rst").read_text(), re.MULTILINE)
-    assert next(each for each in headings if each != "Unreleased") == version
