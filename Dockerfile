@@ -1,16 +1,15 @@
 # The CallFS image; see docs/start/containers.rst. Build it with: docker build -t callfs .
 # tests/manual/test_containers.py replays these steps, so use only the instructions that it understands.
 
-# debian/requirements.txt locks the dependencies for this platform and for Debian 12's Python.
-ARG PLATFORM=linux/amd64
-
-FROM --platform=$PLATFORM debian:12-slim AS build
+# The steps are the same for linux/amd64 and linux/arm64.
+FROM debian:12-slim AS build
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates python3-pip python3-setuptools python3-venv python3-wheel
+    && apt-get install --yes --no-install-recommends ca-certificates gcc libc6-dev \
+        python3-dev python3-pip python3-setuptools python3-venv python3-wheel
 WORKDIR /source
 COPY debian/requirements.txt ./
-RUN python3 -m venv --without-pip /opt/callfs \
-    && pip --python /opt/callfs/bin/python3 install --no-deps --only-binary=:all: --require-hashes -r requirements.txt
+COPY debian/install-dependencies ./
+RUN sh install-dependencies /opt/callfs
 COPY . ./
 # twistd builds Twisted's plugin cache, which the node cannot write.
 RUN pip wheel --no-deps --no-build-isolation --no-index --wheel-dir /wheel . \
@@ -19,7 +18,7 @@ RUN pip wheel --no-deps --no-build-isolation --no-index --wheel-dir /wheel . \
     && install -m 755 etc/container/entrypoint /opt/callfs/bin/entrypoint \
     && chmod -R a+rX /opt/callfs
 
-FROM --platform=$PLATFORM debian:12-slim
+FROM debian:12-slim
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates libisal2 libstdc++6 python3 tini \
     && rm -rf /var/lib/apt/lists/*

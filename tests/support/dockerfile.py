@@ -54,7 +54,7 @@ def stages():
     text = re.sub(r"(?m)^#.*\n", "", (ROOT / "Dockerfile").read_text()).replace("\\\n", "")
     for instruction, _, rest in (line.partition(" ") for line in text.splitlines() if line):
         if instruction == "FROM":
-            found.append(Stage(re.fullmatch(r"--platform=\S+ debian:12-slim(?: AS (\w+))?", rest)[1] or "root"))
+            found.append(Stage(re.fullmatch(r"debian:12-slim(?: AS (\w+))?", rest)[1] or "root"))
         elif found:
             _apply(found[-1], instruction, rest)
     return found
