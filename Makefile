@@ -145,11 +145,24 @@ MINUTES ?= 60
 soak: $(VENV)/.dev-installed ## check for resource leaks under mixed load on all transports: MINUTES=60
 	SOAK_MINUTES=$(MINUTES) $(BIN)/python -m pytest tests/acceptance/test_soak.py
 
-deb: package-tools ## build the Debian package in dist/
+.PHONY: test-deb-on container-tools check-release release publish-release publish-image test-newest audit lint-workflows
+
+deb: package-tools ## build the Debian package for this distribution and architecture in dist/
 	debian/build dist
 
-test-deb: package-tools ## install, upgrade and purge the package in a minimal Debian; needs root, 15 minutes
-	debian/test .dev/deb
+# The Git revision of the release that test-deb upgrades.
+PREVIOUS_RELEASE := f214281c
+
+test-deb: release container-tools ## install, upgrade and purge the package in a minimal Debian 12; needs root, 15 minutes
+	@etc/dev/require git lintian qemu-user-static:qemu-x86_64-static
+	debian/test $(DEV)/deb dist/release/*.deb $(PREVIOUS_RELEASE)
+
+SUITE := trixie
+ARCH  := amd64
+
+test-deb-on: container-tools ## build, install and run the package in another Debian: SUITE=trixie ARCH=amd64; needs root
+	$(if $(filter arm64,$(ARCH)),etc/dev/require-arm64)
+	debian/test-platform $(DEV)/deb $(SUITE) $(ARCH)
 
 COMPOSE ?= docker compose
 
@@ -160,9 +173,47 @@ test-image: $(VENV)/.dev-installed servers ## replay the Dockerfile in a minimal
 	CALLFS_TEST_IMAGE=$(abspath $(DEV)/image/root) $(BIN)/python -m pytest --tier full tests/manual/test_containers.py
 
 package-tools:
-	@etc/dev/require debhelper:dh debootstrap lintian systemd-container:systemd-nspawn
+	@etc/dev/require debhelper:dh gcc libc6-dev:/usr/include/stdio.h python3-dev:/usr/bin/python3-config
 	@/usr/bin/python3 -c 'import ensurepip, pip, setuptools, wheel' 2>/dev/null \
 	  || etc/dev/apt-install python3-pip python3-setuptools python3-venv python3-wheel
+
+container-tools:
+	@etc/dev/require debootstrap systemd-container:systemd-nspawn
+
+TOOLS := .venv-release
+
+$(TOOLS)/.installed: etc/dev/release-requirements.txt
+	@$(MAKE) --no-print-directory VENV=$(TOOLS) $(TOOLS)/bin/python
+	$(TOOLS)/bin/pip install --quiet -r $<
+	@touch $@
+
+check-release:
+	$(PYTHON) etc/dev/check_release.py $${TAG:+--tag "$$TAG"}
+
+release: package-tools check-release $(TOOLS)/.installed ## build the release files in dist/release, and publish nothing: [TAG=v1.2.3]
+	etc/dev/build-release $(TOOLS)/bin/python
+
+# The release workflow calls these two targets. It has collected the files of all platforms in dist/release.
+publish-release: check-release
+	cd dist/release && sha256sum callfs* >SHA256SUMS
+	gh release create "$${TAG:?}" --verify-tag --title "$$TAG" --notes 'CHANGELOG.rst lists the changes.' dist/release/*
+
+publish-image: check-release
+	@: "$${TAG:?}" "$${GITHUB_REPOSITORY:?}" "$${REGISTRY:?set this repository variable; see CONTRIBUTING.rst}"
+	printenv GH_TOKEN | docker login "$$REGISTRY" --username "$$GITHUB_ACTOR" --password-stdin
+	image=$$(echo "$$REGISTRY/$$GITHUB_REPOSITORY" | tr A-Z a-z) \
+	  && docker buildx build --platform linux/amd64,linux/arm64 --tag "$$image:$${TAG#v}" --tag "$$image:latest" --push .
+
+test-newest: ## run the tests with the newest dependencies that setup.cfg allows
+	$(MAKE) test-variant VENV=.venv-newest NEWEST=yes
+
+audit: $(TOOLS)/.installed ## check the locked dependencies and the web UI's libraries for known vulnerabilities
+	@etc/dev/require npm
+	$(TOOLS)/bin/pip-audit --strict --disable-pip --require-hashes -r $(LOCK)
+	etc/dev/audit-web-ui
+
+lint-workflows: ## check the GitHub workflows; installs actionlint with micromamba if it is missing
+	etc/dev/lint-workflows
 
 clean: ## remove generated files, but keep the development data in .dev
 	rm -rf .venv .venv-* build dist *.egg-info docs/_build .pytest_cache .mypy_cache .ruff_cache .hypothesis

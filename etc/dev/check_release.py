@@ -1,0 +1,76 @@
+"""Check that the version, both changelogs and the tag of a release agree. Run it in the source directory."""
+
+import argparse
+import re
+import sys
+from collections.abc import Iterator
+from datetime import date
+from pathlib import Path
+
+FINAL = r"\d+\.\d+\.\d+"
+UNRELEASED = "Unreleased"
+
+
+def problems(version: str, changelog: str, debian_changelog: str, tag: str | None) -> Iterator[str]:
+    """Yield the reasons why this version cannot be built, or cannot be released under ``tag``."""
+    if not re.fullmatch(rf"{FINAL}(\.dev\d+)?", version):
+        yield f"callfs/__init__.py: change the version {version!r} to the form 1.2.3 or 1.2.3.dev0."
+        return
+    if tag is not None and ".dev" in version:
+        yield f"callfs/__init__.py: {version} is a development version. Set a final version before you tag it."
+    elif tag is not None and tag != f"v{version}":
+        yield f"The tag {tag} does not match the version. Name it v{version}."
+    # In Debian, only a tilde sorts before the final version.
+    debian_version = version.replace(".dev", "~dev")
+    if not debian_changelog.startswith(f"callfs ({debian_version}) "):
+        yield f"debian/changelog: the first entry must be for {debian_version}."
+    for problem in _changelog_problems(version, changelog):
+        yield f"CHANGELOG.rst: {problem}"
+
+
+def _changelog_problems(version: str, changelog: str) -> Iterator[str]:
+    _, *parts = re.split(r"(?m)^(.+)\n-{4,}$", changelog)
+    headings, bodies = parts[::2], parts[1::2]
+    expected = UNRELEASED if ".dev" in version else version
+    if headings[:1] != [expected]:
+        yield f"the first section must be {expected!r}, because the version is {version}."
+        return
+    for heading in headings[1:]:
+        if not re.fullmatch(FINAL, heading):
+            yield f"the section {heading!r} is not a release. Merge it into the first section."
+        elif _numbers(heading) >= _numbers(version):
+            yield f"{heading} is already released. Choose a higher version than {version}."
+    if expected != UNRELEASED:
+        if not _is_dated(bodies[0]):
+            yield f"start the section {version} with 'Released on YYYY-MM-DD.'"
+        if "\n- " not in bodies[0]:
+            yield f"the section {version} is empty. List its changes."
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(number) for number in version.split(".")[:3]]
+
+
+def _is_dated(section: str) -> bool:
+    match = re.match(r"\s*Released on (\d{4}-\d\d-\d\d)\.", section)
+    if match is None:
+        return False
+    try:
+        date.fromisoformat(match[1])
+    except ValueError:
+        return False
+    return True
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--tag", help="the Git tag of the release, such as v1.2.3")
+    tag = parser.parse_args().tag
+    (version,) = re.findall(r'(?m)^__version__ = "(.*)"', Path("callfs/__init__.py").read_text())
+    found = list(problems(version, Path("CHANGELOG.rst").read_text(), Path("debian/changelog").read_text(), tag))
+    if found:
+        sys.exit("\n".join(found))
+
+
+if __name__ == "__main__":
+    main()
