@@ -198,11 +198,14 @@ publish-release: check-release
 	cd dist/release && sha256sum callfs* >SHA256SUMS
 	gh release create "$${TAG:?}" --verify-tag --title "$$TAG" --notes 'CHANGELOG.rst lists the changes.' dist/release/*
 
+# A fix for an older release must not become "latest", because it may not open the stores of a newer one.
 publish-image: check-release
 	@: "$${TAG:?}" "$${GITHUB_REPOSITORY:?}" "$${REGISTRY:?set this repository variable; see CONTRIBUTING.rst}"
 	printenv GH_TOKEN | docker login "$$REGISTRY" --username "$$GITHUB_ACTOR" --password-stdin
 	image=$$(echo "$$REGISTRY/$$GITHUB_REPOSITORY" | tr A-Z a-z) \
-	  && docker buildx build --platform linux/amd64,linux/arm64 --tag "$$image:$${TAG#v}" --tag "$$image:latest" --push .
+	  && newest=$$(git tag --list 'v*' --sort=version:refname | tail -n 1) \
+	  && docker buildx build --platform linux/amd64,linux/arm64 --tag "$$image:$${TAG#v}" \
+	    $$([ "$$TAG" != "$$newest" ] || echo "--tag $$image:latest") --push .
 
 test-newest: ## run the tests with the newest dependencies that setup.cfg allows
 	$(MAKE) test-variant VENV=.venv-newest NEWEST=yes

@@ -42,7 +42,7 @@ jobs:
           if-no-files-found: error
 
   files:
-    needs: [test, build]
+    needs: image
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
@@ -70,6 +70,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          fetch-depth: 0 # for the other tags
       - uses: docker/setup-qemu-action@v4
       - uses: docker/setup-buildx-action@v4
       - run: make publish-image
