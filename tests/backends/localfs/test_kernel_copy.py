@@ -1,5 +1,6 @@
 """Appending blobs to a staged blob in the kernel."""
 
+import ctypes
 import errno
 import hashlib
 import os
@@ -21,8 +22,19 @@ DATA = content(3 * MIB + 17)
 SHA256 = hashlib.sha256(DATA).digest()
 
 
+def copy_file_range(source, target, count, offset):
+    """Call the C library, for builds of Python that lack this function, such as conda's."""
+    call = ctypes.CDLL(None, use_errno=True).copy_file_range
+    copied = call(source, ctypes.byref(ctypes.c_int64(offset)), target, None, ctypes.c_size_t(count), 0)
+    if copied < 0:
+        raise OSError(ctypes.get_errno(), "copy_file_range failed")
+    return copied
+
+
 class TestKernelCopy(TestCase):
     async def setUp(self):
+        if not hasattr(os, "copy_file_range"):
+            self.enterContext(mock.patch("os.copy_file_range", copy_file_range, create=True))
         self.patch(kernel_copy, "STEP_BYTES", MIB)
         self.root = new_folder(self)
         self.backend = make_local(self, self.root)
