@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Literal
 
@@ -194,7 +194,7 @@ class InternalUploadResource:
         raise PermissionDenied("the credentials are no longer valid")
 
 
-async def tus_response(request: Request, work: Awaitable[Response], method: str = "") -> Response:
+async def tus_response(request: Request, work: Coroutine[object, None, Response], method: str = "") -> Response:
     """
     Await ``work`` and add the tus version header to its response, including error responses.
 
@@ -204,6 +204,7 @@ async def tus_response(request: Request, work: Awaitable[Response], method: str 
     tus_headers = {"Tus-Resumable": tus.VERSION}
     try:
         if request.header("tus-resumable") not in (None, tus.VERSION):
+            work.close()  # otherwise Python logs that it was never awaited
             tus_headers["Tus-Version"] = tus.VERSION
             raise PreconditionFailed(f"this server only supports tus version {tus.VERSION}")
         response = await work
