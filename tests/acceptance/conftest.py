@@ -79,7 +79,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         extra = ("http", "tls", "http2", "http3") if name in FULL_TIER_OVER_TLS else ("http",)
     if metafunc.definition.get_closest_marker("http1") is not None:
         extra = [each for each in extra if each not in ("http2", "http3")]
-    metafunc.parametrize("transport", ["workers", *extra], indirect=True)
+    metafunc.parametrize("transport", tiers.slow_after(1, ["workers", *extra]), indirect=True)
 
 
 class DaemonShare:

@@ -238,6 +238,7 @@ def test_against_the_model(daemon: Daemon) -> None:
     run_against(daemon, 30)
 
 
+@pytest.mark.slow
 @pytest.mark.full_if(small_files=["postgres", "redis"])
 @pytest.mark.timeout(300)
 def test_small_files_against_the_model(start_daemon: StartDaemon, small_files: dict[str, Any]) -> None:

@@ -126,7 +126,7 @@ def target(request, daemon, files, home, tmp_path, monkeypatch):
         files.forget_sync_state(f"{home}/copy")  # a user may sync into fewer directories than there are seeds
 
 
-@pytest.mark.parametrize("seed", tiers.slow_after(2, SEEDS))
+@pytest.mark.parametrize("seed", tiers.slow_after(1, SEEDS))
 def test_the_target_converges_despite_races_kills_and_outages(seed, files: Client, home, target, monkeypatch):
     chance = random.Random(seed)
     source, send = Source(files, f"{home}/main", chance), ConnectionPool.send
@@ -177,7 +177,7 @@ def test_the_target_converges_despite_races_kills_and_outages(seed, files: Clien
     assert {f"{source.root}/{path}" for path in target.public_files()} <= {entry.path for entry in readable}
 
 
-@pytest.mark.parametrize("seed", tiers.slow_after(2, SEEDS))
+@pytest.mark.parametrize("seed", tiers.slow_after(1, SEEDS))
 def test_private_content_is_never_readable_in_the_target(seed, files: Client, home, target, monkeypatch):
     chance = random.Random(seed)
     source, send = Source(files, f"{home}/main", chance), ConnectionPool.send
