@@ -28,6 +28,7 @@ VALUES = (
     "callfs.permissions",
     "callfs.grants",
     "callfs.publishing",
+    "callfs.sharing",
     "callfs.ids",
     "callfs.ssh_keys",
 )

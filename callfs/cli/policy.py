@@ -25,7 +25,8 @@ FIELDS = ("survive", "min_survive", "shards", "shards_from", "s3_after")
 QUOTA_FIELDS = {"quota": "bytes", "quota_files": "files"}
 """The names of a quota's limits on the command line and in the API."""
 HISTORY_FIELDS = ("keep", "overwrites", "firm")
-OTHERS_MAY_CREATE, MAY_PUBLISH = "others_may_create", "may_publish"
+OTHERS_MAY_CREATE, MAY_PUBLISH, SHARING = "others_may_create", "may_publish", "sharing"
+ACCESS_FIELDS = (OTHERS_MAY_CREATE, MAY_PUBLISH, SHARING)
 PREVIEW_SECONDS = 5.0
 """How long a change examines files for its estimate. A dry run examines all."""
 
@@ -96,6 +97,11 @@ def show(path: str, server: str, as_json: bool) -> None:
     type=click.Choice(("administrators", "managers", "writers")),
     help="Who may publish in this bucket. With writers, they may also upload objects as public-read.",
 )
+@click.option(
+    "--sharing",
+    type=click.Choice(("explicit", "modes")),
+    help="With explicit, local modes and SFTP's chmod neither share anything nor make it private.",
+)
 @_dry_run_option
 @server_options
 @json_option
@@ -113,6 +119,7 @@ def set_command(
     quota_files: str | None,
     others_may_create: bool | None,
     may_publish: str | None,
+    sharing: str | None,
     dry_run: bool,
     server: str,
     as_json: bool,
@@ -128,7 +135,7 @@ def set_command(
         values = (survive, min_survive, shards, shards_from, s3_after)
         fields = {name: value for name, value in zip(FIELDS, values, strict=True) if value is not None}
         limits = parse_quota(quota, quota_files)
-        given = {OTHERS_MAY_CREATE: others_may_create, MAY_PUBLISH: may_publish}
+        given = {OTHERS_MAY_CREATE: others_may_create, MAY_PUBLISH: may_publish, SHARING: sharing}
         access = {name: value for name, value in given.items() if value is not None}
         retention = zip(HISTORY_FIELDS, (keep, overwrites, firm), strict=True)
         history = {name: value for name, value in retention if value is not None}
@@ -149,17 +156,17 @@ def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, se
     Unset fields of a directory's policy, so that it inherits them.
 
     The fields are keep, overwrites, firm, survive, min-survive, shards, shards-from, s3-after, quota, quota-files,
-    others-may-create and may-publish.
+    others-may-create, may-publish and sharing.
     """
     with _directory("unset", path, server) as (client, directory):
-        known = (*HISTORY_FIELDS, *FIELDS, *QUOTA_FIELDS, OTHERS_MAY_CREATE, MAY_PUBLISH)
+        known = (*HISTORY_FIELDS, *FIELDS, *QUOTA_FIELDS, *ACCESS_FIELDS)
         names = [name.replace("-", "_") for name in fields]
         if bool(names) == unset_all or not set(names) <= set(known):
             raise UsageFailure(f"specify either --all, or some of {', '.join(known).replace('_', '-')}")
         storage = dict.fromkeys(name for name in names or known if name in FIELDS)
         limits = dict.fromkeys(QUOTA_FIELDS[name] for name in names or known if name in QUOTA_FIELDS)
         history = dict.fromkeys(name for name in names if name in HISTORY_FIELDS)
-        access = dict.fromkeys(name for name in names if name in (OTHERS_MAY_CREATE, MAY_PUBLISH))
+        access = dict.fromkeys(name for name in names if name in ACCESS_FIELDS)
         _change(client, directory, storage, limits, history, access, dry_run, as_json)
 
 
@@ -192,6 +199,8 @@ def _change(
     if fields or dry_run:
         max_seconds = 0.0 if not fields else None if dry_run else PREVIEW_SECONDS
         preview = client.preview_policy(path, storage=fields, quota=limits, max_seconds=max_seconds)
+    if SHARING in access:  # first, because a manager may change the history but not this
+        result = client.set_sharing(path, access[SHARING])
     if preview and dry_run:
         result = preview.policy
     elif fields or limits or history:
@@ -237,6 +246,8 @@ def _print_policy(found: Policy) -> None:
         rows.append(
             ("others-may-create", "yes" if found.others_may_create else "no", found.others_may_create_source)
         )
+    if found.sharing is not None and found.sharing_source is not None:
+        rows.append(("sharing", found.sharing, found.sharing_source))
     if found.may_publish is not None:
         rows.append(("may-publish", found.may_publish, "/" + found.path.split("/")[1]))
     if found.s3 is not None:

@@ -41,6 +41,8 @@ class Policy:
     :ivar held_until: when that reduction takes effect.
     :ivar s3: the bucket's versioning, object lock and lifecycle rules in the API's format, if it has any.
     :ivar may_publish: who may publish in the bucket, if it sets that.
+    :ivar sharing: ``explicit`` or ``modes``, or ``None`` if the server is too old to have a sharing policy.
+    :ivar sharing_source: the directory that this value comes from, or ``None`` for the default.
     """
 
     path: str
@@ -61,6 +63,8 @@ class Policy:
     quota_warnings: tuple[str, ...] = ()
     s3: Mapping[str, Any] | None = None
     may_publish: str | None = None
+    sharing: str | None = None
+    sharing_source: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,6 +118,10 @@ class PolicyMethods(BaseClient):
     def set_may_publish(self, path: ServerPath, value: str | None) -> Policy:
         """Set who may publish in a bucket: ``administrators``, ``managers``, ``writers`` or ``None``."""
         return _parse(self._json(_patch(_target(path), {"may_publish": value})))
+
+    def set_sharing(self, path: ServerPath, value: str | None) -> Policy:
+        """Set the sharing policy to ``explicit`` or ``modes``, as an administrator. ``None`` inherits the value."""
+        return _parse(self._json(_patch(_target(path), {"sharing": value})))
 
     def preview_policy(
         self,
@@ -177,4 +185,6 @@ def _parse(response: Mapping[str, Any]) -> Policy:
         held_until=held and datetime.fromisoformat(held["until"]),
         s3=response["effective"].get("s3"),
         may_publish=response["effective"].get("may_publish", {}).get("value"),
+        sharing=response["effective"].get("sharing", {}).get("value"),
+        sharing_source=response["effective"].get("sharing", {}).get("source"),
     )

@@ -28,6 +28,7 @@ from callfs.metadata.storage.policy import (
 from callfs.metadata.storage.stored import COPIES, Goal, shard_counts, stored_of, written_at
 from callfs.model import ROOT_USER, Inode, InodeType, Level, Principal, Quota
 from callfs.publishing import publication_of
+from callfs.sharing import Sharing, own_sharing
 from callfs.storage.cluster_state import read_cluster
 from callfs.storage.context import StorageContext
 from callfs.storage.placement.cluster import Cluster, NodeState
@@ -76,6 +77,7 @@ class PolicyView:
     :param warnings: the parts of the effective policy that the cluster is too small for.
     :param quota: the directory's own quota.
     :param quotas: the quotas that apply, by path, except those of ancestors that the principal may not read.
+    :param sharing: the sharing policy, or ``None`` until all nodes support it.
     """
 
     own: StoragePolicy
@@ -86,6 +88,7 @@ class PolicyView:
     others_may_create: EffectiveValue
     history: HistoryView
     may_publish: EffectiveValue
+    sharing: EffectiveValue | None = None
 
 
 @dataclass
@@ -115,6 +118,7 @@ class PolicyChange:
     quota: dict[str, int | None] = field(default_factory=dict)
     history: HistoryPolicy = NO_HISTORY
     unset_history: tuple[str, ...] = ()
+    sharing: Sharing | msgspec.UnsetType | None = msgspec.UNSET
 
     @property
     def is_only_history(self) -> bool:
@@ -135,7 +139,13 @@ class Policies:
 
     async def read(self, principal: Principal, path: str) -> PolicyView:
         """Return the policy of a directory. The caller must have checked access to it."""
-        return _view(principal, await self._chain(path), await read_cluster(self._context), self._context.now())
+        return self._view(principal, await self._chain(path), await read_cluster(self._context))
+
+    def _view(self, principal: Principal, chain: Sequence[Inode], cluster: Cluster) -> PolicyView:
+        view = _view(principal, chain, cluster, self._context.now())
+        if not self._context.metadata.supports(Feature.FORMAT_5):
+            return view  # clients take the field as the sign that every node honors their intents
+        return replace(view, sharing=_effective_sharing(chain))
 
     async def find(self, after: str = "") -> tuple[dict[str, list[str]], str | None]:
         """
@@ -173,6 +183,7 @@ class Policies:
                 quota=change.quota,
                 history=change.history,
                 unset_history=change.unset_history,
+                sharing=change.sharing,
             )
         )
 
@@ -194,12 +205,14 @@ class Policies:
         policy.check()
         changed = with_quota(with_policy(directory, policy), changed_quota(own_quota(directory), change.quota))
         cluster = await read_cluster(self._context)
-        view = _view(principal, [*ancestors, changed], cluster, self._context.now())
+        view = self._view(principal, [*ancestors, changed], cluster)
         return view, await self._estimate(changed, cluster, after)
 
     def _check(self, principal: Principal, change: PolicyChange) -> None:
         if not principal.is_admin and not change.is_only_history:
-            raise PermissionDenied("only administrators may change a storage policy or a quota")
+            raise PermissionDenied(
+                "only administrators may change a storage policy or a quota, or the sharing policy"
+            )
         require(self._context.metadata, Feature.FORMAT_3, "changing a policy")
         if not 0 <= (change.history.keep or 0) <= self.max_keep:
             days = self.max_keep / 86_400
@@ -255,6 +268,7 @@ def _own_parts(directory: Inode) -> list[str]:
         "history": own_history(directory) != NO_HISTORY,
         "quota": own_quota(directory) != NO_QUOTA,
         "others_may_create": settings_of(directory).others_may_create is not None,
+        "sharing": own_sharing(directory) is not None,
     }
     return [name for name, value in is_set.items() if value]
 
@@ -310,6 +324,13 @@ def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster, now: i
         _history_view(chain, now),
         EffectiveValue(publishers.value, chain[1].path) if publishers else EffectiveValue(None, None),
     )
+
+
+def _effective_sharing(chain: Sequence[Inode]) -> EffectiveValue:
+    for directory in reversed(chain):
+        if (sharing := own_sharing(directory)) is not None:
+            return EffectiveValue(sharing.value, directory.path)
+    return EffectiveValue(Sharing.MODES.value, None)
 
 
 def _history_view(chain: Sequence[Inode], now: int) -> HistoryView:

@@ -41,6 +41,7 @@ from callfs.model import (
     ReplicationTask,
     S3Placement,
 )
+from callfs.sharing import Sharing
 
 R = TypeVar("R")
 
@@ -1031,6 +1032,7 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     :param unset: the names of the fields to inherit again.
     :param quota: the limits of the quota to set, by name. ``None`` removes a limit.
     :param history: the fields of the history policy to set. ``unset_history`` names those to inherit again.
+    :param sharing: the sharing policy to set, or ``None`` to inherit it again.
     :raises callfs.errors.PermissionDenied: the principal does not manage the directory, or changes anything but
         ordinary history without being an administrator.
     :raises callfs.errors.FileNotFound: the path does not exist.
@@ -1045,8 +1047,12 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     quota: dict[str, int | None] = {}
     history: HistoryPolicy = NO_HISTORY
     unset_history: tuple[str, ...] = ()
+    sharing: Sharing | msgspec.UnsetType | None = msgspec.UNSET
 
     since = Feature.FORMAT_3
+
+    def required_feature(self) -> Feature:
+        return self.since if self.sharing is msgspec.UNSET else Feature.FORMAT_5
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, "hidden directories") if self.history.keep else (self.path,)

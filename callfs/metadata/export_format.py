@@ -155,6 +155,8 @@ def _needs_format_4(record: TableRecord) -> bool:
 
 
 def _feature_of_inode(inode: Inode) -> Feature:
+    if inode.headers and not system_attributes.OF_FORMAT_5.isdisjoint(inode.headers):
+        return Feature.FORMAT_5
     if inode.headers and not system_attributes.OF_FORMAT_4.isdisjoint(inode.headers):
         return Feature.FORMAT_4
     if paths.is_hidden(inode.path):

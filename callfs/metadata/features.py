@@ -19,12 +19,13 @@ class Feature(enum.IntEnum):
     FORMAT_2 = 5
     FORMAT_3 = 6
     FORMAT_4 = 7
+    FORMAT_5 = 8
 
 
 COMMAND_VERSION = int(max(Feature))
 """The latest command version."""
 
-LATEST_RULES = 4
+LATEST_RULES = 5
 """The latest rules version; see :class:`callfs.metadata.decisions.facts.Facts`."""
 
 _RETRY_AFTER_SECONDS = 30.0
@@ -36,8 +37,10 @@ class _Store(Protocol):
 
 def rules_of(version: int) -> int:
     """Return the rules version for a command version."""
+    if version >= Feature.FORMAT_5:
+        return LATEST_RULES
     if version >= Feature.FORMAT_3:
-        return LATEST_RULES if version >= Feature.FORMAT_4 else 3
+        return 4 if version >= Feature.FORMAT_4 else 3
     return min(version, 2)
 
 

@@ -13,6 +13,7 @@ import msgspec
 from callfs.grants import ACCESS_ATTRIBUTE
 from callfs.model import Inode
 from callfs.publishing import PUBLISHED_ATTRIBUTE
+from callfs.sharing import SHARING_ATTRIBUTE
 
 LOCKED = ":locked"
 """A timestamp by which all locks on the inode have expired. An inode without it has no locks."""
@@ -70,10 +71,11 @@ It predates format 3, so it has no colon.
 _OF_INODE = frozenset(
     {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE}
     | {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY, ENCRYPTION}
-    | {HISTORY_POLICY, KEPT_SINCE, RETAINED, RESTORED, LINEAGE, INHERITED_STORAGE}
+    | {HISTORY_POLICY, KEPT_SINCE, RETAINED, RESTORED, LINEAGE, INHERITED_STORAGE, SHARING_ATTRIBUTE}
 )
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""
 OF_FORMAT_4 = frozenset({LINEAGE, KEPT_SINCE, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE, ENCRYPTION})
+OF_FORMAT_5 = frozenset({SHARING_ATTRIBUTE})
 
 
 def has_any(headers: Mapping[str, str] | None) -> bool:

@@ -10,8 +10,7 @@ from callfs.grants import USER, settings_of
 from callfs.metadata.commands import AttributeChanges, CreateDirectory, SetDirectory, Written
 from callfs.metadata.history.policy import HistoryPolicy, own_history
 from callfs.model import DIRECTORY_MODE, INTERNAL_USER, NO_PRECONDITIONS, ROOT_USER, Level, Principal
-
-HOMES = "/home"
+from callfs.sharing import HOMES as HOMES
 
 _CLOSED = 0o700
 _ROOT = Principal(ROOT_USER, is_admin=True)

@@ -14,6 +14,8 @@ Each entry has a version, and its command follows that version's rules wherever 
   rules for all later entries, whatever their version.
 - Version 7: format 4. Inline content can be repaired, or marked as lost, and content can be encrypted.
   Links have a salt. Entries follow rules version 4.
+- Version 8: format 5. Directories have a sharing policy, and commands carry intents.
+  Entries follow rules version 5.
 
 Newer command types and fields are omitted unless they are used, because a node that does not know them would halt.
 

@@ -20,6 +20,7 @@ from callfs.metadata.storage.policy import MAX_S3_AFTER, MAX_SHARDS_FROM, MAX_SU
 from callfs.model import Level, Principal
 from callfs.paths import ROOT
 from callfs.publishing import Publishers
+from callfs.sharing import Sharing
 from callfs.web.bodies import JsonBody
 from callfs.web.messages import Request
 from callfs.web.query import Parameter
@@ -75,6 +76,7 @@ class PolicyChange(JsonBody, frozen=True):
 
     :param others_may_create: whether users without a grant may create entries. null inherits the value.
     :param may_publish: who may publish in a top-level directory. null leaves it to s3.managers_may_publish.
+    :param sharing: with explicit, only sharing actions change who can read. null inherits the value.
     """
 
     max_bytes = 16 * 1024
@@ -84,6 +86,7 @@ class PolicyChange(JsonBody, frozen=True):
     history: _HistoryChange = _HistoryChange()
     others_may_create: bool | UnsetType | None = UNSET
     may_publish: Literal["administrators", "managers", "writers"] | UnsetType | None = UNSET
+    sharing: Literal["modes", "explicit"] | UnsetType | None = UNSET
 
 
 class _Value(Struct):
@@ -168,6 +171,7 @@ class _Effective(Struct):
     :param held: a reduction of firm retention that is held back.
     :param s3: the versioning and lifecycle rules that were set through the S3 API, if any.
     :param may_publish: present if the bucket sets who may publish in it.
+    :param sharing: absent during a rolling upgrade.
     """
 
     storage: _EffectiveStorage
@@ -177,6 +181,7 @@ class _Effective(Struct):
     held: _Held | None
     s3: _Bucket | None
     may_publish: _Value | UnsetType = UNSET
+    sharing: _Value | UnsetType = UNSET
 
 
 class PolicyEstimate(Struct):
@@ -207,6 +212,7 @@ class Policy(Struct):
     :param history_warnings: the history fields that have no effect, and why.
     :param quota_warnings: says so if the directory's own quota is below its usage.
     :param estimate: present with dry_run.
+    :param sharing: null if it is inherited. It is present only if all nodes honor X-CallFS-Readers.
     """
 
     path: str
@@ -218,13 +224,14 @@ class Policy(Struct):
     history_warnings: list[str]
     quota_warnings: list[str]
     estimate: PolicyEstimate | UnsetType = UNSET
+    sharing: str | UnsetType | None = UNSET
 
 
 class _OwnPolicy(Struct):
     """:param sets: the parts of the policy that the directory sets itself."""
 
     path: str
-    sets: list[Annotated[str, documented(enum=["storage", "history", "quota", "others_may_create"])]]
+    sets: list[Annotated[str, documented(enum=["storage", "history", "quota", "others_may_create", "sharing"])]]
 
 
 class PolicyList(Struct):
@@ -279,7 +286,7 @@ class PolicyResource:
             if CURSOR.of(request) is not None:
                 raise BadRequest("cursor applies only with dry_run=true")
             return await self._describe(path, await self._apply(request.principal, path, body))
-        for name in ("others_may_create", "may_publish"):
+        for name in ("others_may_create", "may_publish", "sharing"):
             if getattr(body, name) is not UNSET:
                 raise BadRequest(f"{name} needs no space, and can't be part of a dry run")
         after = position(request, path, recursive=True)
@@ -309,7 +316,10 @@ class PolicyResource:
 
 def _parse(body: PolicyChange) -> Change:
     storage, history = msgspec.to_builtins(body.storage), msgspec.to_builtins(body.history)
-    return Change(StoragePolicy(**storage), _unset(storage), body.quota, HistoryPolicy(**history), _unset(history))
+    sharing = Sharing(body.sharing) if isinstance(body.sharing, str) else body.sharing
+    return Change(
+        StoragePolicy(**storage), _unset(storage), body.quota, HistoryPolicy(**history), _unset(history), sharing
+    )
 
 
 def _unset(fields: dict[str, Any]) -> tuple[str, ...]:
@@ -335,7 +345,13 @@ def _describe(
     )
     storage, history = _Storage(**msgspec.to_builtins(view.own)), msgspec.convert(view.history.own, _History)
     quota = Quota.of(view.quota)
-    return Policy(path, storage, quota, history, effective, view.warnings, view.history.warnings, excess, estimate)
+    policy = Policy(
+        path, storage, quota, history, effective, view.warnings, view.history.warnings, excess, estimate
+    )
+    if view.sharing is not None:
+        effective.sharing = _Value(**asdict(view.sharing))
+        policy.sharing = str(view.sharing.value) if view.sharing.source == path else None
+    return policy
 
 
 def _bucket(found: BucketPolicy) -> _Bucket:

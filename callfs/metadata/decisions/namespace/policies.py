@@ -1,7 +1,8 @@
-"""The decision that changes a directory's storage policy, history policy and quota."""
+"""The decision that changes a directory's storage policy, history policy, sharing policy and quota."""
 
 from __future__ import annotations
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from callfs.errors import BadRequest, NotADirectory, PermissionDenied
@@ -17,10 +18,13 @@ from callfs.metadata.storage.walks import TIERING, WALKS, restart
 from callfs.metadata.system_attributes import KEPT_SINCE, with_attribute
 from callfs.model import Inode
 from callfs.permissions import Access
+from callfs.sharing import SHARING_ATTRIBUTE
 
 
 def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     """Decide :class:`SetDirectory`."""
+    if command.sharing is not UNSET and not command.principal.is_admin:
+        raise PermissionDenied("only administrators may change the sharing policy")
     is_only_history = command.storage == NO_POLICY and not command.unset and not command.quota
     if not command.principal.is_admin and not is_only_history:
         raise PermissionDenied("only administrators may change a storage policy or a quota")
@@ -35,6 +39,8 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     new = command.storage.over(replace(old, **dict.fromkeys(command.unset)))
     new.check()
     changed = with_quota(with_policy(changed, new), changed_quota(own_quota(directory), command.quota))
+    if command.sharing is not UNSET:
+        changed = with_attribute(changed, SHARING_ATTRIBUTE, command.sharing and command.sharing.value)
     if changed == directory:
         return Decision(directory)
     changed = replace(changed, ctime=command.at, generation=directory.generation + 1)
