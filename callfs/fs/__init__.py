@@ -7,7 +7,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``read``, ``write/``: open a file, and write one
 - ``handles/``: files that stay open and are changed in place
 - ``host_keys``: the SSH host keys in the metadata store
-- ``namespace``, ``replace``, ``relocation``: directories, removal, moves, editors' saves, and moves of content
+- ``namespace``, ``relocation``: directories, removal, moves, and moves of content
 - ``listing``, ``search``, ``recent``, ``actions``, ``tree_reader``: list, filter and read directories
 - ``access``, ``entry_points``, ``grants``: permission checks, the paths of a user's grants, and changes to grants
 - ``publishing``: bucket policies, ACLs, and reads without credentials

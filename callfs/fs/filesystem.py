@@ -27,7 +27,7 @@ from callfs.fs.types import OpenFile
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.fs.usage_reports import UsageReports
 from callfs.fs.webhooks.registry import Webhooks
-from callfs.fs.write.pipeline import Recheck
+from callfs.fs.write.publisher import Recheck
 from callfs.metadata.commands import WriteLock
 from callfs.model import Inode, Principal, Shard
 from callfs.storage.content.shard import open_shard

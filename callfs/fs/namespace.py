@@ -7,7 +7,7 @@ The command validates it again when it is applied.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TypeVar, cast
@@ -29,6 +29,7 @@ from callfs.metadata.commands import (
     Command,
     CreateDirectory,
     Move,
+    Moved,
     Remove,
     Restore,
     Restored,
@@ -40,12 +41,14 @@ from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entr
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.history.items import Kind, item_path
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.older_saves import without_intent
 from callfs.metadata.quotas import user_account
 from callfs.metadata.rolling_upgrade import lower
-from callfs.model import Inode, Preconditions, Principal
+from callfs.model import Inode, Link, Preconditions, Principal
 from callfs.paths import depth, is_hidden
 from callfs.permissions import check_scope
 from callfs.runtime.deferreds import returns_deferred
+from callfs.sharing import Intent
 from callfs.storage.placement.rules import METADATA_ONLY, backend_type
 
 R = TypeVar("R")
@@ -59,8 +62,9 @@ async def create_directory(
     inode_id: str = "",
     mode: int | None = None,
     is_implicit: bool = False,
+    readers: Intent | None = None,
 ) -> Written:
-    creation = _create(context, principal, path, preconditions, inode_id, mode, is_implicit)
+    creation = _create(context, principal, path, preconditions, inode_id, mode, is_implicit, readers)
     return await context.background.shield(creation)
 
 
@@ -73,6 +77,7 @@ async def _create(
     inode_id: str,
     mode: int | None,
     is_implicit: bool,
+    readers: Intent | None,
 ) -> Written:
     async with locked(context, path):
         written = await context.metadata.apply(
@@ -85,6 +90,7 @@ async def _create(
                 preconditions=preconditions,
                 mode=UNSET if mode is None else mode,
                 is_implicit=is_implicit or UNSET,
+                readers=readers or UNSET,
             )
         )
     if written.created:
@@ -102,6 +108,7 @@ async def remove(
     *,
     permanent: bool = False,
     is_scratch: bool = False,
+    is_save: bool = False,
 ) -> Item | None:
     """
     Remove a file or directory, and return it if it can be restored.
@@ -121,6 +128,7 @@ async def remove(
             preconditions=preconditions,
             permanent=permanent or UNSET,
             is_scratch=is_scratch or UNSET,
+            is_save=is_save or UNSET,
         )
 
     removed = await context.background.shield(apply_locked(context, path, command))
@@ -204,6 +212,9 @@ class _MoveFacts(Prefetched):
     def foreign_entries(self, _directory_id: str) -> int:
         return 0  # only the command itself checks the owners of a tree
 
+    def links_of(self, _inode_id: str) -> Sequence[Link]:
+        return ()  # they never make a move fail
+
     def longest_path_bytes(self, _directory: str) -> int:
         return self._longest
 
@@ -245,7 +256,7 @@ async def _longest_path_bytes(context: FileContext, directory: Inode) -> int:
     return longest
 
 
-async def move(context: FileContext, principal: Principal, request: MoveRequest) -> Inode:
+async def move(context: FileContext, principal: Principal, request: MoveRequest) -> Moved:
     """
     Rename, move or relocate a file or directory, or set its attributes.
 
@@ -263,7 +274,7 @@ async def move(context: FileContext, principal: Principal, request: MoveRequest)
         relocated = await _relocate(context, principal, request)
     if relocated is not None and request.destination == request.source and not request.attributes.any():
         context.metrics.file_operation("move", backend_type(relocated))
-        return relocated
+        return Moved(relocated)
     return await context.background.shield(_move(context, principal, request))
 
 
@@ -272,7 +283,7 @@ async def set_attributes(
 ) -> Inode:
     """Set attributes of a file or directory. Raises the errors of :class:`callfs.metadata.commands.Move`."""
     request = MoveRequest(source=path, destination=path, attributes=changes, preconditions=preconditions)
-    return await move(context, principal, request)
+    return (await move(context, principal, request)).inode
 
 
 async def _relocate(context: FileContext, principal: Principal, request: MoveRequest) -> Inode | None:
@@ -288,7 +299,7 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
     if not await relocation.is_needed():
         return None
     command = _move_command(context, principal, request)
-    lower(context.metadata, command)  # refuse it now, rather than after the content has moved
+    lower(context.metadata, without_intent(command))  # refuse it now, rather than after the content has moved
     await check_move(context, command)
     await relocation.run()
     relocated = await context.metadata.get_by_id(source.id)
@@ -298,7 +309,7 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
 
 
 @returns_deferred
-async def _move(context: FileContext, principal: Principal, request: MoveRequest) -> Inode:
+async def _move(context: FileContext, principal: Principal, request: MoveRequest) -> Moved:
     async with locked(context, request.source, request.destination):
         moved = await apply_with_usage(context, _move_command(context, principal, request))
     in_place = request.source == request.destination
@@ -309,11 +320,13 @@ async def _move(context: FileContext, principal: Principal, request: MoveRequest
     may_replace_bucket = (request.overwrite or request.overwrite_tree) and depth(request.destination) == 1
     if not in_place and (was_bucket or may_replace_bucket):
         await _end_orphaned_uploads(context)
-    return moved.inode
+    return moved
 
 
 def _move_command(context: FileContext, principal: Principal, request: MoveRequest) -> Move:
-    at = context.now()
+    at, readers, save_began = context.now(), request.readers, None
+    if request.is_save:
+        readers, save_began = readers or Intent.KEEP, request.opened_at or at
     return Move(
         at=at,
         principal=principal,
@@ -327,7 +340,8 @@ def _move_command(context: FileContext, principal: Principal, request: MoveReque
         directory_expected=request.directory_expected,
         attributes=request.attributes,
         preconditions=request.preconditions,
-        succeeds=request.succeeds,
+        readers=readers,
+        save_began=save_began,
         destination_if_match=request.destination_if_match,
         destination_inside=request.destination_inside,
         min_keep=request.min_keep,

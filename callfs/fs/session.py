@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
@@ -15,16 +16,18 @@ from callfs.fs.copies.copy_tree import Copy
 from callfs.fs.history_items import Item
 from callfs.fs.listing import Listing, list_page, open_listing
 from callfs.fs.recent import RecentFiles, recent_files
-from callfs.fs.replace import Replacements
 from callfs.fs.search import Criteria, search
 from callfs.fs.tree_reader import Filter, TreeReader
 from callfs.fs.types import MoveRequest, OpenFile, Page, Replacement
-from callfs.fs.write.free_name import FreeNameWrite
-from callfs.fs.write.pipeline import Recheck, Write
+from callfs.fs.write.free_name import FreeNamePublisher
+from callfs.fs.write.pipeline import Write
+from callfs.fs.write.publisher import Publisher, Recheck
 from callfs.fs.write.spec import Source, WriteSpec
-from callfs.metadata.commands import AttributeChanges, Locked, Written
+from callfs.fs.write.vacated import as_save
+from callfs.metadata.commands import AttributeChanges, Locked, Moved, Written
 from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
 from callfs.permissions import Access
+from callfs.sharing import Intent
 
 T = TypeVar("T")
 Operation = Coroutine[Any, Any, T]
@@ -118,15 +121,15 @@ class Session(msgspec.Struct, frozen=True):
 
     def write(self, path: str, spec: WriteSpec, source: Source) -> Operation[Written]:
         """Create a file or replace its content. See :class:`callfs.fs.write.pipeline.Write`."""
-        return Write(self._context, self.principal, path, spec, self.recheck).store(source)
+        return Write(Publisher(self._context, self.principal, path, spec, self.recheck)).store(source)
 
     def write_under_free_name(self, path: str, spec: WriteSpec, source: Source) -> Operation[Written]:
         """Create a file, with a number in its name if that is in use. The specification needs ``create_only``."""
-        return FreeNameWrite(self._context, self.principal, path, spec, self.recheck).store(source)
+        return Write(FreeNamePublisher(self._context, self.principal, path, spec, self.recheck)).store(source)
 
-    def save(self, path: str, spec: WriteSpec, source: Source) -> Operation[Written]:
-        """Like :meth:`write`, but succeed a file that an editor has just renamed to a backup name."""
-        return Replacements(self._context).put(self.principal, path, spec, source, self.recheck)
+    async def save(self, path: str, spec: WriteSpec, source: Source) -> Written:
+        """Like :meth:`write`, but succeed a file that the user's editor has deleted or renamed."""
+        return await self.write(path, await as_save(self._context, self.principal, path, spec), source)
 
     def copy_file(self, source: str, path: str, spec: WriteSpec, share: bool = False) -> Operation[Written]:
         """Copy a file on the server. See :func:`callfs.fs.copies.copy_file.copy_file`."""
@@ -134,7 +137,9 @@ class Session(msgspec.Struct, frozen=True):
 
     def copy_content(self, opened: OpenFile, path: str, spec: WriteSpec, max_size: int) -> Operation[Written]:
         """Write the content of an open file. See :func:`callfs.fs.copies.copy_file.copy_content`."""
-        return copy_content(Write(self._context, self.principal, path, spec, self.recheck), opened, max_size)
+        return copy_content(
+            Write(Publisher(self._context, self.principal, path, spec, self.recheck)), opened, max_size
+        )
 
     def is_copy_private(self, top: str, source: Inode, path: str, version_of: str | None) -> Operation[bool]:
         """See :func:`callfs.fs.copies.copy_file.must_be_private_below`."""
@@ -150,18 +155,26 @@ class Session(msgspec.Struct, frozen=True):
         return Copy(self._context, self.principal, request).run(shallow)
 
     def create_directory(
-        self, path: str, preconditions: Preconditions = NO_PRECONDITIONS, mode: int | None = None
+        self,
+        path: str,
+        preconditions: Preconditions = NO_PRECONDITIONS,
+        mode: int | None = None,
+        readers: Intent | None = None,
     ) -> Operation[Written]:
         """Create a directory. Raises the errors of :class:`callfs.metadata.commands.CreateDirectory`."""
-        return namespace.create_directory(self._context, self.principal, path, preconditions, mode=mode)
+        return namespace.create_directory(
+            self._context, self.principal, path, preconditions, mode=mode, readers=readers
+        )
 
-    def move(self, request: MoveRequest) -> Operation[Inode]:
-        """Rename, move or relocate an entry, or set its attributes. See :func:`callfs.fs.namespace.move`."""
+    def move(self, request: MoveRequest) -> Operation[Moved]:
+        """
+        Rename, move or relocate an entry, or set its attributes. See :func:`callfs.fs.namespace.move`.
+
+        A private file that is replaced stays private, unless the request sets a mode.
+        """
+        if request.readers is None and request.source != request.destination:
+            request = dataclasses.replace(request, readers=Intent.KEEP)
         return namespace.move(self._context, self.principal, request)
-
-    def replace(self, request: Replacement) -> Operation[None]:
-        """Move an entry over another, which passes on its identity. See :mod:`callfs.fs.replace`."""
-        return Replacements(self._context).move(self.principal, request)
 
     def set_attributes(
         self, path: str, changes: AttributeChanges, preconditions: Preconditions = NO_PRECONDITIONS

@@ -12,6 +12,7 @@ from callfs.backends.interfaces import IBlobReader, prepare_read
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import NO_PRECONDITIONS, ByteRange, Inode, Link, Preconditions, Principal
 from callfs.permissions import Access
+from callfs.sharing import Intent
 from callfs.storage.content.copy_blob import iter_chunks
 
 
@@ -35,8 +36,11 @@ class MoveRequest:
     """
     The changes requested by a PATCH. If ``destination`` equals ``source``, only attributes or placement change.
 
-    During a rolling upgrade, ``succeeds`` has no effect, and the destination's conditions are checked before the
-    move instead of in its transaction. See :class:`callfs.metadata.commands.Move`.
+    During a rolling upgrade, the destination's conditions are checked before the move instead of in its
+    transaction. See :class:`callfs.metadata.commands.Move`.
+
+    :param is_save: whether the move can be part of an editor's save. It implies an intent.
+    :param opened_at: when the client began to write the source, if that is known.
     """
 
     source: str
@@ -49,7 +53,9 @@ class MoveRequest:
     preconditions: Preconditions = NO_PRECONDITIONS
     backend: str | None = None
     instance: str | None = None
-    succeeds: str | None = None
+    readers: Intent | None = None
+    is_save: bool = False
+    opened_at: int | None = None
     destination_if_match: tuple[str, ...] | None = None
     destination_inside: str | None = None
     min_keep: int = 0
@@ -57,7 +63,7 @@ class MoveRequest:
 
 class Replacement(msgspec.Struct, frozen=True):
     """
-    A move or copy that replaces whatever is at its destination.
+    A copy that replaces whatever is at its destination.
 
     :param replaced: the entry at the destination, or ``None`` if there must be none.
     :param of_source: the preconditions on the source, and the lock tokens.

@@ -41,7 +41,7 @@ from callfs.model import (
     ReplicationTask,
     S3Placement,
 )
-from callfs.sharing import Sharing
+from callfs.sharing import Intent, Sharing
 
 R = TypeVar("R")
 
@@ -94,6 +94,8 @@ def _feature_of_headers(headers: dict[str, str] | None) -> Feature:
 
 
 def _feature_of_write(command: CreateFile | PutFile) -> Feature:
+    if command.readers is not None or command.save_began is not None:
+        return Feature.FORMAT_5
     if command.headers and system_attributes.PUBLIC in command.headers:
         return Feature.FORMAT_4
     if command.goal is not None or command.usage is not None or command.preconditions.in_bucket:
@@ -104,15 +106,17 @@ def _feature_of_write(command: CreateFile | PutFile) -> Feature:
     return max(of_mode, _feature_of_headers(command.headers), _feature_of_blob(command.blob))
 
 
-class Written(msgspec.Struct, frozen=True):
+class Written(msgspec.Struct, frozen=True, omit_defaults=True):
     """
     The result of writing to a path.
 
     :param created: whether the inode is new.
+    :param was_closed: whether the write has made an existing file private.
     """
 
     inode: Inode
     created: bool
+    was_closed: bool = False
 
 
 def _with_predecessor(path: str, succeeds: str | None) -> str:
@@ -137,6 +141,9 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     :param is_guess: whether the blob was stored without looking at the policy or at an existing file. It must then
         be all that the goal asks for.
     :param usage: the totals of the quotas that apply; see :mod:`callfs.metadata.decisions.tree.quotas`.
+    :param readers: who should read the file; see :mod:`callfs.metadata.decisions.namespace.readers`.
+    :param save_began: when the upload began, if it can be part of an editor's save. The file then fills the user's
+        vacancy at the path. This replaces ``succeeds``, except during a rolling upgrade.
     :raises callfs.errors.QuotaExceeded: the file does not fit within a quota.
     :raises callfs.errors.ContentMoved: the blob does not satisfy the policy, or is on a forgotten node.
     :raises callfs.errors.FileAlreadyExists: the path exists. ``details`` describes the existing entry.
@@ -161,6 +168,8 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     goal: Goal | None = None
     is_guess: bool = False
     usage: Usage | None = None
+    readers: Intent | None = None
+    save_began: int | None = None
 
     needs_space = True
 
@@ -173,7 +182,7 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
 
 class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, tag="put_file"):
     """
-    Create a file, or replace the content of an existing file while keeping its ID, owner and mode.
+    Create a file, or replace the content of an existing file while keeping its ID and owner.
 
     The replaced content is retained under the ID ``inode_id``, or queued as garbage. A guess, or a command without
     a goal, must keep the placement of content that is not inline. Inline content never replaces a blob.
@@ -208,6 +217,8 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
     goal: Goal | None = None
     is_guess: bool = False
     usage: Usage | None = None
+    readers: Intent | None = None
+    save_began: int | None = None
 
     needs_space = True
 
@@ -224,7 +235,8 @@ class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_d
 
     :param mode: the mode of the new directory, if not the default.
     :param is_implicit: create an implicit directory, and leave an existing one unchanged.
-    :raises callfs.errors.FileAlreadyExists: the path is a file.
+    :param readers: see :class:`CreateFile`.
+    :raises callfs.errors.FileAlreadyExists: the path is a file, or a directory that should be private but is not.
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
     """
 
@@ -235,10 +247,13 @@ class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_d
     preconditions: Preconditions = NO_PRECONDITIONS
     mode: int | msgspec.UnsetType = msgspec.UNSET
     is_implicit: bool | msgspec.UnsetType = msgspec.UNSET
+    readers: Intent | msgspec.UnsetType = msgspec.UNSET
 
     needs_space = True
 
     def required_feature(self) -> Feature:
+        if self.readers is not msgspec.UNSET:
+            return Feature.FORMAT_5
         if self.is_implicit is not msgspec.UNSET:
             return Feature.FORMAT_4
         is_basic = self.mode is msgspec.UNSET and self.preconditions.inside is None
@@ -272,6 +287,7 @@ class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
     :param directory_expected: whether the client's path had a trailing slash.
     :param permanent: retain nothing. The principal must manage the entry.
     :param is_scratch: do not retain an empty file or directory.
+    :param is_save: whether the removal can be part of an editor's save, which it completes or leaves a vacancy for.
     :raises callfs.errors.Conflict: firm retention or S3 versioning forbids the removal.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the path is a file.
@@ -289,8 +305,11 @@ class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
     preconditions: Preconditions = NO_PRECONDITIONS
     permanent: bool | msgspec.UnsetType = msgspec.UNSET
     is_scratch: bool | msgspec.UnsetType = msgspec.UNSET
+    is_save: bool | msgspec.UnsetType = msgspec.UNSET
 
     def required_feature(self) -> Feature:
+        if self.is_save is not msgspec.UNSET:
+            return Feature.FORMAT_5
         return Feature.FORMAT_1 if self.permanent is self.is_scratch is msgspec.UNSET else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
@@ -337,10 +356,17 @@ class AttributeChanges(msgspec.Struct, frozen=True, omit_defaults=True):
         return self != AttributeChanges()
 
 
-class Moved(msgspec.Struct, frozen=True):
-    """The inode after the move."""
+class Moved(msgspec.Struct, frozen=True, omit_defaults=True):
+    """
+    The inode after the move. The other fields are set only for a move with an intent.
+
+    :param links_ended: the number of working links that the replaced entry had, and that have not passed on.
+    :param was_closed: whether a private entry has replaced one that was not.
+    """
 
     inode: Inode
+    links_ended: int = 0
+    was_closed: bool = False
 
 
 class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="move"):
@@ -358,6 +384,9 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     :param destination_inside: the ID of a directory that must be an ancestor of the destination.
     :param min_keep: the shortest time in seconds for which a replaced entry is retained, whatever the policy.
     :param usage: see :class:`CreateFile`.
+    :param readers: see :class:`CreateFile`. Without it, the entry inherits nothing, as when a move is undone. If
+        only attributes are set, ``LOCAL`` says that the mode may be a copied one.
+    :param save_began: see :class:`CreateFile`. It refers to the source, and requires ``readers``.
     :raises callfs.errors.Conflict: the source would leave a protected directory or replace one, either path
         is in a versioned bucket, or ``destination_inside`` does not hold.
     :raises callfs.errors.QuotaExceeded: the source does not fit within a quota of the destination.
@@ -391,8 +420,12 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     usage: Usage | None = None
     destination_inside: str | None = None
     min_keep: int = 0
+    readers: Intent | None = None
+    save_began: int | None = None
 
     def required_feature(self) -> Feature:
+        if self.readers is not None or self.save_began is not None:
+            return Feature.FORMAT_5
         if self.destination_inside is not None or self.min_keep:
             return Feature.FORMAT_4
         if self.succeeds is not None or self.destination_if_match is not None or self.usage is not None:

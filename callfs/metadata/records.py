@@ -30,6 +30,7 @@ Key                              Exported  Value
 ``upload/<bucket ID>/<key>``     rebuilt   The index of multipart uploads
 ``usage/<account>``              rebuilt   The totals of directories and users
 ``user/<name>``, ``key/<ID>``    yes       Accounts, with ``group/``, ``removed-user/`` and ``identity/``
+``vacancy/<directory ID>/``      yes       A name from which a user has lately deleted or renamed a file
 ``version/<path>``, ``null/``    yes       A noncurrent version or delete marker; the null version's position
 ``walk/<ID>``, ``tiering/<ID>``  yes       A directory that needs new goals; one with an ``s3_after`` policy
 ===============================  ========  ==================================================================

@@ -50,6 +50,7 @@ from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
 from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.older_saves import apply_by_older_rules
 from callfs.metadata.storage.stored import S3, form_of
 from callfs.model import (
     FILE_MODE,
@@ -112,10 +113,16 @@ async def apply_compatibly(
     """
     if type(command) in _SKIPPED and not store.supports(command.since):
         return cast(R, _SKIPPED[type(command)])
-    lowered = lower(store, command, node)
-    if lowered is not command:
-        await _check_dropped_conditions(store, command)
-    return await apply(lowered)
+
+    async def apply_lowered(step: Command[Any]) -> Any:
+        lowered = lower(store, step, node)
+        if lowered is not step:
+            await _check_dropped_conditions(store, step)
+        return await apply(lowered)
+
+    if store.supports(Feature.FORMAT_5):
+        return await apply(command)
+    return cast(R, await apply_by_older_rules(store, command, apply_lowered))
 
 
 def lower(store: IMetadataStore, command: Command[R], node: LocalNode | None = None) -> Command[R]:

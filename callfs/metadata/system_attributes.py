@@ -63,7 +63,7 @@ IMPORTED = ":imported"
 
 RENAMED_FROM = "renamed-from"
 """
-The time and key of the rename that made a file an editor's backup; see :mod:`callfs.fs.replace`.
+The time and key of the rename that made a file an editor's backup; see :mod:`callfs.metadata.older_saves`.
 
 It predates format 3, so it has no colon.
 """

@@ -54,6 +54,7 @@ VOCABULARY = Vocabulary(
         "X-CallFS-Backend",
         "X-CallFS-Count",
         "X-CallFS-Erasure-Tolerance",
+        "X-CallFS-Readers",
         "X-CallFS-Instance-ID",
         "X-CallFS-MTime",
         "X-CallFS-Mode",

@@ -21,6 +21,7 @@ from callfs.errors import BadRequest, FileNotFound, PayloadTooLarge, PermissionD
 from callfs.fs.session import Session
 from callfs.fs.write.spec import Coding, ExpectedDigest, Source, WriteSpec
 from callfs.model import MAX_SHARDS, Preconditions
+from callfs.sharing import Intent
 from callfs.web.bodies import reject_form
 from callfs.web.messages import Request
 from callfs.web.parameters import parse_boolean, parse_integer
@@ -64,6 +65,13 @@ MODE = (
         "X-CallFS-Create-Mode", "The mode of a new file or directory, such as 0600. An existing one keeps it."
     ),
 )
+READERS = (
+    Parameter(
+        "X-CallFS-Readers",
+        "Who should read the result: keep, private, local (not for copies) or source (only for copies). "
+        "The response repeats the header with directory, private, or closed if an existing file became private.",
+    ),
+)
 MTIME = (
     Parameter(
         "X-CallFS-Set-MTime",
@@ -89,7 +97,9 @@ PLACEMENT_PARAMETERS = (
 
 CONDITIONS = ETAGS + DATE + LOCK_TOKENS
 CHECKS = DIGESTS + MD5 + LENGTH
-ALL = CONDITIONS + IF_PRIVATE + CHECKS + RANGE + TYPE + STORED + TAGS + MODE + MTIME + OC_MTIME + PLACEMENT
+ALL = (
+    CONDITIONS + IF_PRIVATE + CHECKS + RANGE + TYPE + STORED + TAGS + MODE + READERS + MTIME + OC_MTIME + PLACEMENT
+)
 
 MAX_BUFFERED_BODY_BYTES = 64 * 1024
 """Maximum size of a body that is passed on as bytes, without streaming, if it arrived with its headers."""
@@ -113,6 +123,7 @@ class WriteOptions:
     :param native: the options that the protocol defines itself. Its front end honors or refuses them.
     :param refuses: the options that get 400, by the advice that the error gives.
     :param ignores: the options that have no effect, by the reason why that is harmless.
+    :param is_copy: whether the content comes from another file on the server.
     """
 
     def __init__(
@@ -122,7 +133,9 @@ class WriteOptions:
         native: Options = (),
         refuses: Mapping[str, Options] = _NOTHING,
         ignores: Mapping[str, Options] = _NOTHING,
+        is_copy: bool = False,
     ) -> None:
+        self._intents = (Intent.KEEP, Intent.PRIVATE, Intent.SOURCE if is_copy else Intent.LOCAL)
         classified = [each.name for part in (honors, native, *refuses.values(), *ignores.values()) for each in part]
         if sorted(classified) != sorted(option.name for option in ALL):
             wrong = {option.name for option in ALL if classified.count(option.name) != 1}
@@ -151,7 +164,12 @@ class WriteOptions:
             refusal = self._refusals.get(_METADATA_PREFIX if name.startswith(_METADATA_PREFIX) else name)
             if refusal is not None and value.strip():
                 raise BadRequest(refusal)
-        return _specification(given, parameters if PLACEMENT[0] in self.honors else _NO_PARAMETERS)
+        spec = _specification(given, parameters if PLACEMENT[0] in self.honors else _NO_PARAMETERS)
+        if "x-callfs-readers" not in given or READERS[0] not in self.honors:
+            return spec
+        if (intent := given["x-callfs-readers"].strip()) not in self._intents:
+            raise BadRequest(f"X-CallFS-Readers must be one of {', '.join(self._intents)} in this request")
+        return replace(spec, readers=Intent(intent))
 
     async def read(
         self, request: Request, session: Session, path: str, conditions: Preconditions | None = None
@@ -177,12 +195,13 @@ _OWNCLOUD = {"it belongs to ownCloud's dialect of WebDAV": OC_MTIME}
 _NO_BODY = {"they describe the request's own body, which is not the file": CHECKS}
 
 FILE = WriteOptions(
-    honors=CONDITIONS + IF_PRIVATE + CHECKS + TYPE + STORED + TAGS + MODE + MTIME + PLACEMENT,
+    honors=CONDITIONS + IF_PRIVATE + CHECKS + TYPE + STORED + TAGS + MODE + READERS + MTIME + PLACEMENT,
     refuses=_WHOLE_FILE,
     ignores=_OWNCLOUD,
 )
 COPY = WriteOptions(
-    honors=CONDITIONS + IF_PRIVATE + PLACEMENT,
+    is_copy=True,
+    honors=CONDITIONS + IF_PRIVATE + READERS + PLACEMENT,
     refuses={
         "a copy has the whole content of its source": RANGE,
         "a copy has the tags and user metadata of its source; change them with PATCH": TAGS,
@@ -191,19 +210,19 @@ COPY = WriteOptions(
     ignores=_NO_BODY | _OWNCLOUD | {"a copy has those of its source, and clients send them unasked": TYPE + STORED},
 )
 DIRECTORY = WriteOptions(
-    honors=CONDITIONS + IF_PRIVATE + MODE,
+    honors=CONDITIONS + IF_PRIVATE + MODE + READERS,
     refuses={"a directory can't have tags or user metadata": TAGS, "it applies only to files": MTIME},
     ignores=_NO_BODY | _OWNCLOUD | {"a directory has no content": RANGE + TYPE + STORED + PLACEMENT},
 )
 TUS = WriteOptions(
-    honors=CONDITIONS + IF_PRIVATE + DIGESTS + MD5 + TAGS + MODE + MTIME + PLACEMENT,
+    honors=CONDITIONS + IF_PRIVATE + DIGESTS + MD5 + TAGS + MODE + READERS + MTIME + PLACEMENT,
     refuses={"declare the size in Upload-Length, and send parts with Upload-Offset": RANGE},
     ignores=_OWNCLOUD
     | {"they describe the request, not the file; tus has its own headers": LENGTH + TYPE + STORED},
 )
 LINK = WriteOptions(
     honors=ETAGS + DATE + CHECKS + TYPE,
-    refuses=_WHOLE_FILE,
+    refuses=_WHOLE_FILE | {"the link's directory decides who can read an upload": READERS},
     ignores={
         "an anonymous sender must not choose these": STORED + TAGS + MODE + MTIME + OC_MTIME + PLACEMENT,
         "an anonymous sender holds no locks, so a locked directory refuses the write": LOCK_TOKENS,
@@ -211,21 +230,23 @@ LINK = WriteOptions(
     },
 )
 WEBSOCKET = WriteOptions(
-    honors=CONDITIONS + IF_PRIVATE + CHECKS + TAGS + MODE + MTIME + PLACEMENT,
+    honors=CONDITIONS + IF_PRIVATE + CHECKS + TAGS + MODE + READERS + MTIME + PLACEMENT,
     refuses=_WHOLE_FILE,
     ignores=_OWNCLOUD | {"they describe the handshake, to which browsers add Cache-Control": TYPE + STORED},
 )
 WEBDAV_FILE = WriteOptions(
-    honors=IF_PRIVATE + CHECKS + TYPE + STORED + TAGS + MODE + MTIME + OC_MTIME + PLACEMENT,
+    honors=IF_PRIVATE + CHECKS + TYPE + STORED + TAGS + MODE + READERS + MTIME + OC_MTIME + PLACEMENT,
     native=CONDITIONS,
     refuses=_WHOLE_FILE,
 )
 WEBDAV_DIRECTORY = WriteOptions(
-    honors=IF_PRIVATE + MODE,
+    honors=IF_PRIVATE + MODE + READERS,
     native=CONDITIONS,
     ignores=_NO_BODY | {"they apply only to files": RANGE + TYPE + STORED + TAGS + MTIME + OC_MTIME + PLACEMENT},
 )
 WEBDAV_COPY = WriteOptions(
+    is_copy=True,
+    honors=READERS,
     native=CONDITIONS,
     refuses={"a copy has the whole content of its source": RANGE, "copy with copy_from instead": IF_PRIVATE},
     ignores=_NO_BODY
@@ -235,6 +256,8 @@ WEBDAV_COPY = WriteOptions(
     },
 )
 BACKGROUND_COPY = WriteOptions(
+    is_copy=True,
+    honors=READERS,
     refuses={
         "a copy of several entries has no conditions; copy one file with copy_from": CONDITIONS + IF_PRIVATE,
         "a copy has the content and attributes of its source": RANGE + TAGS + MODE + MTIME,
@@ -242,7 +265,7 @@ BACKGROUND_COPY = WriteOptions(
     },
     ignores=_NO_BODY | _OWNCLOUD | {"they describe the request, not the files": TYPE + STORED},
 )
-_S3_REFUSES = _WHOLE_FILE | {"the bucket decides who can read an object": IF_PRIVATE + MODE}
+_S3_REFUSES = _WHOLE_FILE | {"the bucket decides who can read an object": IF_PRIVATE + MODE + READERS}
 _S3_IGNORES = {
     "the holder of a presigned URL must not choose these": TAGS + MTIME + OC_MTIME + PLACEMENT,
     "S3 clients hold no locks, so a locked file refuses the write": LOCK_TOKENS,

@@ -8,7 +8,7 @@ import pytest
 
 from callfs.errors import CallFSError, Conflict, FileAlreadyExists, FileNotFound, PermissionDenied
 from callfs.fs.history import service
-from callfs.fs.types import Replacement
+from callfs.fs.types import MoveRequest
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.jobs.maintenance.lineages import delete_unused_lineages
 from callfs.metadata import user_attributes
@@ -41,8 +41,8 @@ class IdentityCase(RollbackCase):
     async def rename(self, source, destination, principal=ALICE):
         """Move an entry as WebDAV does."""
         await self.advance(1)
-        request = Replacement(await self.store.get(source), destination, await self.store.get(destination))
-        await self.filesystem.session(principal).replace(request)
+        request = MoveRequest(source=source, destination=destination, overwrite_tree=True, is_save=True)
+        await self.filesystem.session(principal).move(request)
 
     async def save(self, path, content, editor="word", principal=ALICE):
         directory, session = path.rpartition("/")[0], self.filesystem.session(principal)

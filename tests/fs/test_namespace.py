@@ -187,7 +187,7 @@ class TestMove(EngineCase):
     async def move(self, source: str, destination: str, principal: Any = ALICE, **options: Any) -> Any:
         """Move something."""
         request = MoveRequest(source=source, destination=destination, **options)
-        return await self.filesystem.session(principal).move(request)
+        return (await self.filesystem.session(principal).move(request)).inode
 
     async def test_file(self) -> None:
         """A file moves; identity, entity tag and blob stay, no byte travels."""

@@ -1,7 +1,6 @@
 """The usage job and its lease, and what reads report while it is behind."""
 
 from callfs.errors import NotFound, PermissionDenied
-from callfs.fs.types import Replacement
 from callfs.fs.usage import ledger, pages, reader, steps
 from callfs.fs.usage.reader import Accuracy
 from callfs.fs.usage.records import DIRECTORIES, STATE_NAME, STATES, DirectoryUsage
@@ -10,7 +9,7 @@ from callfs.jobs.usage import INTERVAL_SECONDS, UsageJob
 from callfs.metadata.commands import AttributeChanges, BeginImport, FinishImport, ImportRecords, WriteRecords
 from callfs.metadata.export_format import InodeRecord, TableRecord
 from callfs.metadata.quotas import Totals
-from callfs.model import NO_PRECONDITIONS, Principal
+from callfs.model import Principal
 from callfs.telemetry.metrics import Metrics
 from tests.support.engine import ADMIN, ALICE, BOB, EngineCase
 
@@ -136,8 +135,8 @@ class TestUsage(EngineCase):
     async def test_an_administrators_save_is_not_charged_to_the_owner(self):
         file = (await self.put("/f", b"123")).inode
         draft = (await self.put("/f.tmp", b"12345", principal=ADMIN)).inode
-        await self.filesystem.session(ADMIN).replace(
-            Replacement(draft, "/f", file, NO_PRECONDITIONS, NO_PRECONDITIONS)
+        await self.filesystem.session(ADMIN).move(
+            MoveRequest(source=draft.path, destination=file.path, overwrite=True, is_save=True)
         )
         assert (await self.store.get("/f")).owner == "alice"
         assert (await self.charged("alice"), await self.charged("root")) == (Totals(0, 0), Totals(1, 5))

@@ -26,6 +26,7 @@ from callfs.errors import (
     ResourceLocked,
 )
 from callfs.fs.write.pipeline import Write
+from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import ExpectedDigest, WriteSpec
 from callfs.ids import new_blob_id
 from callfs.metadata.features import Feature
@@ -608,7 +609,7 @@ class TestRecheck(EngineCase):
             stored = await self.backend.store(blob_id, b"content")
             return BlobRef(blob_id, stored.size, stored.sha256, LocalPlacement(*locations))
 
-        write = Write(self.filesystem.context, ALICE, "/f", WriteSpec(size=7), self.deny)
+        write = Write(Publisher(self.filesystem.context, ALICE, "/f", WriteSpec(size=7), self.deny))
         await self.refused(PermissionDenied, write.adopt(make_copy))
         assert await self.store.get("/f") is None
         assert await self.blob_ids() == []

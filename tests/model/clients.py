@@ -20,7 +20,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from callfs.errors import CallFSError
-from callfs.fs.types import MoveRequest, Replacement
+from callfs.fs.types import MoveRequest
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.write.spec import Coding, WriteSpec
 from callfs.jobs.redundancy.drain import drain_batch, forget_instance, mark_draining
@@ -233,10 +233,10 @@ class Clients:
         node, path, data = self._node(), self._path(), self._data()
         temporary = f"{self._random.choice(DIRECTORIES)}/new.tmp"
         if path in self.contents and path != temporary and await self._put(node, temporary, data, "WebDAV"):
-            node, store = self._node(), self._cluster.store
+            node = self._node()
             self._cluster.log(f"move {temporary} over {path}")
-            request = Replacement(await store.get(temporary), path, await store.get(path))
-            work = node.server.filesystem.session(ADMIN).replace(request)
+            request = MoveRequest(source=temporary, destination=path, overwrite=True, is_save=True)
+            work = node.server.filesystem.session(ADMIN).move(request)
             await self._change(node, work, {temporary: None, path: data})
 
     async def copy(self):

@@ -32,7 +32,8 @@ from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.fs.quotas import Guard, check_size
 from callfs.fs.read import open_with_retry
 from callfs.fs.uploads.unfinished import MAX_OPEN_UPLOADS
-from callfs.fs.write.pipeline import Admission, Write
+from callfs.fs.write.pipeline import Write
+from callfs.fs.write.publisher import Admission, Publisher
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.buckets.multipart import (
     MAX_PARTS,
@@ -91,8 +92,8 @@ class MultipartUpload:
         return state_of(self.item)
 
 
-class _PartWrite(Write):
-    """The write of a part, which is admitted by its upload instead of by the permissions of its hidden path."""
+class _Part(Publisher):
+    """The publisher of a part, which its upload admits instead of the permissions of its hidden path."""
 
     upload: MultipartUpload
     max_total: int
@@ -142,8 +143,8 @@ class _PartWrite(Write):
         )
 
 
-class _Completion(Write):
-    """The write that joins the parts into the object, and removes the upload."""
+class _Completion(Publisher):
+    """The publisher of the joined parts, which also removes the upload."""
 
     upload: MultipartUpload
 
@@ -246,13 +247,13 @@ class MultipartUploads:
         path = paths.join(upload.item.path, part_name(number))
         if upload.state.must_encrypt:
             spec = replace(spec, must_encrypt=True)
-        write = _PartWrite(self._context, principal, path, spec)
-        write.upload, write.max_total, write.expiry_seconds = upload, max_total, expiry_seconds
+        part = _Part(self._context, principal, path, spec)
+        part.upload, part.max_total, part.expiry_seconds = upload, max_total, expiry_seconds
         if isinstance(source.body, bytes):
             # The pipeline leaves a small body's checks to the command, which does not know directory quotas.
-            write.size = len(source.body)
-            await write.admit()
-        return (await write.store(source)).inode
+            part.size = len(source.body)
+            await part.admit()
+        return (await Write(part).store(source)).inode
 
     async def complete(
         self,
@@ -283,8 +284,9 @@ class MultipartUploads:
             content_id=_content_id(upload.id),
             must_encrypt=must_encrypt or state.must_encrypt,
         )
-        write = _Completion(context, principal, upload.path, spec)
-        write.upload = upload
+        completion = _Completion(context, principal, upload.path, spec)
+        completion.upload = upload
+        write = Write(completion)
         async with self._joins.setdefault(upload.id, DeferredLock()), aclosing(self._joined(write, parts)) as body:
             written = await write.store(Source(body, size, size))
         context.on_garbage_queued()

@@ -15,6 +15,7 @@ from callfs.fs.context import FileContext
 from callfs.fs.read import open_file, stat
 from callfs.fs.types import OpenFile
 from callfs.fs.write.pipeline import Write
+from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.ids import key_number
 from callfs.metadata.commands import Written
@@ -43,13 +44,15 @@ async def copy_file(
     """
     inode = await stat(context, principal, source)
     if _may_copy_natively(context, inode):  # saves opening the content
-        write = Write(context, principal, path, await _spec_of_copy(context, inode, path, spec, share))
+        write = Write(Publisher(context, principal, path, await _spec_of_copy(context, inode, path, spec, share)))
         if (written := await write.adopt(partial(_copy_natively, context, inode))) is not None:
             context.metrics.file_operation("read", backend_type(inode))
             return written
     opened = await open_file(context, principal, source)
     with closing(opened.reader):
-        write = Write(context, principal, path, await _spec_of_copy(context, opened.inode, path, spec, share))
+        write = Write(
+            Publisher(context, principal, path, await _spec_of_copy(context, opened.inode, path, spec, share))
+        )
         return await copy_content(write, opened, opened.inode.size)
 
 

@@ -20,9 +20,8 @@ from callfs.fs.access import check_may_change_new
 from callfs.fs.context import FileContext
 from callfs.fs.copies.copy_file import copy_file, must_be_private
 from callfs.fs.copies.unfinished import CopyDirectory, UnfinishedCopies
-from callfs.fs.replace import OWNER_BITS, inherited, move_request, restricted
 from callfs.fs.tree_reader import TreeReader
-from callfs.fs.types import OpenFile, Replacement
+from callfs.fs.types import MoveRequest, OpenFile, Replacement
 from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.history.protection import check_not_versioned
@@ -30,6 +29,7 @@ from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.model import DIRECTORY_MODE, Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, owns
+from callfs.sharing import OWNER_BITS
 
 
 async def mode_of_copy(context: FileContext, source: Inode, path: str, share: bool = False) -> int:
@@ -100,7 +100,7 @@ class Copy:
 
     async def _stage(self, mode: int, shallow: bool) -> None:
         context, principal, request = self._context, self._principal, self._request
-        source, replaced, parent = request.source, request.replaced, paths.parent(request.destination)
+        replaced, parent = request.replaced, paths.parent(request.destination)
         await check_may_change_new(context, principal, request.destination)
         problem = "only single files can be copied into it, without a condition on the source"
         check_not_versioned(await context.metadata.get_chain(request.destination), problem)
@@ -112,12 +112,17 @@ class Copy:
                 raise
             await staging.check()
             mode &= await self._mode()  # the source may have become private meanwhile
-            if replaced is None or replaced.is_directory or source.is_directory:
-                predecessor, changes = None, AttributeChanges(mode=restricted(mode, replaced))
-            else:
-                predecessor, changes = replaced, inherited(principal, replaced, replace(source, mode=mode))
-            publication = replace(request, of_source=self._tokens)
-            await namespace.move(context, principal, move_request(publication, staged, changes, predecessor))
+            publication = MoveRequest(
+                source=staged,
+                destination=request.destination,
+                overwrite_tree=replaced is not None,
+                attributes=AttributeChanges(mode=mode),
+                preconditions=self._tokens,
+                is_save=True,
+                destination_if_match=request.of_destination.if_match,
+                destination_inside=request.of_destination.inside,
+            )
+            await namespace.move(context, principal, publication)
 
     async def _fill(self, staging: CopyDirectory, mode: int, shallow: bool) -> str:
         """Copy the source into the temporary directory, and return the path to rename."""

@@ -7,6 +7,8 @@ ordinary write.
 - ``table``: a session's open files, and the operations on paths that take them into account
 - ``file``: one open file, which all handles for its path share
 - ``modes``: the modes of new entries, which ignore the client's umask
+- ``chmod``: logs the changes of mode that affect readers, or would have
+- ``read_access``: ends reading when the permission has ended
 - ``restarts``: refuses to resume an upload whose start was discarded
 - ``staged``: the content of an open file: changed blocks on top of a stored version
 - ``write``: the write that publishes an open file, and the stream that feeds it

@@ -24,13 +24,15 @@ from callfs.backends.interfaces import IScratchSpace
 from callfs.errors import Conflict, MetadataUnavailable, PayloadTooLarge
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
+from callfs.fs.handles.chmod import log_mode_change
 from callfs.fs.handles.restarts import check_not_resuming, note_replacement
 from callfs.fs.handles.staged import MEMORY_BYTES, StagedCopy, Version
-from callfs.fs.handles.write import HandleWrite, Stream, despite_outage
-from callfs.fs.namespace import set_attributes
+from callfs.fs.handles.write import HandlePublisher, Stream, despite_outage
+from callfs.fs.namespace import move
 from callfs.fs.quotas import check_size
-from callfs.fs.replace import Replacements, restricted
+from callfs.fs.types import MoveRequest
 from callfs.fs.write.pipeline import Write
+from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import CHECKSUMS_HEADER, Source, WriteSpec
 from callfs.fs.write_locks import check_unlocked
 from callfs.metadata import user_attributes
@@ -38,6 +40,7 @@ from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.system_attributes import RENAMED_FROM
 from callfs.model import FILE_MODE, MAX_INLINE_BYTES, Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ
+from callfs.sharing import Intent, closed, is_private
 from callfs.storage.content.new_content import CopiesPlan
 
 MAX_STREAMS = 4
@@ -88,6 +91,18 @@ class SessionState:
     files_of_user: Callable[[], Collection[File]]
     files: set[File] = field(default_factory=set)
 
+    async def set_attributes(
+        self, path: str, changes: AttributeChanges, old_mode: int | None, conditions: Preconditions
+    ) -> Inode:
+        """Set attributes of a stored entry. Under explicit sharing, its readers stay the same."""
+        request = MoveRequest(
+            source=path, destination=path, attributes=changes, preconditions=conditions, readers=Intent.LOCAL
+        )
+        inode = (await move(self.context, self.principal, request)).inode
+        if changes.mode is not None:
+            log_mode_change(self.principal.user, path, old_mode, changes.mode, inode.mode)
+        return inode
+
 
 class File:
     """
@@ -101,7 +116,7 @@ class File:
     :ivar is_dirty: whether the file has unpublished changes.
     :ivar is_removed: whether the session has removed or replaced the file. It is then never published.
     :ivar is_exclusive: whether publishing must not replace a file that another client has created meanwhile.
-    :ivar backup: the file that an editor has renamed to make way for this one; see :mod:`callfs.fs.replace`.
+    :ivar opened_at: when the file was opened, which is when an upload begins.
     :ivar error: the error that made the file unusable.
     """
 
@@ -112,7 +127,7 @@ class File:
         self.mode = FILE_MODE if self.inode is None else self.inode.mode
         self.next_mode: int | None = None
         self.is_dirty = self.is_removed = self.is_exclusive = False
-        self.backup: Inode | None = None
+        self.opened_at = state.context.now()
         self.error: Exception | None = None
         self.readers = self.writers = 0
         self._state = state
@@ -156,15 +171,16 @@ class File:
 
     async def _set_mode(self, mode: int) -> None:
         assert self.inode is not None
-        state, unchanged = self._state, Preconditions(if_match=(self.inode.etag or "",))
-        change = partial(set_attributes, state.context, state.principal, self.path, AttributeChanges(mode=mode))
+        state = self._state
+        change = partial(state.set_attributes, self.path, AttributeChanges(mode=mode), self.inode.mode)
+        unchanged = Preconditions(if_match=(self.inode.etag or "",))
         self.update(await despite_outage(state.context, lambda: change(unchanged)))
 
     async def check_writable(self) -> None:
         """Raise the error that publishing would raise now, as far as that is known without content."""
         context, principal = self._state.context, self._state.principal
         spec = WriteSpec(preconditions=Preconditions(inside=self.parent_id))
-        plan = await Write(context, principal, self.path, spec).check()
+        plan = await Write(Publisher(context, principal, self.path, spec)).check()
         await check_unlocked(context, principal, self.path)
         if isinstance(plan, CopiesPlan) and plan.copies and list(plan.nodes) == [context.settings.instance_id]:
             await self._state.scratch.check_space(MEMORY_BYTES)
@@ -333,7 +349,7 @@ class File:
             headers=None if edited is None else _headers_after_edit(edited),
             mode=None if self.mode == FILE_MODE else self.mode,
             mtime=self._mtime,
-            succeeds=None if self.backup is None else self.backup.id,
+            save_began=self.opened_at,
         )
 
     async def _publish(self) -> None:
@@ -343,33 +359,32 @@ class File:
         await despite_outage(state.context, self._follow_parent)
         if self.inode is not None:  # the file may have become private, and a conflict would store a copy of it
             current = await despite_outage(state.context, lambda: state.context.metadata.get(self.path))
-            self.mode = restricted(self.mode, current)
+            if current is not None and is_private(current.mode):
+                self.mode = closed(self.mode)
         if (stream := self._stream) is not None and stream.is_open:
-            write: HandleWrite = stream
+            publisher: HandlePublisher = stream
             written = await stream.finish(self.path, self._spec())
         else:
             await self._stop_streaming()
-            write, written = await despite_outage(state.context, self._store_staged)
-        state.on_result(write.path, self.size, None)
-        if write.conflict is not None:
+            publisher, written = await despite_outage(state.context, self._store_staged)
+        state.on_result(publisher.path, self.size, None)
+        if publisher.conflict is not None:
             raise Conflict(
                 f"another client has changed or locked {self.path} while it was open; your version was saved as "
-                f"{write.path}"
+                f"{publisher.path}"
             )
         self.is_dirty, self._stream, self._sequential_bytes, self._is_edit = False, None, 0, True
         self._allowed_bytes, self._needs_check = -1, True
-        if self.backup is not None:
-            written = await Replacements(state.context).return_to_owner(state.principal, written, self.backup)
         inode = written.inode
-        self.inode, self.mode, self.backup = inode, inode.mode, None
+        self.inode, self.mode = inode, inode.mode
         await self._staged.close()
         self._staged = StagedCopy(state.scratch, Version(state.context, inode))
 
-    async def _store_staged(self) -> tuple[HandleWrite, Written]:
+    async def _store_staged(self) -> tuple[HandlePublisher, Written]:
         state, staged = self._state, self._staged
-        write = HandleWrite(state.context, state.principal, self.path, self._spec(), None)
+        publisher = HandlePublisher(state.context, state.principal, self.path, self._spec(), None)
         body = staged.chunks() if staged.size > MAX_INLINE_BYTES else b"".join([c async for c in staged.chunks()])
-        return write, await write.store(Source(body, state.max_size, staged.size))
+        return publisher, await Write(publisher).store(Source(body, state.max_size, staged.size))
 
 
 def _headers_after_edit(inode: Inode) -> dict[str, str] | None:

@@ -3,23 +3,38 @@ The modes of the entries that a session creates.
 
 A requested mode reflects the client's umask, which says nothing about who should read an entry here. A new entry
 therefore gets the default mode, unless the session appears to be copying or saving something private.
+That guess is frozen: never extend it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from callfs import paths
 from callfs.fs.handles.file import File, SessionState
-from callfs.fs.replace import is_temporary_name
 from callfs.fs.session import Session
+from callfs.metadata.backup_names import is_temporary_name
 from callfs.metadata.commands import AttributeChanges
-from callfs.model import FILE_MODE
+from callfs.metadata.vacancies import SAVE_TIME
+from callfs.model import FILE_MODE, Inode
 from callfs.permissions import OTHERS_MAY_READ
 
 _OWNER_MAY_EXECUTE = 0o100
 _EXECUTABLE_MODE = 0o755
 _MAX_DIRECTORIES = 256
+_MAX_FILES = 256
+
+
+class Created(NamedTuple):
+    """
+    A file that the session has lately created.
+
+    :param is_guarded: whether only this module's guess has made it private. The session's ``chmod`` can undo that.
+    """
+
+    file: File
+    is_guarded: bool
 
 
 class CreationModes:
@@ -31,6 +46,29 @@ class CreationModes:
         """The path of the last file that was opened for reading, if it was private."""
         self._directories: dict[str, int] = {}
         """The private modes that were requested for the latest new directories."""
+        self._files: dict[str, Created] = {}
+
+    def note_file(self, file: File, is_guarded: bool) -> None:
+        """Record that a file is being created."""
+        self._files[file.path] = Created(file, is_guarded)
+        if len(self._files) > _MAX_FILES:
+            del self._files[next(iter(self._files))]
+
+    def created(self, path: str, inode: Inode | None) -> Created | None:
+        """Return the record of the file at a path, if it is still the one that the session has created."""
+        created = self._files.get(path)
+        if created is None or created.file.path != path or created.file.is_removed:
+            return None
+        own = created.file.inode
+        if own is None or inode is None:
+            return created if own is inode else None
+        # Some editors create an empty temporary file, and open it again to fill it.
+        is_same = own.id == inode.id and (own.content_id == inode.content_id or not own.size)
+        return created if is_same and self._state.context.now() < own.ctime + SAVE_TIME else None
+
+    def forget_file(self, path: str) -> None:
+        """Record that a file is no longer as the session created it."""
+        self._files.pop(path, None)
 
     def note_read(self, file: File) -> None:
         """Record that a file was opened for reading."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
 
 from callfs import paths
@@ -14,29 +14,30 @@ from callfs.errors import (
     DirectoryNotEmpty,
     FileAlreadyExists,
     FileNotFound,
+    MetadataUnavailable,
     NotADirectory,
     NotAFile,
     PermissionDenied,
-    PreconditionFailed,
     RateLimited,
 )
 from callfs.fs.accounts.homes import HOMES
 from callfs.fs.context import FileContext
+from callfs.fs.handles.chmod import log_mode_change
 from callfs.fs.handles.file import Entry, File, OnResult, SessionState
 from callfs.fs.handles.modes import CreationModes
+from callfs.fs.handles.read_access import ReadAccess
 from callfs.fs.handles.staged import Version
 from callfs.fs.handles.write import despite_outage
-from callfs.fs.replace import Replacements, restricted
 from callfs.fs.session import Session
-from callfs.fs.types import MoveRequest, Replacement
+from callfs.fs.types import MoveRequest
+from callfs.fs.write.vacated import inherited_mode
 from callfs.metadata.commands import AttributeChanges
+from callfs.metadata.decisions.namespace.readers import copied_mode
 from callfs.model import Inode, Preconditions, Principal
-from callfs.permissions import OTHERS_MAY_READ
+from callfs.sharing import is_explicit, is_private
 
 MAX_FILES_PER_USER = 1024
 """Maximum number of open files in all of a user's sessions in one process. A reader can buffer several MiB."""
-
-_MAX_RENAME_ATTEMPTS = 8
 
 
 class OpenMode(enum.Flag):
@@ -57,18 +58,22 @@ class Handle:
     :ivar has_changed: whether the file's content was changed through this handle.
     """
 
-    def __init__(self, file: File, mode: OpenMode) -> None:
+    def __init__(self, state: SessionState, file: File, mode: OpenMode) -> None:
         self.file = file
         self.is_readable = OpenMode.READ in mode
         self.is_writable = OpenMode.WRITE in mode
         self.has_changed = False
         self._appends = OpenMode.APPEND in mode
+        self._access = ReadAccess(state, file)
 
     async def read(self, offset: int, length: int) -> bytes:
         """See :meth:`File.read`."""
         if not self.is_readable:
             raise PermissionDenied(f"{self.file.path} was not opened for reading")
-        return await self.file.read(offset, length)
+        await self._access.check()
+        data = await self.file.read(offset, length)
+        self._access.note_read()
+        return data
 
     async def write(self, offset: int, data: bytes) -> None:
         """See :meth:`File.write`. A handle that appends ignores the offset."""
@@ -192,7 +197,7 @@ class HandleTable:
             file = await self._open_for_reading(path)
         else:
             file = self._changed_file(path) or await self._open_for_reading(path)
-        handle = Handle(file, mode)
+        handle = Handle(self.state, file, mode)
         handle.has_changed = handle.is_writable and OpenMode.TRUNCATE in mode
         if not handle.is_writable:
             self._modes.note_read(file)
@@ -227,6 +232,8 @@ class HandleTable:
         if (file or inode) is not None and OpenMode.CREATE | OpenMode.EXCLUSIVE in mode:
             raise FileAlreadyExists(f"{path} already exists")
         if inode is not None:
+            if inode.size:
+                self._modes.forget_file(path)
             file = self._file_of(inode) or File(state, path, inode.parent_id, Version(state.context, inode))
         is_new = file is None
         if file is None:
@@ -234,8 +241,9 @@ class HandleTable:
                 raise FileNotFound(f"{path} does not exist")
             file = File(state, path, await self._parent_id(path), None)
             file.is_exclusive = OpenMode.EXCLUSIVE in mode or OpenMode.TRUNCATE not in mode
-            file.backup = await Replacements(state.context).find_backup(state.principal, path)
-            file.mode = self._modes.of_file(path, permissions) if file.backup is None else file.backup.mode
+            inherited = await inherited_mode(state.context, state.principal, path, file.parent_id)
+            file.mode = self._modes.of_file(path, permissions) if inherited is None else inherited
+            self._modes.note_file(file, is_guarded=inherited is None and is_private(file.mode))
             await self._modes.protect_copied_directories(self._session, path)
         await file.check_writable()
         if is_new or OpenMode.TRUNCATE in mode:
@@ -297,30 +305,60 @@ class HandleTable:
         path = target if isinstance(target, str) else target.file.path
         if file is not None and file.error is not None:
             raise file.error
+        is_pending = file is not None and (file.is_dirty or file.is_removed)
+        if file is not None and is_pending and mtime is not None:
+            file.set_mtime(mtime)
+            mtime = None
+        chain: Sequence[Inode] = ()
         if mode is not None:
             self._modes.forget(path)
-        if file is not None and (file.is_dirty or file.is_removed):
-            if mtime is not None:
-                file.set_mtime(mtime)
-            if mode is None:
-                return
-            mtime, file.next_mode = None, None
-            if file.inode is None or file.is_removed:
-                file.mode = mode
-                return
-            if mode & OTHERS_MAY_READ and not file.mode & OTHERS_MAY_READ:
-                file.next_mode = mode
-                return
-            if not mode & OTHERS_MAY_READ:
-                await file.make_private(mode)
+            with suppress(MetadataUnavailable):  # without the policy, a closed mode makes a new file private
+                chain = await self.state.context.metadata.get_chain(path)
+            if file is not None and is_pending and await self._set_pending_mode(file, mode, chain):
                 return
         if (changes := AttributeChanges(mode=mode, mtime=mtime)).any():
-            # Another client may have put a different file at the path of a handle.
-            etags = None if file is None or file.inode is None else (file.inode.etag or "",)
-            inode = await self._session.set_attributes(path, changes, Preconditions(if_match=etags))
-            for each in self._files_within(path):
-                if each.path == path:
-                    each.update(inode)
+            await self._set_stored_attributes(path, file, changes, chain)
+
+    async def _set_pending_mode(self, file: File, mode: int, chain: Sequence[Inode]) -> bool:
+        """Set the mode of a file with unpublished changes. Return false if the stored file is to get it instead."""
+        file.next_mode = None
+        if file.inode is None or file.is_removed:
+            file.mode = mode if self._reopens(file.path, None, mode) else copied_mode(chain, file.mode, mode)
+            log_mode_change(self.state.principal.user, file.path, None, mode, file.mode)
+            return True
+        if is_explicit(chain):
+            return False
+        if is_private(mode):
+            await file.make_private(mode)
+            return True
+        if is_private(file.mode):
+            file.next_mode = mode
+            return True
+        return False
+
+    def _reopens(self, path: str, stored: Inode | None, mode: int | None) -> bool:
+        """Return whether a mode undoes the session's guess that a new file is private. That works only once."""
+        created = self._modes.created(path, stored)
+        if mode is None or is_private(mode) or created is None or not created.is_guarded:
+            return False
+        self._modes.note_file(created.file, is_guarded=False)
+        return True
+
+    async def _set_stored_attributes(
+        self, path: str, file: File | None, changes: AttributeChanges, chain: Sequence[Inode]
+    ) -> None:
+        stored = chain[-1] if chain and chain[-1].path == path else None
+        # Another client may have put a different file at the path of a handle.
+        etags = None if file is None or file.inode is None else (file.inode.etag or "",)
+        if stored is not None and is_explicit(chain) and self._reopens(path, stored, changes.mode):
+            unchanged = Preconditions(if_match=etags or (stored.etag or "",))
+            inode = await self._session.set_attributes(path, changes, unchanged)
+        else:
+            old_mode = None if stored is None else stored.mode
+            inode = await self.state.set_attributes(path, changes, old_mode, Preconditions(if_match=etags))
+        for each in self._files_within(path):
+            if each.path == path:
+                each.update(inode)
 
     # Names.
 
@@ -349,7 +387,7 @@ class HandleTable:
         if file is None or file.inode is not None:
             if (await self._session.stat_for_removal(path)).is_directory:
                 raise NotAFile(f"{path} is a directory")
-            await self._session.remove(path)
+            await self._session.remove(path, is_save=True)
         self._forget(path)
 
     def _forget(self, path: str) -> None:
@@ -371,15 +409,10 @@ class HandleTable:
         parent_id = await self._parent_id(destination)
         if (changed := self._changed_file(source)) is not None:
             await changed.publish()
-        for attempt in range(1, _MAX_RENAME_ATTEMPTS + 1):
-            try:
-                await self._move(source, destination, overwrite)
-                break
-            except (PreconditionFailed, FileAlreadyExists):  # another client has changed the destination
-                if not overwrite or attempt == _MAX_RENAME_ATTEMPTS:
-                    raise
+        await self._move(source, destination, overwrite)
         self._forget(destination)
         self._modes.forget(source)
+        self._modes.forget_file(source)
         for file in list(self._files_within(source)):
             file.path = destination + file.path[len(source) :]
             if file.path == destination:
@@ -391,19 +424,14 @@ class HandleTable:
         session = self._session
         inode = await session.stat_for_removal(source)
         replaced = await self._find(destination, for_removal=True) if overwrite else None
-        if replaced is None:
-            await session.replace(Replacement(inode, destination))
-        elif replaced.is_directory != inode.is_directory:
+        if replaced is not None and replaced.is_directory != inode.is_directory:
             raise (NotAFile if replaced.is_directory else NotADirectory)(
                 f"a file and a directory cannot replace each other; remove {destination} first"
             )
-        elif replaced.is_directory:
-            mode = restricted(inode.mode, replaced)
-            changes = AttributeChanges(mode=None if mode == inode.mode else mode)
-            await session.move(
-                MoveRequest(source=source, destination=destination, overwrite=True, attributes=changes)
+        created = self._modes.created(source, inode)
+        opened_at = None if created is None else created.file.opened_at
+        await session.move(
+            MoveRequest(
+                source=source, destination=destination, overwrite=overwrite, is_save=True, opened_at=opened_at
             )
-        else:
-            # A replacement would otherwise also remove a directory that has just taken the file's place.
-            unchanged = Preconditions(if_match=(replaced.etag or "",))
-            await session.replace(Replacement(inode, destination, replaced, of_destination=unchanged))
+        )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -22,16 +22,15 @@ from callfs.errors import (
 )
 from callfs.fs.context import FileContext
 from callfs.fs.handles.staged import StagedCopy
-from callfs.fs.write.free_name import FreeNameWrite, numbered
-from callfs.fs.write.pipeline import Admission
+from callfs.fs.write.free_name import FreeNamePublisher
+from callfs.fs.write.pipeline import Write, open_unpublished
+from callfs.fs.write.publisher import Admission, StoredContent
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.commands import Written
-from callfs.metadata.storage.stored import Goal
-from callfs.model import BlobRef, Preconditions, Principal
+from callfs.model import Preconditions, Principal
 from callfs.runtime.deferreds import Signal
 from callfs.storage.content.copy_blob import NewContent, read_source
 from callfs.storage.content.read import Unreadable
-from callfs.storage.discard import discard_all
 
 IDLE_SECONDS = 5.0
 """A stream ends after one to two such periods without data, before a peer or S3 would time out."""
@@ -52,9 +51,9 @@ async def despite_outage(context: FileContext, attempt: Callable[[], Awaitable[T
         await deferLater(context.clock, 1.0)
 
 
-class HandleWrite(FreeNameWrite):
+class HandlePublisher(FreeNamePublisher):
     """
-    A write that stores its content under a numbered name if another client has changed or locked the file.
+    A publisher that uses a numbered name if another client has changed or locked the file.
 
     Some clients never see the result of closing a file, and have no other copy of their changes.
 
@@ -64,22 +63,23 @@ class HandleWrite(FreeNameWrite):
     conflicts = (FileAlreadyExists, PreconditionFailed, ResourceLocked)
     conflict: CallFSError | None = None
 
-    def _take_next_name(self, error: CallFSError) -> None:
+    def take_next_name(self, error: CallFSError) -> None:
+        """Move on to a new file, unless there is no content to save."""
         if self.size == 0 or (self.conflict is not None and not isinstance(error, FileAlreadyExists)):
             raise error
         self.conflict = self.conflict or error
         in_place = Preconditions(inside=self.spec.preconditions.inside)
-        self.spec = replace(self.spec, create_only=True, preconditions=in_place, succeeds=None)
-        super()._take_next_name(error)
+        self.spec = replace(self.spec, create_only=True, preconditions=in_place, save_began=None)
+        super().take_next_name(error)
 
 
 class _NotPublished(Exception):
     """Ends a stream whose content is not to be published."""
 
 
-class Stream(HandleWrite):
+class Stream(HandlePublisher):
     """
-    A write that starts with its creation, and whose content is sent to it piece by piece.
+    The source and publisher of a write that starts at once, and whose content is sent piece by piece.
 
     It ends with :meth:`finish`, :meth:`stage` or :meth:`abort`. When it is idle, it stages itself.
 
@@ -109,7 +109,7 @@ class Stream(HandleWrite):
         self._outcome: Written | Failure | None = None
         self._has_input, self._has_progressed = Signal(), Signal()
         self._timer = context.clock.callLater(IDLE_SECONDS, self._check_idle, 0)
-        Deferred.fromCoroutine(self.store(Source(self._body(), limit))).addBoth(self._ended)
+        Deferred.fromCoroutine(Write(self).store(Source(self._body(), limit))).addBoth(self._ended)
 
     @property
     def is_open(self) -> bool:
@@ -128,7 +128,8 @@ class Stream(HandleWrite):
 
     async def finish(self, path: str, spec: WriteSpec) -> Written:
         """Append the rest of the staged copy to an open stream, and publish it with its final path and options."""
-        self.path, self.spec, self.conflict, self._other_paths = path, spec, None, numbered(path)
+        self.start_over(path, spec)
+        self.conflict = None
         self._tail = self._staged.chunks(self.position)
         outcome = await self._end()
         if isinstance(outcome, Failure):
@@ -184,24 +185,27 @@ class Stream(HandleWrite):
         """Admit the write, as soon as the store is available."""
         return await despite_outage(self.context, super().admit)
 
-    async def _check_sender(self) -> None:
+    async def check_sender(self) -> None:
+        """Check the sender if the content is to be published."""
         if self._tail is not None:
-            await despite_outage(self.context, super()._check_sender)
+            await despite_outage(self.context, super().check_sender)
 
-    async def _apply(self, blob: BlobRef, content: bytes, goal: Goal | None, is_guess: bool) -> Written:
-        return await despite_outage(self.context, partial(super()._apply, blob, content, goal, is_guess))
+    async def apply(self, content: StoredContent) -> Written:
+        """Apply the command, as soon as the store is available."""
+        return await despite_outage(self.context, partial(super().apply, content))
 
-    async def _publish(
-        self, blob: BlobRef, content: bytes = b"", goal: Goal | None = None, **options: Any
-    ) -> Written:
+    async def publish(self, content: StoredContent, _needs_lock: bool, /) -> Written:
+        """Publish a finished stream. Move the content of any other into the staged copy."""
         if self._tail is not None:
             # The lock only avoids conflicts in the store, and an outage of its service would lose the content.
-            return await super()._publish(blob, content, goal, **options | {"needs_lock": False})
+            return await super().publish(content, False)
         # Copies and shards can be read only once they are committed.
         try:
             if not self._is_idle:  # a pause must not cost content that was accepted
-                await self._check_staging(blob.size)
-            with closing(await self._open(NewContent(blob, content))) as reader:
+                await self._check_staging(content.blob.size)
+            with closing(
+                await open_unpublished(self.context, self.path, NewContent(content.blob, content.data))
+            ) as reader:
                 offset = 0
                 async for chunk in read_source(reader):
                     if self._is_aborted:
@@ -210,6 +214,4 @@ class Stream(HandleWrite):
                     offset += len(chunk)
         except Unreadable:
             raise PeerUnavailable(f"the new content of {self.path} cannot be read back at the moment") from None
-        finally:
-            await discard_all(self.context, [blob])
         raise _NotPublished

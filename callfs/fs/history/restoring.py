@@ -21,6 +21,7 @@ from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.fs.read import open_with_retry, stat
 from callfs.fs.types import MoveRequest
 from callfs.fs.write.pipeline import Write
+from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.commands import Restored
@@ -122,9 +123,8 @@ class Restoring:
         emptied.append(directory.path)
 
     async def _move(self, source: str, destination: str) -> Inode:
-        return await namespace.move(
-            self._context, self._principal, MoveRequest(source=source, destination=destination)
-        )
+        request = MoveRequest(source=source, destination=destination)
+        return (await namespace.move(self._context, self._principal, request)).inode
 
     async def _entries(self, item: FoundItem) -> AsyncGenerator[FoundItem, None]:
         """Yield an item and everything in it, parents first, if the principal may read all of that."""
@@ -208,7 +208,7 @@ class Restoring:
         await self._copy_entry(item, temporary)
         request = MoveRequest(source=temporary, destination=destination, overwrite=True, min_keep=keep)
         try:
-            return await namespace.move(context, self._principal, request)
+            return (await namespace.move(context, self._principal, request)).inode
         except CallFSError:
             with suppress(CallFSError):
                 await namespace.remove(
@@ -246,7 +246,9 @@ class Restoring:
         with closing(opened.reader):
             async with aclosing(opened.chunks()) as body:
                 return (
-                    await Write(self._context, self._principal, path, spec).store(Source(body, inode.size))
+                    await Write(Publisher(self._context, self._principal, path, spec)).store(
+                        Source(body, inode.size)
+                    )
                 ).inode
 
 

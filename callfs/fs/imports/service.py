@@ -28,11 +28,11 @@ from callfs.fs.imports.operations import (
     Verify,
     origin_mark,
 )
-from callfs.fs.replace import OWNER_BITS
 from callfs.fs.types import MoveRequest
 from callfs.fs.uploads.publish import publish_staged
 from callfs.fs.users import Users
 from callfs.fs.write.pipeline import Write
+from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.metadata.buckets.directories import PutDirectoryMarker
 from callfs.metadata.buckets.objects import is_implicit
@@ -43,6 +43,7 @@ from callfs.metadata.user_attributes import with_changes
 from callfs.model import NO_PRECONDITIONS, ROOT_USER, Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.deferreds import gather_all
+from callfs.sharing import OWNER_BITS
 from callfs.storage.content.copy_blob import iter_chunks
 from callfs.telemetry import tracing
 
@@ -182,7 +183,7 @@ class Imports:
             attributes=changes,
             preconditions=Preconditions(if_match=None if etag is None else (etag,)),
         )
-        return await namespace.move(self._context, _ADMINISTRATOR, request)
+        return (await namespace.move(self._context, _ADMINISTRATOR, request)).inode
 
     async def _store(
         self, operation: Store, body: bytes | AsyncIterator[bytes], sha256: bytes | bytearray
@@ -213,7 +214,7 @@ class Imports:
         if operation.clone is not None:
             return await context.background.run(self._publish_clone(principal, path, spec, operation.clone))
         source = Source(body, operation.size, final_headers=None if isinstance(body, bytes) else mark)
-        return (await Write(context, principal, path, spec).store(source)).inode
+        return (await Write(Publisher(context, principal, path, spec)).store(source)).inode
 
     async def _publish_clone(self, principal: Principal, path: str, spec: WriteSpec, blob_id: str) -> Inode:
         if spec.create_only:  # a clone reports an existing entry as a failed precondition

@@ -85,10 +85,12 @@ class StoredFile(msgspec.Struct, frozen=True, kw_only=True):
     The result of a finished upload.
 
     :param etag: the file's entity tag at the time it was stored.
+    :param readers: see :meth:`callfs.fs.write.spec.WriteSpec.outcome`.
     """
 
     plan: UploadPlan
     etag: str
+    readers: str | None = None
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
@@ -105,6 +107,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     offset: int
     expires_at: int
     etag: str | None = None
+    readers: str | None = None
 
 
 class Part(msgspec.Struct, frozen=True):

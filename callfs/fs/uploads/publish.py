@@ -10,6 +10,7 @@ from callfs.backends.interfaces import IPartialUpload
 from callfs.fs.context import FileContext
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.write.pipeline import Write
+from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.fs.write_locks import check_unlocked
 from callfs.metadata.commands import Written
@@ -24,10 +25,10 @@ async def check_upload(context: FileContext, principal: Principal, plan: UploadP
     :return: the plan, with the condition that the file stays inside its private directory.
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.PutFile` would be rejected.
     """
-    write = Write(context, principal, plan.path, replace(plan, size=None if plan.deferred else plan.length))
-    await write.check()
+    publisher = Publisher(context, principal, plan.path, replace(plan, size=None if plan.deferred else plan.length))
+    await Write(publisher).check()
     await check_unlocked(context, principal, plan.path, plan.preconditions.lock_tokens)
-    return replace(plan, preconditions=write.spec.preconditions)
+    return replace(plan, preconditions=publisher.spec.preconditions)
 
 
 async def publish_staged(
@@ -42,7 +43,7 @@ async def publish_staged(
     """
     existing = await context.metadata.get(path)
     if existing is not None and spec.content_id is not None and existing.content_id == spec.content_id:
-        return await Write(context, principal, path, spec).ensure_mtime(Written(existing, True))
+        return await Publisher(context, principal, path, spec).ensure_mtime(Written(existing, True))
     own_id = context.settings.instance_id
 
     async def link(locations: Collection[str]) -> BlobRef | None:
@@ -50,11 +51,11 @@ async def publish_staged(
         committed = await content.as_blob(blob_id) if own_id in locations else None
         return None if committed is None else NewContent.committed(blob_id, LocalPlacement(own_id), committed).blob
 
-    if (written := await Write(context, principal, path, spec).adopt(link)) is not None:
+    if (written := await Write(Publisher(context, principal, path, spec)).adopt(link)) is not None:
         return written
     if (sha256 := await content.sha256()) is not None:
         spec = replace(spec, digests=(*spec.digests, ExpectedDigest("sha256", sha256)))
-    return await Write(context, principal, path, spec).store(Source(iter_chunks(content), content.size))
+    return await Write(Publisher(context, principal, path, spec)).store(Source(iter_chunks(content), content.size))
 
 
 async def to_local_blob(context: FileContext, content: IPartialUpload) -> str:

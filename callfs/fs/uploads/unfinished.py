@@ -466,6 +466,7 @@ class UnfinishedUploads:
             offset=upload.plan.length if stored else content.size,
             expires_at=content.changed_at + self._expiry,
             etag=stored.etag if stored else None,
+            readers=stored.readers if stored else None,
         )
 
     async def _finished_progress(self, principal: Principal, upload_id: str) -> Progress:
@@ -481,6 +482,7 @@ class UnfinishedUploads:
             offset=stored.plan.length,
             expires_at=self.context.now(),
             etag=stored.etag,
+            readers=stored.readers,
         )
 
     async def _publish_and_wait(self, principal: Principal, upload: _Upload) -> Progress:
@@ -499,10 +501,13 @@ class UnfinishedUploads:
         """Publish an upload. This never fails, because the result or error is stored on the upload."""
         try:
             principal = await self.context.users.current(principal)
+            readers = None
             if not await self._was_replaced(upload):
                 spec = msgspec.structs.replace(upload.plan, size=upload.plan.length)
-                await publish_staged(self.context, principal, spec.path, spec, upload.content)
-            stored = StoredFile(plan=upload.plan, etag=f'"{upload.plan.content_id}"')
+                readers = spec.outcome(
+                    await publish_staged(self.context, principal, spec.path, spec, upload.content)
+                )
+            stored = StoredFile(plan=upload.plan, etag=f'"{upload.plan.content_id}"', readers=readers)
             await self._store_result(upload, stored)
             upload.stored = stored
         except AuthenticationFailed as error:

@@ -2,7 +2,9 @@
 Writing of files. Every front end, copy and import stores content through this package.
 
 - ``spec``: the options of a write, and the source of its content
-- ``pipeline``: the steps of a write, from admission to publication
+- ``pipeline``: places, stores and verifies the content
+- ``publisher``: admits a write, and makes the file reference its content
+- ``vacated``: the mode that a new file will inherit in an editor's save
 - ``encryption``: refuses plaintext if the write or its bucket demands encryption
-- ``free_name``: a write that numbers its name if the name is in use
+- ``free_name``: a publisher that numbers its name if the name is in use
 """

@@ -1,4 +1,4 @@
-"""A write that numbers its file's name if the name is in use, as in ``image (2).jpg``."""
+"""A publisher that numbers its file's name if the name is in use, as in ``image (2).jpg``."""
 
 from __future__ import annotations
 
@@ -7,18 +7,17 @@ from collections.abc import Iterator
 from callfs import paths
 from callfs.errors import CallFSError, FileAlreadyExists
 from callfs.fs.context import FileContext
-from callfs.fs.write.pipeline import Admission, Recheck, Write
+from callfs.fs.write.publisher import Admission, Publisher, Recheck, StoredContent
 from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import Written
-from callfs.metadata.storage.stored import Goal
-from callfs.model import BlobRef, Principal
+from callfs.model import Principal
 
 _MAX_NUMBER = 999
 
 
-class FreeNameWrite(Write):
+class FreeNamePublisher(Publisher):
     """
-    A write that moves on to the next name whenever its own is taken, also after the content has been stored.
+    A publisher that moves on to the next name whenever its own is taken, also after the content has been stored.
 
     The specification must have ``create_only``.
     """
@@ -38,17 +37,23 @@ class FreeNameWrite(Write):
             try:
                 return await super().admit()
             except self.conflicts as error:
-                self._take_next_name(error)
+                self.take_next_name(error)
 
-    async def _apply(self, blob: BlobRef, content: bytes, goal: Goal | None, is_guess: bool) -> Written:
+    async def apply(self, content: StoredContent) -> Written:
+        """Apply the command under the first free name."""
         while True:
             try:
-                return await super()._apply(blob, content, goal, is_guess)
+                return await super().apply(content)
             except self.conflicts as error:
-                self._take_next_name(error)
+                self.take_next_name(error)
             await self.admit()
 
-    def _take_next_name(self, error: CallFSError) -> None:
+    def start_over(self, path: str, spec: WriteSpec) -> None:
+        """Aim at another path, with other options."""
+        self.path, self.spec, self._other_paths = path, spec, numbered(path)
+
+    def take_next_name(self, error: CallFSError) -> None:
+        """Move on after a conflict, or raise it."""
         if (path := next(self._other_paths, None)) is None:
             raise error
         self.path = paths.canonical(path)

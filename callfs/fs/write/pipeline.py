@@ -7,6 +7,8 @@ The write pipeline, which stores new content and makes a file reference it.
 4. *Verify*: compare its size and digests with the declared ones.
 5. *Publish*: apply one command, which repeats the checks of steps 1 and 2 against the current state.
 
+Steps 1 and 5 belong to a :class:`callfs.fs.write.publisher.Publisher`.
+
 A write cannot be interrupted once its content is complete. Content that is certain not to be published is deleted.
 
 Content that is already in memory skips steps 1 and 2 if its placement is easy to guess, which saves a query.
@@ -18,41 +20,29 @@ import hashlib
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import closing
-from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError
-from twisted.logger import Logger
 
 from callfs.backends.interfaces import ContentReader, Hasher, IBlobReader, prepare_read
 from callfs.errors import (
     BadRequest,
-    CallFSError,
     ChecksumMismatch,
     Conflict,
     ContentMoved,
     InsufficientStorage,
     InternalError,
     MetadataUnavailable,
-    NotAFile,
     OutcomeUnknown,
-    ParentNotADirectory,
-    PayloadTooLarge,
     PeerUnavailable,
     ServiceUnavailable,
 )
-from callfs.fs.access import access_for_write
-from callfs.fs.context import FileContext, locked
-from callfs.fs.namespace import set_attributes
-from callfs.fs.quotas import Guard, apply_with_usage, check_size
+from callfs.fs.context import FileContext
 from callfs.fs.types import OpenFile
-from callfs.fs.write.encryption import refuse_plaintext
-from callfs.fs.write.spec import CHECKSUMS_HEADER, ExpectedDigest, Source, WriteSpec
-from callfs.ids import key_number, new_content_id
-from callfs.metadata.commands import AttributeChanges, CreateFile, PutFile, Written
-from callfs.metadata.decisions.tree.lookup import already_exists_error
-from callfs.metadata.decisions.tree.preconditions import check_preconditions
-from callfs.metadata.rolling_upgrade import require_attributes
+from callfs.fs.write.publisher import Admission, Publisher, StoredContent
+from callfs.fs.write.spec import CHECKSUMS_HEADER, ExpectedDigest, Source
+from callfs.ids import key_number
+from callfs.metadata.commands import Written
 from callfs.metadata.storage.stored import Goal, form_of, recorded
 from callfs.model import (
     IN_BUCKET,
@@ -61,12 +51,9 @@ from callfs.model import (
     BlobRef,
     ByteRange,
     Inode,
-    Level,
     LocalPlacement,
     Preconditions,
-    Principal,
 )
-from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.written_file import set_written_path
 from callfs.storage.cluster_state import recent_root
 from callfs.storage.content.copy_blob import NewContent, iter_chunks, read_source
@@ -76,12 +63,11 @@ from callfs.storage.content.new_content import (
     CopiesPlan,
     PlacementRequest,
     ShardsPlan,
-    check_placement,
     fits_inline,
     may_guess,
     plan_blob,
 )
-from callfs.storage.content.publishing import CommandOutcomeUnknown, apply_publishing
+from callfs.storage.content.publishing import CommandOutcomeUnknown
 from callfs.storage.content.read import Unreadable, open_blob, require_blob
 from callfs.storage.content.writers import CopyWriter, ShardWriter
 from callfs.storage.discard import discard_all
@@ -89,33 +75,13 @@ from callfs.storage.placement.rules import LOCAL_BACKEND, backend_type, lacks_re
 from callfs.storage.shards.content import open_coded
 from callfs.storage.shards.labels import label_shards_soon
 
-Recheck = Callable[[], Awaitable[None]]
-"""A function that raises an error if content that has arrived may no longer be published."""
-
 MakeCopy = Callable[[Collection[str]], Awaitable[BlobRef | None]]
 """A function that commits the content as a new blob in one of the given locations, or returns ``None``."""
 
-_DIGEST_ALGORITHMS = frozenset({"md5", "sha1", "sha256", "sha512"})
 _CHECKSUM_ALGORITHMS = ("sha1", "md5")  # rclone sends a file's SHA-1, but compares MD5
 _UNCONDITIONAL = (NO_PRECONDITIONS, IN_BUCKET)
 _MAX_REWRITES = 4
 """Maximum number of times that the policy or the cluster may change while the same content is being stored."""
-
-_log = Logger()
-
-
-class Admission(NamedTuple):
-    """
-    The state in which a write was admitted.
-
-    :param chain: the existing inodes along the path.
-    :param existing: the file that would be replaced.
-    :param quota_bytes: the largest size that fits within all quotas, or ``None`` if any does.
-    """
-
-    chain: Sequence[Inode]
-    existing: Inode | None
-    quota_bytes: int | None = None
 
 
 class Write:
@@ -123,43 +89,32 @@ class Write:
     One write of a file. Call one of :meth:`store`, :meth:`adopt` and :meth:`check`, once.
 
     They raise the errors of the source, and those of :class:`callfs.metadata.commands.PutFile` or
-    :class:`callfs.metadata.commands.CreateFile`. A subclass can replace :meth:`admit` and :meth:`command`.
-
-    :ivar principal: the writer. It is updated when content that took time has arrived.
-    :ivar size: the declared size of the content, if any.
+    :class:`callfs.metadata.commands.CreateFile`.
     """
 
     _source = Source(iter_chunks(ContentReader(b"")), sys.maxsize)  # not bytes, whose length would be the size
     _rewrites = 0
-    _has_command = False
     _writer: CopyWriter | ShardWriter | None = None
     _streamed_bytes = 0
 
-    def __init__(
-        self, context: FileContext, principal: Principal, path: str, spec: WriteSpec, recheck: Recheck | None = None
-    ) -> None:
-        self.context = context
-        self.principal = principal
-        self.path = path
-        self.spec = spec
-        self.size = spec.size
-        self._recheck = recheck
-        # Without a key file, nothing is encrypted and no bucket demands it.
-        self._may_be_plaintext = context.keys.path is None and not spec.must_encrypt
+    def __init__(self, publisher: Publisher) -> None:
+        self.context = publisher.context
+        self._publisher = publisher
         self._hashers: dict[str, Hasher] = {}
 
     async def store(self, source: Source) -> Written:
         """Write the content of a source."""
-        context, spec = self.context, self.spec
+        context, spec = self.context, self._publisher.spec
         size = len(source.body) if source.size is None and isinstance(source.body, bytes) else source.size
+        self._publisher.max_size = source.max_size
         if spec.size is None:
-            self.size = size
+            self._publisher.size = size
         elif size not in (None, spec.size):
             raise BadRequest(
                 f"the body has {size} bytes, but {spec.size} were declared; "
                 "check that your proxy forwards chunked uploads"
             )
-        self._source = source if self._recheck is None else replace(source, body=source.chunks())
+        self._source = source if self._publisher.recheck is None else replace(source, body=source.chunks())
         body, request, failed = self._source.body, self._placement_request(), None
         is_inline = fits_inline(context, request) and context.has_inline_space()
         # Writes with preconditions are admitted first, because they are often rejected and each would waste a blob.
@@ -168,21 +123,23 @@ class Write:
             or (_is_unconditional(spec.preconditions) and may_guess(context, request, await recent_root(context)))
         ):
             try:
-                self.check_options()
-                if not (self._may_be_plaintext or is_inline):  # inline content is checked when it is published
-                    await self._check_encryption()
+                self._publisher.check_options()
+                if not (
+                    self._publisher.may_be_plaintext or is_inline
+                ):  # inline content is checked when it is published
+                    await self._publisher.check_encryption()
                 written = await context.background.run(
                     self._store_inline(body) if is_inline else self._store_guess(body)
                 )
             except (CancelledError, OutcomeUnknown, MetadataUnavailable):
                 raise
             except Exception as error:
-                if self._has_command and isinstance(error, InternalError):
+                if self._publisher.has_command and isinstance(error, InternalError):
                     raise
                 failed = error
             else:
-                return written if spec.mtime is None else await self.ensure_mtime(written)
-        return await self.ensure_mtime(await self._admit_and_store(is_inline, failed))
+                return written if spec.mtime is None else await self._publisher.ensure_mtime(written)
+        return await self._publisher.ensure_mtime(await self._admit_and_store(is_inline, failed))
 
     async def adopt(self, make_copy: MakeCopy) -> Written | None:
         """
@@ -194,96 +151,24 @@ class Write:
         if not isinstance(plan, CopiesPlan) or self._start_hashing():
             return None
         written = await self.context.background.run(self._store_adopted(plan, make_copy))
-        return None if written is None else await self.ensure_mtime(written)
+        return None if written is None else await self._publisher.ensure_mtime(written)
 
     async def check(self) -> BlobPlan | None:
         """Admit and place the write without content. Return its plan, or ``None`` if it would be stored inline."""
-        chain, existing, _ = await self.admit()
-        await self._check_encryption()
+        chain, existing, _ = await self._publisher.admit()
+        await self._publisher.check_encryption()
         request = self._placement_request()
         if fits_inline(self.context, request, existing) and self.context.has_inline_space():
             return None
-        return await plan_blob(self.context, self.path, chain, request)
-
-    # Step 1: admit.
-
-    async def admit(self) -> Admission:
-        """Check that the command would be accepted in the current state."""
-        principal, path, spec = self.principal, self.path, self.spec
-        access = await access_for_write(self.context.metadata, principal, path, spec.preconditions)
-        existing = access.inode if access.inode.path == path else None
-        if existing is None:
-            if not access.inode.is_directory:
-                raise ParentNotADirectory(f"{access.inode.path} is a file, not a directory")
-            if not access.may_create(path):
-                default = f"{principal.user} is not allowed to create entries in {access.inode.path}"
-                raise access.refusal(Level.APPEND, path, default)
-        elif spec.create_only:
-            raise already_exists_error(existing)
-        elif existing.is_directory:
-            raise NotAFile(f"{path} is a directory")
-        elif access.level < Level.WRITE:
-            raise access.refusal(Level.WRITE, path, f"{principal.user} is not allowed to write {path}")
-        check_preconditions(existing, spec.preconditions)
-        self.check_options()
-        chain = access.whole_chain
-        quota_bytes = await self.check_quotas(chain, existing, self.size or 0)
-        self._confine(chain)
-        return Admission(chain, existing, quota_bytes)
-
-    def check_options(self) -> None:
-        """Check that the cluster can honor the options, and that the declared size is within the source's limit."""
-        spec = self.spec
-        if spec.headers is not None or spec.mode is not None:
-            require_attributes(self.context.metadata, spec.headers, spec.mode)
-        if spec.backend is not None or spec.coding is not None:
-            check_placement(self.context, spec.backend, spec.coding)
-        self._check_limit(self.size or 0)
-        for digest in spec.digests:
-            if digest.algorithm not in _DIGEST_ALGORITHMS:
-                raise BadRequest(f"unsupported digest algorithm {digest.algorithm!r}")
-
-    async def _check_encryption(self, blob: BlobRef | None = None) -> None:
-        """
-        Refuse plaintext if the write or its bucket demands encryption.
-
-        :param blob: the content, if it is stored. Encryption may have been disabled since the write was admitted.
-        """
-        if self._may_be_plaintext:
-            return
-        if not ((await self.context.encryption()).on_disks if blob is None else blob.is_encrypted()):
-            await refuse_plaintext(self.context, self.final_path(), self.spec.must_encrypt)
-            self._may_be_plaintext = True
-
-    def final_path(self) -> str:
-        """Return the path of the file that the content is for."""
-        return self.path
-
-    def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> Awaitable[int | None]:
-        """See :func:`callfs.fs.quotas.check_size`."""
-        return check_size(self.context, self.principal, chain, existing, size, path=self.path)
-
-    def _confine(self, chain: Sequence[Inode]) -> None:
-        """
-        Add the condition that the nearest private directory is still above the file.
-
-        Otherwise, if that directory were moved while the body arrives, the write would recreate it as a public one.
-        """
-        conditions = self.spec.preconditions
-        for inode in reversed(chain):
-            if inode.id == conditions.inside:
-                break
-            if inode.is_directory and not inode.mode & OTHERS_MAY_READ:
-                self.spec = replace(self.spec, preconditions=replace(conditions, inside=inode.id))
-                break
+        return await plan_blob(self.context, self._publisher.path, chain, request)
 
     # Step 2: place.
 
     def _placement_request(self) -> PlacementRequest:
-        spec, body = self.spec, self._source.body
+        spec, body = self._publisher.spec, self._source.body
         if isinstance(body, bytes):
             return PlacementRequest(spec.backend, spec.coding, len(body), is_buffered=True)
-        return PlacementRequest(spec.backend, spec.coding, self.size)
+        return PlacementRequest(spec.backend, spec.coding, self._publisher.size)
 
     async def _admit_and_store(self, is_inline: bool, failed: Exception | None) -> Written:
         """
@@ -293,8 +178,8 @@ class Write:
             because the errors of the request take precedence, and the content may belong in other locations.
         """
         context = self.context
-        admission = chain, existing, _ = await self.admit()
-        await self._check_encryption()
+        admission = chain, existing, _ = await self._publisher.admit()
+        await self._publisher.check_encryption()
         if not isinstance(self._source.body, bytes):
             self._source = replace(self._source, body=self._receive(self._source.body, admission))
         request = self._placement_request()
@@ -304,7 +189,7 @@ class Write:
             if final_error is not None:
                 raise final_error
             return await self._buffer_and_store(chain)
-        plan = await plan_blob(context, self.path, chain, request)
+        plan = await plan_blob(context, self._publisher.path, chain, request)
         if not is_inline and _is_only_here(context, plan):
             may_purge = failed is None or isinstance(failed, InsufficientStorage | ServiceUnavailable)
             if context.free_inline_space and fits_inline(context, request, existing) and may_purge:
@@ -317,19 +202,14 @@ class Write:
 
     async def _receive(self, chunks: AsyncIterator[bytes], admission: Admission) -> AsyncIterator[bytes]:
         """Yield the body while it fits within the quotas. Then check its sender, because a body can take hours."""
-        received, quota_bytes = 0, admission.quota_bytes if self.size is None else None
+        received, quota_bytes = 0, admission.quota_bytes if self._publisher.size is None else None
         async for chunk in chunks:
             received += len(chunk)
             if quota_bytes is not None and received > quota_bytes:
                 # Files may have been deleted in the meantime.
-                quota_bytes = await self.check_quotas(admission.chain, admission.existing, received)
+                quota_bytes = await self._publisher.check_quotas(admission.chain, admission.existing, received)
             yield chunk
-        await self._check_sender()
-
-    async def _check_sender(self) -> None:
-        if self._recheck is not None:
-            await self._recheck()
-        self.principal = await self.context.users.current(self.principal)
+        await self._publisher.check_sender()
 
     async def _buffer_and_store(
         self, chain: Sequence[Inode], free_space: Callable[[], Awaitable[bool]] | None = None
@@ -350,7 +230,7 @@ class Write:
             context.metrics.upload_ended()
         if len(prefix) <= context.settings.inline_max_size and (free_space is None or await free_space()):
             return await context.background.run(self._store_inline_or_again(bytes(prefix)))
-        plan = await plan_blob(context, self.path, chain, self._placement_request())
+        plan = await plan_blob(context, self._publisher.path, chain, self._placement_request())
         self._source = replace(self._source, body=_prepend(bytes(prefix), chunks))
         return await self._store_as(plan)
 
@@ -374,7 +254,7 @@ class Write:
         """Store an in-memory body on this node's disk, with one backend job and one command."""
         context, settings = self.context, self.context.settings
         self._hash(data)
-        set_written_path(self.path)
+        set_written_path(self._publisher.path)
         here = LocalPlacement(settings.instance_id)
         blob_id = await context.new_blob_id(here, is_small=True)
         stored = await context.backends[LOCAL_BACKEND].store(blob_id, data)
@@ -386,10 +266,10 @@ class Write:
     def _store_as(self, plan: BlobPlan) -> Awaitable[Written]:
         """Store the content as one or more blobs."""
         context, body = self.context, self._source.body
-        set_written_path(None if isinstance(plan, ShardsPlan) else self.path)
+        set_written_path(None if isinstance(plan, ShardsPlan) else self._publisher.path)
         if isinstance(plan, ShardsPlan):
             return self._stream(ShardWriter(context, plan), plan.goal)
-        writer = CopyWriter(context, self.path, plan)
+        writer = CopyWriter(context, self._publisher.path, plan)
         if isinstance(body, bytes):
             return context.background.run(self._store_buffered(writer, plan.goal, body))
         return self._stream(writer, plan.goal)
@@ -411,10 +291,10 @@ class Write:
         self._writer, self._streamed_bytes = writer, 0
         context.metrics.upload_started()
         try:
-            await writer.stage(self.size, self._start_hashing())
+            await writer.stage(self._publisher.size, self._start_hashing())
             async for chunk in self._source.chunks():
                 self._streamed_bytes += len(chunk)
-                self._check_limit(self._streamed_bytes)
+                self._publisher.check_limit(self._streamed_bytes)
                 await writer.write(chunk)
             self._check_size(self._streamed_bytes)
         except Exception:
@@ -449,14 +329,14 @@ class Write:
         return await self._publish(content.blob, content.checksums, goal, may_rewrite=True)
 
     async def _store_adopted(self, plan: CopiesPlan, make_copy: MakeCopy) -> Written | None:
-        set_written_path(self.path)
-        writer = CopyWriter(self.context, self.path, plan)
+        set_written_path(self._publisher.path)
+        writer = CopyWriter(self.context, self._publisher.path, plan)
         if (blob := await make_copy(writer.next_locations())) is None:
             return None
         try:
             self._verify(blob, blob.size)
             self._check_size(blob.size)
-            await self._check_sender()
+            await self._publisher.check_sender()
         except Exception:
             await discard_all(self.context, [blob])
             raise
@@ -465,38 +345,36 @@ class Write:
         except (ContentMoved, PeerUnavailable):
             return None  # streaming can use other locations, and reports what remains wrong
 
-    async def _open(self, content: NewContent) -> IBlobReader:
-        """Open content that is committed but not published."""
-        if content.blob.shards:
-            return await open_coded(self.context, self.path, content.blob, content.checksums)
-        return await open_blob(self.context, self.path, content.blob, is_whole=True)
-
     async def _rewrite(self, content: NewContent) -> Written:
         """Store committed content again, because a node dropped out, or the policy or the file has changed."""
         blob = content.blob
-        self.size = blob.size
-        self.spec = replace(self.spec, digests=(*self.spec.digests, ExpectedDigest("sha256", blob.sha256)))
+        self._publisher.size = blob.size
+        self._publisher.spec = replace(
+            self._publisher.spec, digests=(*self._publisher.spec.digests, ExpectedDigest("sha256", blob.sha256))
+        )
         try:
-            with closing(await self._open(content)) as reader:
+            with closing(await open_unpublished(self.context, self._publisher.path, content)) as reader:
                 return await self._store_again(read_source(reader), may_code=not blob.shards)
         except (Unreadable, ChecksumMismatch):
-            raise PeerUnavailable(f"the new content of {self.path} cannot be read back at the moment") from None
+            raise PeerUnavailable(
+                f"the new content of {self._publisher.path} cannot be read back at the moment"
+            ) from None
 
     async def _store_again(self, body: bytes | AsyncIterator[bytes], may_code: bool = True) -> Written:
         if self._rewrites == _MAX_REWRITES:
-            raise Conflict(f"{self.path} is being relocated too frequently to be written; retry later")
+            raise Conflict(f"{self._publisher.path} is being relocated too frequently to be written; retry later")
         self._rewrites += 1
         self._source = replace(self._source, body=body)
-        chain = await self.context.metadata.get_chain(self.path)
-        plan = await plan_blob(self.context, self.path, chain, self._placement_request(), may_code)
+        chain = await self.context.metadata.get_chain(self._publisher.path)
+        plan = await plan_blob(self.context, self._publisher.path, chain, self._placement_request(), may_code)
         return await self._store_as(plan)
 
     # Step 4: verify.
 
     def _start_hashing(self) -> tuple[Hasher, ...]:
         """Return new hashers for the digests to verify or store, except SHA-256, which every backend computes."""
-        names = [digest.algorithm for digest in self.spec.digests if digest.algorithm != "sha256"]
-        if self.spec.stores_checksums:
+        names = [digest.algorithm for digest in self._publisher.spec.digests if digest.algorithm != "sha256"]
+        if self._publisher.spec.stores_checksums:
             names += _CHECKSUM_ALGORITHMS
         self._hashers = {name: hashlib.new(name, usedforsecurity=False) for name in names}
         return tuple(self._hashers.values())
@@ -504,24 +382,20 @@ class Write:
     def _hash(self, data: bytes) -> None:
         """Check the size of a complete body, and compute its digests."""
         self._check_size(len(data))
-        if self.spec.digests or self.spec.stores_checksums:
+        if self._publisher.spec.digests or self._publisher.spec.stores_checksums:
             for hasher in self._start_hashing():
                 hasher.update(data)
         self.context.failpoint("write.body_complete")
 
-    def _check_limit(self, size: int) -> None:
-        if size > self._source.max_size:
-            raise PayloadTooLarge(f"the body exceeds the limit of {self._source.max_size} bytes")
-
     def _check_size(self, size: int) -> None:
-        self._check_limit(size)
-        if self.size not in (None, size):
-            raise BadRequest(f"the body has {size} bytes, but {self.size} were declared")
+        self._publisher.check_limit(size)
+        if self._publisher.size not in (None, size):
+            raise BadRequest(f"the body has {size} bytes, but {self._publisher.size} were declared")
 
     def _verify(self, blob: BlobRef, size: int) -> None:
         if blob.size != size:
             raise InternalError(f"{size} bytes were received, but {blob.size} were stored")
-        for digest in self.spec.digests:
+        for digest in self._publisher.spec.digests:
             hasher = self._hashers.get(digest.algorithm)
             if digest.value != (blob.sha256 if hasher is None else hasher.digest()):
                 raise ChecksumMismatch(f"the body's {digest.algorithm} digest does not match the declared digest")
@@ -550,18 +424,12 @@ class Write:
         Publish committed content, and delete it if the command is rejected. This must not be cancelled.
 
         :param content: the inline content, or the checksums of the shards.
-        :param needs_lock: whether to take the path's lock, which only avoids conflicts in the store.
         :param may_rewrite: whether to store the content again instead of raising ``ContentMoved``.
         """
         context = self.context
         try:
-            if not (self._may_be_plaintext or blob.is_encrypted()):
-                await self._check_encryption(blob)
-            if needs_lock:
-                async with locked(context, self.path):
-                    written = await self._apply(blob, content, goal, is_guess)
-            else:
-                written = await self._apply(blob, content, goal, is_guess)
+            stored = StoredContent(blob, content, goal, is_guess, self._derived_headers())
+            written = await self._publisher.publish(stored, needs_lock)
         except CommandOutcomeUnknown as unknown:
             raise unknown.error from unknown.__cause__
         except Exception as error:
@@ -578,64 +446,19 @@ class Write:
         _report_published(context, blob, written)
         return written
 
-    def _apply(self, blob: BlobRef, content: bytes, goal: Goal | None, is_guess: bool) -> Awaitable[Written]:
-        context, spec, headers = self.context, self.spec, self.spec.headers
-        if self._source.final_headers is not None:
-            headers = (headers or {}) | self._source.final_headers()
-        if spec.stores_checksums:
+    def _derived_headers(self) -> dict[str, str] | None:
+        headers = None if self._source.final_headers is None else self._source.final_headers()
+        if self._publisher.spec.stores_checksums:
             checksums = (f"{name.upper()}:{self._hashers[name].digest().hex()}" for name in _CHECKSUM_ALGORITHMS)
             headers = (headers or {}) | {CHECKSUMS_HEADER: " ".join(checksums)}
-        context.failpoint("write.before_command")
-        ids, self._has_command = context.new_ids(self.path), True
-        command = self.command(
-            at=context.now(),
-            principal=self.principal,
-            path=self.path,
-            inode_id=ids[0],
-            parent_ids=ids[1:],
-            content_id=spec.content_id or new_content_id(context.token_bytes),
-            blob=blob,
-            content=content,
-            goal=goal,
-            is_guess=is_guess,
-            preconditions=spec.preconditions,
-            content_type=spec.content_type,
-            headers=headers,
-            mode=spec.mode,
-            mtime=spec.mtime,
-            succeeds=spec.succeeds,
-        )
-        applying = apply_with_usage(context, command, guard=self.guard(blob.size))
-        return apply_publishing(context, self.path, (blob,), applying)
+        return headers
 
-    def guard(self, _size: int, /) -> Guard | None:
-        """Return the quota check that the command cannot make for content of this size, if there is one."""
-        return None
 
-    def command(self, **fields: Any) -> CreateFile | PutFile:
-        """Return the command that publishes the content."""
-        if self.spec.create_only:
-            return CreateFile(**fields)
-        return PutFile(garbage_not_before_at=self.context.garbage_not_before(fields["at"]), **fields)
-
-    async def ensure_mtime(self, written: Written) -> Written:
-        """Set the mtime if older nodes kept the command from doing so. A failure is only logged."""
-        inode, mtime = written.inode, self.spec.mtime
-        if mtime in (None, inode.mtime) or inode.etag is None:
-            return written
-        unchanged = Preconditions(if_match=(inode.etag,), lock_tokens=self.spec.preconditions.lock_tokens)
-        try:
-            inode = await set_attributes(
-                self.context, self.principal, inode.path, AttributeChanges(mtime=mtime), unchanged
-            )
-        except CallFSError as error:
-            _log.warn(
-                "could not set the modification time of {path}, so it keeps its upload time: {reason}",
-                event="upload_time_lost",
-                path=inode.path,
-                reason=error.message,
-            )
-        return Written(inode, written.created)
+async def open_unpublished(context: FileContext, path: str, content: NewContent) -> IBlobReader:
+    """Open content that is committed but not published."""
+    if content.blob.shards:
+        return await open_coded(context, path, content.blob, content.checksums)
+    return await open_blob(context, path, content.blob, is_whole=True)
 
 
 def _report_published(context: FileContext, blob: BlobRef, written: Written) -> None:

@@ -7,7 +7,9 @@ from dataclasses import dataclass
 
 import msgspec
 
+from callfs.metadata.commands import Written
 from callfs.model import NO_PRECONDITIONS, Preconditions
+from callfs.sharing import Intent, is_private
 from callfs.storage.content.new_content import Coding as Coding
 
 CHECKSUMS_HEADER = "oc-checksum"
@@ -36,7 +38,8 @@ class WriteSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param backend: the backend for a new file, or ``None`` for the configured default.
     :param coding: the erasure coding options for a new file, or ``None`` to follow the configuration.
     :param content_id: the entity tag of the new content, or ``None`` to generate one.
-    :param succeeds: the ID of a file whose links pass to the written file. They stay during a rolling upgrade.
+    :param readers: who should read the file, or ``None`` for the same result as ``KEEP``.
+    :param save_began: when the upload began, if it can be part of an editor's save over WebDAV or SFTP.
     :param must_encrypt: whether to refuse the write unless all copies of the content are encrypted.
     """
 
@@ -52,8 +55,17 @@ class WriteSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     backend: str | None = None
     coding: Coding | None = None
     content_id: str | None = None
-    succeeds: str | None = None
+    readers: Intent | None = None
+    save_began: int | None = None
     must_encrypt: bool = False
+
+    def outcome(self, written: Written) -> str | None:
+        """Return the published word for who can read the result, if the client has stated an intent."""
+        if self.readers is None:
+            return None
+        if written.was_closed:
+            return "closed"
+        return "private" if is_private(written.inode.mode) else "directory"
 
 
 class Source(msgspec.Struct, frozen=True):

@@ -70,6 +70,9 @@ class Facts(Protocol):
     def chain(self, path: str) -> Sequence[Inode]:
         """Return the existing inodes along ``path``, root first."""
 
+    def lock(self, path: str) -> None:
+        """Declare that the decision changes the entry at a path that its command may not have locked."""
+
     def has_children(self, directory_id: str) -> bool:
         """Return whether the directory has any entries."""
 

@@ -63,6 +63,7 @@ class Lineage(msgspec.Struct, frozen=True, omit_defaults=True):
     :param document_id: the document, unless the inode is its first file.
     :param is_stand_in: whether it is a directory that was created as the missing parent of a restored entry.
     :param overwritten_at: the ends of the periods after which the file had other content, and was not deleted.
+    :param set_aside_from: the file's previous name, if its last move may have made way for a successor.
     """
 
     stay: Stay | None = None
@@ -72,6 +73,7 @@ class Lineage(msgspec.Struct, frozen=True, omit_defaults=True):
     backup: Backup | None = None
     is_stand_in: bool = False
     overwritten_at: tuple[int, ...] = ()
+    set_aside_from: str | None = None
 
 
 class Fate(msgspec.Struct, frozen=True, array_like=True):

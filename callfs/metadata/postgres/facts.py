@@ -54,6 +54,7 @@ class PostgresFacts:
         self, connection: Connection, path_pair: tuple[str, str] | None = None, blob_ids: Sequence[str] = ()
     ) -> None:
         self.counts: dict[str, int] = {}
+        self.needed_locks: list[str] = []
         self._connection = connection
         self._path_pair = path_pair
         self._blob_ids = list(blob_ids)
@@ -91,6 +92,10 @@ class PostgresFacts:
         # The decision may already have used an earlier count of a common ancestor.
         self.counts = {row[0]: row[-2] for row in rows} | self.counts
         self._chains[path] = lookup.chain_from_rows(rows)
+
+    def lock(self, path: str) -> None:
+        """Record a path that the transaction must have locked."""
+        self.needed_locks.append(path)
 
     def has_children(self, directory_id: str) -> bool:
         """Return whether the directory has any entries."""

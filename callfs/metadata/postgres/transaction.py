@@ -106,7 +106,7 @@ def _remove_leaves(connection: Connection, limit: int) -> int:
 
 
 class NeedsLock(Exception):
-    """The command turned out to change a directory that it has not locked, and must restart with that lock."""
+    """The command turned out to change an entry that it has not locked, and must restart with that lock."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path)
@@ -139,6 +139,8 @@ def decide(connection: Connection, command: Command[Any], locks: Sequence[str]) 
     facts = PostgresFacts(connection, both, _new_blobs(command))
     decision = DECISIONS[type(command)](command, facts)
     _check_locks(decision.effects, locks)
+    for path in facts.needed_locks:
+        _require_lock(path, locks)
     return Change(decision.result, tuple(statements_for(decision.effects, facts.counts)))
 
 
@@ -148,8 +150,12 @@ def _check_locks(effects: Sequence[Effect], locks: Sequence[str]) -> None:
         # A directory that is being retained is locked under its former path.
         if type(effect) is ChangeInode and effect.inode.is_directory and not paths.is_hidden(effect.inode.path):
             path = effect.inode.path if effect.inode.path.startswith(paths.ROOT) else paths.ROOT
-            if not any(lock.startswith(paths.ROOT) and paths.is_within(path, lock) for lock in locks):
-                raise NeedsLock(path)
+            _require_lock(path, locks)
+
+
+def _require_lock(path: str, locks: Sequence[str]) -> None:
+    if not any(lock.startswith(paths.ROOT) and paths.is_within(path, lock) for lock in locks):
+        raise NeedsLock(path)
 
 
 def _new_blobs(command: Command[Any]) -> tuple[str, ...]:

@@ -16,7 +16,10 @@ from callfs.errors import MetadataUnavailable
 from callfs.metadata.commands import (
     Activate,
     Command,
+    CreateFile,
+    Move,
     Purged,
+    PutFile,
     TakeApart,
 )
 from callfs.metadata.export_format import Record
@@ -29,6 +32,7 @@ from callfs.metadata.interfaces import (
     UnfinishedImport,
     WrongStore,
 )
+from callfs.metadata.older_saves import apply_after_upgrade
 from callfs.metadata.raft.codec import decode_outcome, encode_command
 from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.reads import StoreReads
@@ -40,6 +44,7 @@ from callfs.metadata.sqlite.activation import is_activated
 from callfs.metadata.sqlite.disk import free_page_bytes
 from callfs.metadata.sqlite.readers import Readers
 from callfs.metadata.sqlite.rows import REMOVED
+from callfs.metadata.vacancies import REFILL_TIME
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import returns_deferred
 
@@ -94,6 +99,8 @@ class ReplicatedStore(StoreReads):
         self._node = node
         self._open = False
         self._is_activated = False
+        self._upgraded_by = 0
+        """The time of this process's first command of the latest version. The upgrade may have ended just then."""
 
     @property
     def version(self) -> int:  # type: ignore[override]
@@ -145,6 +152,13 @@ class ReplicatedStore(StoreReads):
             return fail(_not_open())
         if self._replicator.version() < COMMAND_VERSION:
             return Deferred.fromCoroutine(apply_compatibly(self, command, self._node, self._apply))
+        self._upgraded_by = self._upgraded_by or command.at
+        if (
+            isinstance(command, CreateFile | PutFile | Move)
+            and command.save_began is not None
+            and command.save_began <= self._upgraded_by + REFILL_TIME
+        ):
+            return Deferred.fromCoroutine(apply_after_upgrade(self, command, self._apply))
         return self._apply(command)
 
     def _apply(self, command: Command[R]) -> Deferred[R]:

@@ -111,6 +111,9 @@ class PrefetchedFacts:
             self._directories[chain[-1].id] = children > 0, foreign
         return chain
 
+    def lock(self, path: str) -> None:
+        """Do nothing, because the effects are applied only if all facts still hold."""
+
     def has_children(self, directory_id: str) -> bool:
         """Return whether the directory has any entries. It must be the last inode of a fetched chain."""
         return self._directories[directory_id][0]

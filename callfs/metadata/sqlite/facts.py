@@ -68,6 +68,9 @@ class SqliteFacts:
                 self._ancestors_by_parent[parent_path] = ancestors
         return ancestors
 
+    def lock(self, path: str) -> None:
+        """Do nothing, because commands run one at a time."""
+
     def has_children(self, directory_id: str) -> bool:
         """Return whether the directory has any entries."""
         return bool(self._cache.connection.execute(sql.ANY_CHILD, (pack_id(directory_id),)).fetchall())

@@ -311,6 +311,11 @@ def tolerance_header(inode: Inode) -> dict[str, str]:
     return {} if nodes is None else {"X-CallFS-Erasure-Tolerance": str(nodes)}
 
 
+def readers_header(outcome: str | None) -> dict[str, str]:
+    """Return the header that answers ``X-CallFS-Readers``; see :meth:`callfs.fs.write.spec.WriteSpec.outcome`."""
+    return {} if outcome is None else {"X-CallFS-Readers": outcome}
+
+
 def retention_headers(item: Item | None, principal: Principal) -> dict[str, str]:
     """Return the headers that tell a client how to undo its DELETE request, if the entry was retained."""
     if item is None:

@@ -29,7 +29,7 @@ from callfs.web.parameters import parse_boolean
 from callfs.web.schemas import DateTime
 from callfs.web.semantics import conditional, tus
 from callfs.web.semantics.dates import http_date, rfc3339
-from callfs.web.semantics.representation import content_type_to_store
+from callfs.web.semantics.representation import content_type_to_store, readers_header
 
 COLLECTION = "/v1/uploads"
 BLOB_HEADER = "X-CallFS-Blob"
@@ -273,4 +273,5 @@ def _headers(progress: Progress, full: bool = False) -> dict[str, str]:
             headers["Upload-Concat"] = progress.plan.concat
     if progress.etag is None:
         return {**headers, "Upload-Expires": http_date(progress.expires_at)}
+    headers |= readers_header(progress.readers)
     return {**headers, "ETag": progress.etag, "X-CallFS-Path": quote(progress.plan.path, safe="/")}

@@ -31,6 +31,7 @@ _FORWARDED_RESPONSE_HEADERS = (
     "Upload-Metadata",
     "Upload-Offset",
     "X-CallFS-Path",
+    "X-CallFS-Readers",
 )
 _TRANSIENT_STATUSES = (429, 502, 503, 504)
 

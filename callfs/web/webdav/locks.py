@@ -100,7 +100,7 @@ class LockResource:
         unchanged = Preconditions(if_match=(created.etag,), lock_tokens=conditional.lock_tokens(request.headers))
         with suppress(CallFSError):
             await self._filesystem.session(request.principal).remove(
-                created.path, preconditions=unchanged, is_scratch=True
+                created.path, preconditions=unchanged, is_scratch=True, is_save=True
             )
 
     @route(router, PATTERN, methods=("UNLOCK",))

@@ -25,7 +25,7 @@ from callfs.errors import (
     UnsupportedMediaType,
 )
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.types import Replacement
+from callfs.fs.types import MoveRequest, Replacement
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.web import write_options
 from callfs.web.bodies import has_empty_body
@@ -34,7 +34,7 @@ from callfs.web.rest.files.resource import FileResource
 from callfs.web.routing import route
 from callfs.web.semantics import conditional
 from callfs.web.semantics.dates import parse_unix_time
-from callfs.web.semantics.representation import retention_headers, tolerance_header, validators
+from callfs.web.semantics.representation import readers_header, retention_headers, tolerance_header, validators
 from callfs.web.webdav import headers, listing, proppatch
 from callfs.web.webdav.headers import PATTERN
 from callfs.web.webdav.properties import proppatch_response
@@ -115,6 +115,7 @@ class WebdavResource:
         accepted = (
             {"X-OC-Mtime": "accepted"} if inode.mtime == parse_unix_time(request.header("x-oc-mtime")) else {}
         )
+        accepted |= readers_header(spec.outcome(written))
         return Response(
             status=201 if written.created else 204, headers=validators(inode) | tolerance_header(inode) | accepted
         )
@@ -126,7 +127,7 @@ class WebdavResource:
         headers.depth(request, headers.INFINITY, *(() if inode.is_directory else ("0",)))
         conditions = await self._resolver.check_conditions(request, inode)
         item = await self._filesystem.session(request.principal).remove(
-            inode.path, recursive=True, preconditions=conditions.target
+            inode.path, recursive=True, preconditions=conditions.target, is_save=True
         )
         return Response(status=204, headers=retention_headers(item, request.principal))
 
@@ -141,8 +142,9 @@ class WebdavResource:
             path = await self._resolver.new_path(request, request.path)
             session = self._filesystem.session(request.principal)
             spec = await write_options.WEBDAV_DIRECTORY.read(request, session, path, conditions.target)
-            if (await session.create_directory(path, spec.preconditions, spec.mode)).created:
-                return Response(status=201)
+            written = await session.create_directory(path, spec.preconditions, spec.mode, spec.readers)
+            if written.created:
+                return Response(status=201, headers=readers_header(spec.outcome(written)))
         raise MethodNotAllowed("the path already exists", ("PROPFIND", "DELETE", "MOVE", "COPY"))
 
     @route(router, PATTERN, methods=("MOVE",))
@@ -170,7 +172,16 @@ class WebdavResource:
         if is_move:
             session = self._filesystem.session(request.principal)
             confined = await write_options.confine(request, session, destination, conditions.destination)
-            await session.replace(replace(replacement, of_destination=confined))
+            move = MoveRequest(
+                source=source.path,
+                destination=destination,
+                overwrite_tree=replaced is not None,
+                preconditions=conditions.target,
+                is_save=True,
+                destination_if_match=confined.if_match,
+                destination_inside=confined.inside,
+            )
+            await session.move(move)
         else:
             write_options.WEBDAV_COPY.parse(request.headers)
             await self._filesystem.session(request.principal).copy(replacement, shallow=depth == "0")

@@ -444,8 +444,8 @@ class TestCreatorPermissions(TransferCase):
             await self.patch(path, {"mode": "0600"})
         token, session = await self.token(principal=ADMIN), self.filesystem.session(ALICE)
         old = await session.stat("/d/a <b>.txt")
-        await session.move(MoveRequest(source=old.path, destination="/d/backup"))
-        await session.move(MoveRequest(source="/d/new", destination=old.path, succeeds=old.id))
+        await session.move(MoveRequest(source=old.path, destination=old.path + "~", is_save=True))
+        await session.move(MoveRequest(source="/d/new", destination=old.path, is_save=True))
         assert (await self.store.list_links(ADMIN.user))[0].inode_id != old.id
         assert (await self.fetch(token)).status == 200
 

@@ -34,6 +34,7 @@ from callfs.metadata.history.items import (
     index_item,
     index_name,
     retained_of,
+    unindex_item,
     version_of,
 )
 from callfs.metadata.history.lineage import SAVE_SECONDS, Backup, Lineage, lineage_of, with_lineage
@@ -89,6 +90,30 @@ def retain_entry(
         *index,
         *changes.record(facts, ChangeKind.MOVE, at, user, (inode, ancestors), (item, ())),
     ]
+
+
+def deleted_as_version(
+    facts: Facts, at: int, user: str, item: Inode, former: Inode, ancestors: Sequence[Inode]
+) -> list[Effect]:
+    """
+    Return the effects that turn a file that was deleted during a save into the version that the save replaced.
+
+    :param former: the item with the path from which it was deleted. It is a backup if it had been renamed.
+    """
+    retained, rule = retained_of(item), rule_of(ancestors, at)
+    keep = max(rule.keep, (retained.expires_at - retained.at) // SECOND)
+    rule = Rule(keep, overwrites=True, is_firm=rule.is_firm or item.parent_id == FIRM_ID)
+    if (backup := _superseded(former, Kind.DELETED, at)) is None:
+        version, index = _as_item(facts, former, item.id, ancestors, rule, Kind.OVERWRITTEN, at, user)
+    else:
+        version, index = _backup_as_version(facts, (*ancestors, former), backup, rule, at, user)
+    moved = changes.record(facts, ChangeKind.MOVE, at, user, (item, ()), (version, ()))
+    return [ChangeInode(version), *unindex_item(item), *index, *moved]
+
+
+def is_superseded(file: Inode, at: int) -> bool:
+    """Return whether a file is an editor's backup that becomes a version if it is deleted now."""
+    return _superseded(file, Kind.DELETED, at) is not None
 
 
 def _superseded(inode: Inode, kind: Kind, at: int) -> Backup | None:

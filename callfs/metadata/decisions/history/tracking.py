@@ -119,7 +119,7 @@ def track_save(
     facts: Facts, at: int, predecessor: Inode, successor: Inode, ancestors: Sequence[Inode]
 ) -> tuple[Inode, Sequence[Effect]]:
     """
-    Return a file that takes the place of another in its document, with the other's tags unless it has its own.
+    Apply :func:`join_document` for a command that names the predecessor, as those of rules version 4 do.
 
     :param predecessor: the file that is being replaced, or that was renamed within the directory to make way.
     """
@@ -128,19 +128,43 @@ def track_save(
     is_new = not own.paths and own.document_id is None and at < successor.created_at + SAVE_SECONDS * SECOND
     if facts.rules < 4 or not is_new or predecessor.parent_id != successor.parent_id:
         return successor, ()
+    successor, effects = join_document(facts, at, predecessor, successor, ancestors, was_renamed=not is_replaced)
+    if effects and not is_replaced:
+        effects.append(keep_as_backup(predecessor, successor, at))
+    return successor, effects
+
+
+def join_document(
+    facts: Facts, at: int, predecessor: Inode, successor: Inode, ancestors: Sequence[Inode], was_renamed: bool
+) -> tuple[Inode, list[Effect]]:
+    """
+    Return a file as the newest of another's document, with the other's tags unless it has its own.
+
+    The file's own versions join too, because they belong to whichever document their file is in.
+
+    :param was_renamed: whether the predecessor was renamed to make way.
+    :return: the file, and no effects if there is no history to follow it.
+    """
     if not user_attributes.tags_in(successor.headers):
         tags = user_attributes.to_headers(user_attributes.tags_in(predecessor.headers), {})
         successor = replace(successor, headers={**(successor.headers or {}), **tags} or None)
     old, document = lineage_of(predecessor), document_id(predecessor)
     if old is NO_LINEAGE and not rule_of(ancestors, at).keep and not _has_history(facts, successor.path, False):
-        return successor, ()
-    stay = stay_of(predecessor) if is_replaced else old.earlier_stay or stay_of(predecessor)
-    former = tuple(each for each in old.paths if each != successor.path)
+        return successor, []
+    stay = old.earlier_stay if was_renamed and old.earlier_stay else stay_of(predecessor)
+    # The paths of drafts come first, so that they never displace those of the document.
+    former = newest_paths(each for each in (*lineage_of(successor).paths, *old.paths) if each != successor.path)
     successor = with_lineage(successor, Lineage(Stay(at, stay.document_since), None, former, document))
-    effects = [*record_fate(document, successor, ancestors)]
-    if not is_replaced:
-        backup = Backup(paths.name(successor.path), at, document, predecessor.content_id)
-        # From now on, the backup is a document of its own.
-        separate = with_lineage(predecessor, replace(old, document_id=f"{predecessor.id}.{at:x}", backup=backup))
-        effects.append(ChangeInode(replace(separate, generation=predecessor.generation + 1)))
-    return successor, effects
+    return successor, [*record_fate(document, successor, ancestors)]
+
+
+def as_backup(predecessor: Inode, successor: Inode, at: int) -> Inode:
+    """Return a renamed file as a document of its own, which becomes a version of its successor if it is deleted."""
+    backup = Backup(paths.name(successor.path), at, document_id(predecessor), predecessor.content_id)
+    separate = replace(lineage_of(predecessor), document_id=f"{predecessor.id}.{at:x}", backup=backup)
+    return with_lineage(predecessor, replace(separate, set_aside_from=None))
+
+
+def keep_as_backup(predecessor: Inode, successor: Inode, at: int) -> Effect:
+    """Return the effect that stores the result of :func:`as_backup`."""
+    return ChangeInode(replace(as_backup(predecessor, successor, at), generation=predecessor.generation + 1))

@@ -3,6 +3,9 @@ Decisions that change the directory tree.
 
 - ``create``, ``remove``, ``rename``: create, remove and move files and directories
 - ``restore``: moves an item from the history back into the tree
-- ``succession``: passes a file's links to the file that replaces it
+- ``readers``: decides who can read the result of a creation, an overwrite or a move
+- ``saves``, ``replacing``: find the predecessor of a new or moved file
+- ``succession``: passes a file's links and history to the file that replaces it
+- ``moving_out``: keeps members from taking other users' entries out of a share
 - ``grants``, ``policies``: change a directory's grants, and its policies and quota
 """

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from callfs.errors import Conflict, ContentMoved, NotAFile
+from callfs.errors import Conflict, ContentMoved, FileAlreadyExists, NotAFile
 from callfs.metadata import system_attributes
 from callfs.metadata.buckets.objects import is_implicit
 from callfs.metadata.buckets.versioning import lock_in, outlives_replacement
@@ -21,8 +21,11 @@ from callfs.metadata.decisions.effects import AddInode, ChangeInode, Decision, E
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.protection import check_may_regulate
 from callfs.metadata.decisions.history.retention import retain_content
+from callfs.metadata.decisions.history.tracking import track_privacy
 from callfs.metadata.decisions.history.versions import with_new_version
-from callfs.metadata.decisions.namespace.succession import succeed_renamed
+from callfs.metadata.decisions.namespace.readers import Predecessor, Readers, Relation, decide_readers
+from callfs.metadata.decisions.namespace.saves import Arrival, fill_vacancy
+from callfs.metadata.decisions.namespace.succession import Succession, succeed, succeed_renamed
 from callfs.metadata.decisions.placement.goals import with_written_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.placement.relocate import replication_effects
@@ -45,8 +48,8 @@ from callfs.metadata.decisions.tree.quotas import admit_write
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.policy import rule_of
-from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType, Level
-from callfs.permissions import OTHERS_MAY_READ
+from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType, Level, Principal
+from callfs.sharing import Intent, is_private
 
 
 def create_file(command: CreateFile, facts: Facts) -> Decision:
@@ -71,7 +74,33 @@ def put_file(command: PutFile, facts: Facts) -> Decision:
     if not may_move and lookup.inode.blob.placement not in (INLINE, command.blob.placement):
         raise ContentMoved(f"the content of {command.path} was relocated during the write; try again")
     _check_not_condemned(command.blob, facts)
+    if command.readers is not None:
+        return _replace_with_intent(command, lookup.inode, lookup.inode.blob, lookup, facts)
     return _replace_content(command, lookup.inode, lookup.inode.blob, lookup, facts)
+
+
+def mode_after_overwrite(principal: Principal, chain: Sequence[Inode], intent: Intent | None) -> int:
+    """Return the mode that the file at the end of a chain has after a write, or refuse the write."""
+    file = chain[-1]
+    predecessor = Predecessor(file.mode, file.owner, Relation.OVERWRITE)
+    return decide_readers(
+        principal, chain[:-1], file.path, intent, Readers(FILE_MODE, principal.user), predecessor
+    ).mode
+
+
+def _replace_with_intent(
+    command: PutFile, old: Inode, old_blob: BlobRef, lookup: PathLookup, facts: Facts
+) -> Decision:
+    """Replace a file's content. If the intent makes the file private, that is a change of its own in the feed."""
+    mode = mode_after_overwrite(command.principal, lookup.chain, command.readers)
+    if mode == old.mode:
+        return _replace_content(command, old, old_blob, lookup, facts)
+    private, ancestors = msgspec.structs.replace(old, mode=mode), lookup.ancestors
+    before, after = (old, ancestors), (private, ancestors)
+    closing = changes.record(facts, ChangeKind.ATTRIBUTES, command.at, command.principal.user, before, after)
+    written = _replace_content(command, private, old_blob, lookup, facts)
+    effects = (*closing, *track_privacy(facts, old, private, ancestors), *written.effects)
+    return Decision(Written(written.result.inode, created=False, was_closed=True), effects)
 
 
 def _resolve_file(command: CreateFile | PutFile, facts: Facts) -> PathLookup:
@@ -90,6 +119,8 @@ def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
         if not lookup.inode.is_directory:
             raise already_exists_error(lookup.inode)
         check_preconditions(lookup.inode, command.preconditions)
+        if command.readers is Intent.PRIVATE and not is_private(lookup.inode.mode):
+            raise FileAlreadyExists(f"{command.path} already exists, and is not private")
         if is_implicit(lookup.inode) and command.is_implicit is not True and lookup.access.level >= Level.APPEND:
             explicit = system_attributes.with_attribute(lookup.inode, system_attributes.IMPLICIT, None)
             explicit = msgspec.structs.replace(explicit, generation=explicit.generation + 1)
@@ -103,8 +134,12 @@ def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
         inode = system_attributes.with_attribute(inode, system_attributes.IMPLICIT, "1")
     if isinstance(command.mode, int):
         inode = msgspec.structs.replace(inode, mode=command.mode)
-        if not command.mode & OTHERS_MAY_READ:
-            check_may_regulate(facts, lookup.access, (*lookup.ancestors, inode))
+    if isinstance(command.readers, Intent):
+        source = Readers(inode.mode, inode.owner)
+        readers = decide_readers(command.principal, lookup.ancestors, command.path, command.readers, source)
+        inode = msgspec.structs.replace(inode, mode=readers.mode)
+    if is_private(inode.mode):
+        check_may_regulate(facts, lookup.access, (*lookup.ancestors, inode))
     return _creation(command, inode, (*effects, AddInode(inode)), lookup, facts)
 
 
@@ -152,6 +187,12 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
         content_id=command.content_id,
         blob=command.blob,
     )
+    inheriting: Sequence[Effect] = ()
+    if command.readers is not None or command.save_began is not None:
+        succession = _succession(command, inode, lookup, facts)
+        inode, inheriting = succeed(
+            facts, command.at, command.principal.user, succession, (*lookup.ancestors, inode)
+        )
     inode = admit_write(command, inode, None, lookup.ancestors, facts)
     inode = with_written_goal(command, inode, None, lookup.ancestors)
     inode, versioned = _versioned(command, inode, lookup, facts)
@@ -161,10 +202,20 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
     return _creation(
         command,
         inode,
-        (*effects, AddInode(inode, command.content), *replication, *links, *versioned),
+        (*effects, AddInode(inode, command.content), *replication, *links, *inheriting, *versioned),
         lookup,
         facts,
     )
+
+
+def _succession(command: CreateFile | PutFile, inode: Inode, lookup: PathLookup, facts: Facts) -> Succession:
+    principal, ancestors = command.principal, lookup.ancestors
+    if command.save_began is not None and not lookup.missing:
+        arrival = Arrival(inode, inode.path, command.save_began, command.readers)
+        if (succession := fill_vacancy(facts, command.at, principal, ancestors, arrival)) is not None:
+            return succession
+    source = Readers(inode.mode, inode.owner)
+    return Succession(decide_readers(principal, ancestors, inode.path, command.readers, source))
 
 
 def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: PathLookup, facts: Facts) -> Decision:
@@ -187,7 +238,7 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
     heir, retaining = None, list[Effect]()
     if (rule := rule_of(lookup.ancestors, command.at)).overwrites or outlives_replacement(lookup.ancestors, old):
         heir, retaining = retain_content(
-            facts, command.at, command.principal.user, lookup.chain, rule, command.inode_id
+            facts, command.at, command.principal.user, (*lookup.ancestors, old), rule, command.inode_id
         )
     replaced = ReplaceBlob(inode.id, old_blob, command.blob, retention, command.content, heir)
     inode, links = _succeeding(command, inode, lookup, facts)

@@ -27,6 +27,7 @@ from callfs.metadata.decisions.history.protection import (
 )
 from callfs.metadata.decisions.history.retention import retain_entry
 from callfs.metadata.decisions.history.versions import new_marker
+from callfs.metadata.decisions.namespace.saves import delete_for_save
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import check_may_delete, existing_entry
@@ -60,6 +61,10 @@ def remove(command: Remove, facts: Facts, deletes_version: bool = False) -> Deci
     entries = ForeignEntries(facts)
     entries.change(ancestors, entries.is_foreign(inode, ancestors[-1]), after=False)
     at, user = command.at, command.principal.user
+    saving: list[Effect] = []
+    if command.is_save is True and not inode.is_directory:
+        inode, saving = delete_for_save(facts, at, access, entries)
+        chain = (*ancestors, inode)
     is_marked = versioning_of(chain) is not None and not inode.is_directory and not deletes_version
     kind = Kind.VERSION if is_marked and outlives_replacement(chain, inode) else Kind.DELETED
     item, effects = retain_entry(facts, at, user, chain, kind) if is_retainable else (None, [])
@@ -69,7 +74,7 @@ def remove(command: Remove, facts: Facts, deletes_version: bool = False) -> Deci
         effects += changes.record(facts, ChangeKind.DELETE, at, user, (inode, ancestors), None)
         effects += trace_removal(facts, at, user, chain) if command.permanent is True else ()
     effects += (TouchDirectory(ancestors[-1].id, at), *entries.effects(), *end_locks(facts, inode))
-    return Decision(Removed(descendants + 1, item, marker.id if marker else None), (*effects, *marking))
+    return Decision(Removed(descendants + 1, item, marker.id if marker else None), (*saving, *effects, *marking))
 
 
 def _check_history(command: Remove, access: Access, descendants: int, facts: Facts) -> bool:

@@ -42,7 +42,10 @@ from callfs.metadata.decisions.history.protection import (
 )
 from callfs.metadata.decisions.history.retention import retain_entry
 from callfs.metadata.decisions.history.tracking import trace_departure, track_move, track_privacy, track_save
-from callfs.metadata.decisions.namespace.succession import moved_links, succeed_renamed
+from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
+from callfs.metadata.decisions.namespace.readers import copied_mode
+from callfs.metadata.decisions.namespace.replacing import leave_name, succession_of_move
+from callfs.metadata.decisions.namespace.succession import Succession, moved_links, succeed, succeed_renamed
 from callfs.metadata.decisions.placement.goals import moved_goals
 from callfs.metadata.decisions.tree import changes, lock_records
 from callfs.metadata.decisions.tree.charges import charge_mover
@@ -65,10 +68,11 @@ from callfs.metadata.decisions.tree.quotas import charged_after_move, check_move
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import Kind
-from callfs.metadata.history.lineage import with_lineage
+from callfs.metadata.history.lineage import Lineage, Stay, stay_of, with_lineage
 from callfs.model import Inode, Level, Preconditions
 from callfs.permissions import Access, may_change_owner
 from callfs.publishing import publication_of
+from callfs.sharing import Intent, is_explicit, is_private
 
 _MAX_PATH_BYTES_BY_RULES_1 = 2048
 """The path length limit under rules version 1. It must never change, so that old log entries keep their meaning."""
@@ -83,6 +87,8 @@ def move(command: Move, facts: Facts) -> Decision:
     if command.attributes.any():
         check_may_write(access)
     inode, ancestors = access.inode, access.chain[:-1]
+    if command.readers is Intent.LOCAL and command.destination == command.source:
+        command = _with_copied_mode(command, access)
     _check_attributes(command, access, facts)
     if command.destination == command.source:
         check_preconditions(inode, command.preconditions)
@@ -100,6 +106,13 @@ def move(command: Move, facts: Facts) -> Decision:
         raise BadRequest("a directory can't be moved into itself")
     lookup = resolve_path(facts, command.destination, command.principal)
     check_destination(command, access, lookup, facts)
+    if facts.rules >= 5:
+        foreign = facts.foreign_entries(inode.id) if inode.is_directory else 0
+        check_may_move_out(access, lookup.ancestors, foreign, command.at)
+    succession = None
+    if command.readers is not None:
+        succession = succession_of_move(command, inode, lookup, facts)
+        _check_mode(succession.readers.mode, access, facts)
     check_inside(lookup.ancestors, command.destination, Preconditions(inside=command.destination_inside))
     check_stays_inside(access.chain, command.destination, command.at)
     for chain in (access.chain, lookup.chain):
@@ -111,10 +124,37 @@ def move(command: Move, facts: Facts) -> Decision:
     check_move_fits(command, inode, lookup.inode, ancestors, lookup.ancestors)
     inode, charges = charge_mover(command, inode, ancestors, lookup.ancestors, facts)
     lineage, tracking = track_move(facts, command.at, access.chain, command.destination, lookup.ancestors)
-    moved, effects = move_effects(command, with_lineage(inode, lineage), ancestors, lookup, facts)
+    is_aside, vacancy = (False, ()) if succession is None else leave_name(command, access, succession, facts)
+    if is_aside:
+        lineage = _set_aside(inode, lineage, command.at)
+    moved, effects = move_effects(command, with_lineage(inode, lineage), ancestors, lookup, facts, None, succession)
     departure = trace_departure(facts, command.at, command.principal.user, access.chain)
     privacy = track_privacy(facts, inode, moved, lookup.ancestors)
-    return Decision(Moved(moved), (*charges, *effects, *tracking, *departure, *privacy))
+    result = _result(command, moved, lookup.inode, succession, facts)
+    return Decision(result, (*charges, *effects, *tracking, *departure, *privacy, *vacancy))
+
+
+def _with_copied_mode(command: Move, access: Access) -> Move:
+    if command.attributes.mode is None:
+        return command
+    mode = copied_mode(access.chain, access.inode.mode, command.attributes.mode)
+    return msgspec.structs.replace(command, attributes=msgspec.structs.replace(command.attributes, mode=mode))
+
+
+def _set_aside(file: Inode, lineage: Lineage, at: int) -> Lineage:
+    return msgspec.structs.replace(
+        lineage, stay=Stay(at, at), earlier_stay=stay_of(file), set_aside_from=paths.name(file.path)
+    )
+
+
+def _result(
+    command: Move, moved: Inode, replaced: Inode | None, succession: Succession | None, facts: Facts
+) -> Moved:
+    if succession is None or replaced is None:
+        return Moved(moved)
+    ended = () if succession.readers.gets_links else facts.links_of(replaced.id)
+    working = sum(link.used_at is None and command.at < link.expires_at for link in ended)
+    return Moved(moved, working, is_private(moved.mode) and not is_private(replaced.mode))
 
 
 def check_destination_locks(command: Move, lookup: PathLookup, facts: Facts) -> None:
@@ -153,14 +193,23 @@ def _check_attributes(command: Move, access: Access, facts: Facts) -> None:
     may_set_owner = may_change_owner(command.principal) or _inherits_owner(command, facts)
     if command.attributes.owner is not None and not may_set_owner:
         raise PermissionDenied("only administrators may change the owner")
-    if command.attributes.mode not in (None, inode.mode) and not access.may_change_mode():
-        raise PermissionDenied(f"only the owner of {inode.path}, or a user who manages it, may change its mode")
-    if inode.is_directory and command.attributes.mode not in (None, inode.mode):
-        check_may_regulate(facts, access, access.chain)
+    is_copied = command.readers is Intent.LOCAL and command.destination == command.source
+    if not (is_copied and is_explicit(access.chain)):  # such a mode cannot change the readers
+        _check_mode(command.attributes.mode, access, facts)
     headers = command.attributes.headers or {}
     sets_headers = command.attributes.content_type is not None or len(property_names(headers)) < len(headers)
     if inode.is_directory and sets_headers:
         raise BadRequest("a directory can't have a content type, other headers, tags or user metadata")
+
+
+def _check_mode(mode: int | None, access: Access, facts: Facts) -> None:
+    inode = access.inode
+    if mode in (None, inode.mode):
+        return
+    if not access.may_change_mode():
+        raise PermissionDenied(f"only the owner of {inode.path}, or a user who manages it, may change its mode")
+    if inode.is_directory:
+        check_may_regulate(facts, access, access.chain)
 
 
 def check_destination(command: Move, source: Access, lookup: PathLookup, facts: Facts) -> None:
@@ -230,27 +279,36 @@ def move_effects(
     lookup: PathLookup,
     facts: Facts,
     replaced_as: Kind | None = None,
+    succession: Succession | None = None,
 ) -> tuple[Inode, tuple[Effect, ...]]:
     """
     Return the moved inode and the effects of a move that has been checked.
 
     :param replaced_as: the kind of item that a replaced entry becomes, if not the usual one.
+    :param succession: what the entry inherits, if the command has an intent.
     """
     parents, parent_id = new_parents(facts, lookup, command.parent_ids, command.principal.user, command.at)
     moved = _updated_inode(command, after_move(inode, command.destination, lookup.ancestors), parent_id)
-    moved, effects = _move_locks(command, inode, moved, lookup, facts)
+    is_save = _succeeds_replaced(command, inode, lookup) if succession is None else succession.readers.gets_versions
+    moved, effects = _move_locks(inode, moved, lookup.inode, is_save, facts)
     moved, goal_effects = moved_goals(facts, moved, ancestors, lookup.ancestors, command.at)
-    if _succeeds_replaced(command, inode, lookup):
+    if succession is not None:
+        moved, inheriting = succeed(
+            facts, command.at, command.principal.user, succession, (*lookup.ancestors, moved)
+        )
+        effects += inheriting
+    elif is_save:
         effects += moved_links(facts.links_of(lookup.chain[-1].id), moved)
         if not paths.is_hidden(inode.path):
             moved, tracking = track_save(facts, command.at, lookup.chain[-1], moved, lookup.ancestors)
             effects += tracking
     elif not (command.overwrite or command.overwrite_tree):
         chain = (*lookup.ancestors, moved)
-        moved, succession = succeed_renamed(facts, command.at, command.principal, command.succeeds, chain)
-        effects += succession
+        moved, inheriting = succeed_renamed(facts, command.at, command.principal, command.succeeds, chain)
+        effects += inheriting
     if lookup.inode is not None:
-        effects += _replacement_effects(command, inode, lookup, facts, replaced_as)
+        kind = Kind.OVERWRITTEN if is_save else Kind.REPLACED
+        effects += _replacement_effects(command, lookup, facts, replaced_as or kind)
     effects += parents
     effects += changes.record_created(facts, command.at, command.principal.user, parents, lookup.ancestors)
     if inode.is_directory:
@@ -262,12 +320,9 @@ def move_effects(
     return moved, (*effects, *_foreign_count_effects(command, inode, moved, ancestors, lookup, facts))
 
 
-def _replacement_effects(
-    command: Move, inode: Inode, lookup: PathLookup, facts: Facts, kind: Kind | None
-) -> list[Effect]:
+def _replacement_effects(command: Move, lookup: PathLookup, facts: Facts, kind: Kind) -> list[Effect]:
     """Return the effects that retain or remove the entry at the destination."""
     replaced = lookup.chain[-1]
-    kind = kind or (Kind.OVERWRITTEN if _succeeds_replaced(command, inode, lookup) else Kind.REPLACED)
     item, effects = retain_entry(facts, command.at, command.principal.user, lookup.chain, kind, command.min_keep)
     if item is not None:
         return effects
@@ -293,15 +348,15 @@ def _succeeds_replaced(command: Move, inode: Inode, lookup: PathLookup) -> bool:
 
 
 def _move_locks(
-    command: Move, inode: Inode, moved: Inode, lookup: PathLookup, facts: Facts
+    inode: Inode, moved: Inode, replaced: Inode | None, is_save: bool, facts: Facts
 ) -> tuple[Inode, list[Effect]]:
     """
     End the locks of the source and of the replaced entry. Those of a succeeded file pass to the moved file instead.
 
     :return: the moved inode, flagged for the locks that it gets, and the effects.
     """
-    effects, passed, replaced = [*end_locks(facts, inode)], [], lookup.inode
-    if replaced is not None and _succeeds_replaced(command, inode, lookup):
+    effects, passed = [*end_locks(facts, inode)], []
+    if replaced is not None and is_save:
         for stored in lock_records.locks_within(facts, replaced):
             passed.append(msgspec.structs.replace(stored.value, inode_id=moved.id))
             effects += lock_records.replace(stored, passed[-1])

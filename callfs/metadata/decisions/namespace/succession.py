@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -10,10 +11,81 @@ from callfs import paths
 from callfs.errors import BadRequest, PermissionDenied
 from callfs.metadata.decisions.effects import AddLink, Effect, RemoveLink, UseLink
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.history.tracking import track_save
+from callfs.metadata.decisions.history.retention import deleted_as_version, retained_at
+from callfs.metadata.decisions.history.tracking import as_backup, join_document, keep_as_backup, track_save
+from callfs.metadata.decisions.namespace.readers import Readers
 from callfs.metadata.decisions.placement.goals import chain_of
+from callfs.metadata.history.items import Kind, retained_of
+from callfs.metadata.quotas import charged_to, charged_user
 from callfs.model import Inode, Level, Link, Principal
 from callfs.permissions import Access
+
+
+class Succession(NamedTuple):
+    """
+    What a new or moved entry inherits.
+
+    :param effects: the changes to vacancies.
+    :param predecessor_id: the file that it succeeds, if any.
+    :param predecessor: that file, unless it has been destroyed. It is being replaced, was renamed, or is retained.
+    :param left_at: when that file left the name. A later link was meant for the old content, and stays.
+    :param is_young: false if the entry has had a life of its own. It then keeps its own history.
+    """
+
+    readers: Readers
+    effects: Sequence[Effect] = ()
+    predecessor_id: str | None = None
+    predecessor: Inode | None = None
+    left_at: int | None = None
+    is_young: bool = False
+
+
+def with_readers(inode: Inode, readers: Readers) -> Inode:
+    """Return an inode with a mode and an owner. Its content stays charged to the same user."""
+    changed = msgspec.structs.replace(inode, mode=readers.mode, owner=readers.owner)
+    return changed if inode.is_directory else charged_to(changed, charged_user(inode))
+
+
+def succeed(
+    facts: Facts, at: int, user: str, succession: Succession, chain: Sequence[Inode]
+) -> tuple[Inode, list[Effect]]:
+    """
+    Return the entry at the end of a chain with all that it inherits, and the effects.
+
+    A predecessor that is being replaced must be retained or removed by the caller, after these effects.
+    """
+    readers, old, left_at = succession.readers, succession.predecessor, succession.left_at
+    successor, effects = with_readers(chain[-1], readers), [*succession.effects]
+    if old is None:
+        return successor, effects
+    if readers.gets_links:
+        links = (link for link in facts.links_of(old.id) if left_at is None or link.created_at <= left_at)
+        effects += moved_links(links, successor)
+    if not (readers.gets_versions and succession.is_young):
+        return successor, effects
+    if paths.is_hidden(old.path):
+        successor, joining = _join_deleted(facts, at, user, old, successor, chain[:-1])
+        return successor, effects + joining
+    was_renamed = old.path != successor.path
+    successor, joining = join_document(facts, at, old, successor, chain[:-1], was_renamed)
+    if joining and was_renamed:
+        joining.append(keep_as_backup(old, successor, at))
+    return successor, effects + joining
+
+
+def _join_deleted(
+    facts: Facts, at: int, user: str, item: Inode, successor: Inode, ancestors: Sequence[Inode]
+) -> tuple[Inode, list[Effect]]:
+    retained = retained_of(item)
+    former = msgspec.structs.replace(item, path=paths.join(ancestors[-1].path, paths.name(retained.path)))
+    now = retained_at((*ancestors, former), Kind.DELETED, retained.at, retained.user, retained.expires_at)
+    if now != retained or retained.expires_at <= at:
+        return successor, []  # an item is judged by its former ancestors too, and those have changed
+    was_renamed = former.path != successor.path
+    successor, effects = join_document(facts, at, former, successor, ancestors, was_renamed)
+    if was_renamed:
+        former = as_backup(former, successor, at)
+    return successor, effects + deleted_as_version(facts, at, user, item, former, ancestors)
 
 
 def succeed_renamed(
@@ -22,6 +94,7 @@ def succeed_renamed(
     """
     Return the file at the end of a chain as the successor of one that was renamed to make way, and the effects.
 
+    This serves the commands that name their predecessor, during a rolling upgrade.
     A link that was created after the rename was meant for the old content, and stays.
 
     :param predecessor_id: the renamed file. If it is ``None`` or has been deleted, nothing is passed.

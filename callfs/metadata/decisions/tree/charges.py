@@ -51,7 +51,7 @@ def charge_mover(
         return inode, []
     if not (inode.is_directory or charged_user(inode) != user):
         return inode, []
-    if not _leaves_reach(user, source, destination) and not _is_being_charged(facts, user, source):
+    if not leaves_reach(user, source, destination) and not _is_being_charged(facts, user, source):
         return inode, []
     if not inode.is_directory:
         _check_fits(command, inode)
@@ -71,7 +71,7 @@ def _is_being_charged(facts: Facts, user: str, ancestors: Sequence[Inode]) -> bo
     return any(each.id in pending for each in ancestors)
 
 
-def _leaves_reach(user: str, source: Sequence[Inode], destination: Sequence[Inode]) -> bool:
+def leaves_reach(user: str, source: Sequence[Inode], destination: Sequence[Inode]) -> bool:
     """Return whether a move enters a private directory, or leaves one that is shared with other users."""
     common = {each.id for each in source} & {each.id for each in destination}
     return any(each.id not in common and not each.mode & OTHERS_MAY_READ for each in destination) or any(

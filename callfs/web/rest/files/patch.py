@@ -70,9 +70,11 @@ class Changed(Struct):
     The result of a change.
 
     :param path: the new canonical path.
+    :param links_ended: the number of links to the replaced entry that no longer work, if there are any.
     """
 
     path: str
+    links_ended: int | UnsetType = UNSET
 
 
 async def read_change(request: Request) -> Change:

@@ -8,6 +8,7 @@ from typing import Any, Literal
 from urllib.parse import urlsplit
 
 from klein import Klein
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from callfs import paths
@@ -48,6 +49,7 @@ from callfs.web.semantics.representation import (
     common_headers,
     file_location,
     location,
+    readers_header,
     retention_headers,
     tolerance_header,
     validators,
@@ -181,7 +183,7 @@ class FileResource:
         session = self._filesystem.session(request.principal)
         spec = await write_options.DIRECTORY.read(request, session, request.path)
         await reject_body(request, "a request that creates a directory must not have a body")
-        written = await session.create_directory(request.path, spec.preconditions, spec.mode)
+        written = await session.create_directory(request.path, spec.preconditions, spec.mode, spec.readers)
         return self._write_response(written, spec)
 
     @route(router, PATTERN, methods=("PUT",), parameters=PUT_PARAMETERS)
@@ -268,9 +270,8 @@ class FileResource:
             moved = await session.move(move)
         except FileAlreadyExists as error:
             raise await self._conflict(error) from error
-        return json_response(
-            request, file_patch.Changed(moved.path), headers={} if moved.is_directory else validators(moved)
-        )
+        changed = file_patch.Changed(moved.inode.path, moved.links_ended or UNSET)
+        return json_response(request, changed, headers={} if moved.inode.is_directory else validators(moved.inode))
 
     @route(
         router,
@@ -313,6 +314,8 @@ class FileResource:
         headers = {"Location": self._base_path + location(inode)}
         if not inode.is_directory:
             headers |= validators(inode) | tolerance_header(inode)
+        if spec.readers is not None:
+            headers |= readers_header(spec.outcome(written))
         if spec.mtime == inode.mtime:
             # This confirms the request header, which older versions ignore.
             headers["X-CallFS-MTime"] = rfc3339(inode.mtime)

@@ -1,0 +1,265 @@
+"""
+The half of a write that concerns the tree: whether the file may be written, and the command that writes it.
+
+A front end that publishes differently passes a subclass to :class:`callfs.fs.write.pipeline.Write`.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+from twisted.logger import Logger
+
+from callfs.errors import (
+    BadRequest,
+    CallFSError,
+    NotAFile,
+    ParentNotADirectory,
+    PayloadTooLarge,
+)
+from callfs.fs.access import access_for_write
+from callfs.fs.context import FileContext, locked
+from callfs.fs.namespace import set_attributes
+from callfs.fs.quotas import Guard, apply_with_usage, check_size
+from callfs.fs.write.encryption import refuse_plaintext
+from callfs.fs.write.spec import WriteSpec
+from callfs.ids import new_content_id
+from callfs.metadata.commands import AttributeChanges, CreateFile, PutFile, Written
+from callfs.metadata.decisions.namespace.create import mode_after_overwrite
+from callfs.metadata.decisions.tree.lookup import already_exists_error
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.rolling_upgrade import require_attributes
+from callfs.metadata.storage.stored import Goal
+from callfs.model import (
+    BlobRef,
+    Inode,
+    Level,
+    Preconditions,
+    Principal,
+)
+from callfs.permissions import OTHERS_MAY_READ
+from callfs.storage.content.new_content import (
+    check_placement,
+)
+from callfs.storage.content.publishing import apply_publishing
+
+Recheck = Callable[[], Awaitable[None]]
+"""A function that raises an error if content that has arrived may no longer be published."""
+
+_DIGEST_ALGORITHMS = frozenset({"md5", "sha1", "sha256", "sha512"})
+
+_log = Logger()
+
+
+class Admission(NamedTuple):
+    """
+    The state in which a write was admitted.
+
+    :param chain: the existing inodes along the path.
+    :param existing: the file that would be replaced.
+    :param quota_bytes: the largest size that fits within all quotas, or ``None`` if any does.
+    """
+
+    chain: Sequence[Inode]
+    existing: Inode | None
+    quota_bytes: int | None = None
+
+
+class StoredContent(msgspec.Struct, frozen=True):
+    """
+    Content that is durable and verified, but not yet referenced by a file.
+
+    :param data: the inline content, or the checksums of the shards.
+    :param is_guess: see :class:`callfs.metadata.commands.CreateFile`, which also describes ``goal``.
+    :param headers: the stored headers that were derived from the content.
+    """
+
+    blob: BlobRef
+    data: bytes
+    goal: Goal | None
+    is_guess: bool
+    headers: dict[str, str] | None
+
+
+class Publisher:
+    """
+    The destination of one write. A subclass may override any public method, and may change the path and options.
+
+    :ivar principal: the writer. It is updated when content that took time has arrived.
+    :ivar size: the declared size of the content, if any. The write sets it and ``max_size`` from its source.
+    :ivar may_be_plaintext: whether it is known that nothing demands encryption.
+    :ivar has_command: whether a command may have been submitted.
+    """
+
+    max_size = sys.maxsize
+    has_command = False
+
+    def __init__(
+        self, context: FileContext, principal: Principal, path: str, spec: WriteSpec, recheck: Recheck | None = None
+    ) -> None:
+        self.context = context
+        self.principal = principal
+        self.path = path
+        self.spec = spec
+        self.size = spec.size
+        self.recheck = recheck
+        # Without a key file, nothing is encrypted and no bucket demands it.
+        self.may_be_plaintext = context.keys.path is None and not spec.must_encrypt
+
+    async def admit(self) -> Admission:
+        """Check that the command would be accepted in the current state."""
+        principal, path, spec = self.principal, self.path, self.spec
+        access = await access_for_write(self.context.metadata, principal, path, spec.preconditions)
+        existing = access.inode if access.inode.path == path else None
+        if existing is None:
+            if not access.inode.is_directory:
+                raise ParentNotADirectory(f"{access.inode.path} is a file, not a directory")
+            if not access.may_create(path):
+                default = f"{principal.user} is not allowed to create entries in {access.inode.path}"
+                raise access.refusal(Level.APPEND, path, default)
+        elif spec.create_only:
+            raise already_exists_error(existing)
+        elif existing.is_directory:
+            raise NotAFile(f"{path} is a directory")
+        elif access.level < Level.WRITE:
+            raise access.refusal(Level.WRITE, path, f"{principal.user} is not allowed to write {path}")
+        elif spec.readers is not None:
+            mode_after_overwrite(principal, access.chain, spec.readers)
+        check_preconditions(existing, spec.preconditions)
+        self.check_options()
+        chain = access.whole_chain
+        quota_bytes = await self.check_quotas(chain, existing, self.size or 0)
+        self._confine(chain)
+        return Admission(chain, existing, quota_bytes)
+
+    def check_options(self) -> None:
+        """Check that the cluster can honor the options, and that the declared size is within the source's limit."""
+        spec = self.spec
+        if spec.headers is not None or spec.mode is not None:
+            require_attributes(self.context.metadata, spec.headers, spec.mode)
+        if spec.backend is not None or spec.coding is not None:
+            check_placement(self.context, spec.backend, spec.coding)
+        self.check_limit(self.size or 0)
+        for digest in spec.digests:
+            if digest.algorithm not in _DIGEST_ALGORITHMS:
+                raise BadRequest(f"unsupported digest algorithm {digest.algorithm!r}")
+
+    async def check_encryption(self, blob: BlobRef | None = None) -> None:
+        """
+        Refuse plaintext if the write or its bucket demands encryption.
+
+        :param blob: the content, if it is stored. Encryption may have been disabled since the write was admitted.
+        """
+        if self.may_be_plaintext:
+            return
+        if not ((await self.context.encryption()).on_disks if blob is None else blob.is_encrypted()):
+            await refuse_plaintext(self.context, self.final_path(), self.spec.must_encrypt)
+            self.may_be_plaintext = True
+
+    def final_path(self) -> str:
+        """Return the path of the file that the content is for."""
+        return self.path
+
+    def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> Awaitable[int | None]:
+        """See :func:`callfs.fs.quotas.check_size`."""
+        return check_size(self.context, self.principal, chain, existing, size, path=self.path)
+
+    def _confine(self, chain: Sequence[Inode]) -> None:
+        """
+        Add the condition that the nearest private directory is still above the file.
+
+        Otherwise, if that directory were moved while the body arrives, the write would recreate it as a public one.
+        """
+        conditions = self.spec.preconditions
+        for inode in reversed(chain):
+            if inode.id == conditions.inside:
+                break
+            if inode.is_directory and not inode.mode & OTHERS_MAY_READ:
+                self.spec = replace(self.spec, preconditions=replace(conditions, inside=inode.id))
+                break
+
+    def check_limit(self, size: int) -> None:
+        """Refuse content that is larger than its source allows."""
+        if size > self.max_size:
+            raise PayloadTooLarge(f"the body exceeds the limit of {self.max_size} bytes")
+
+    async def check_sender(self) -> None:
+        """Check the sender again when the content has arrived."""
+        if self.recheck is not None:
+            await self.recheck()
+        self.principal = await self.context.users.current(self.principal)
+
+    async def publish(self, content: StoredContent, needs_lock: bool, /) -> Written:
+        """
+        Make the file reference the content. The write deletes the content after any error but an unknown outcome.
+
+        :param needs_lock: whether to take the path's lock, which only avoids conflicts in the store.
+        """
+        if not (self.may_be_plaintext or content.blob.is_encrypted()):
+            await self.check_encryption(content.blob)
+        if not needs_lock:
+            return await self.apply(content)
+        async with locked(self.context, self.path):
+            return await self.apply(content)
+
+    def apply(self, content: StoredContent) -> Awaitable[Written]:
+        """Build the command for the current path and options, and apply it."""
+        context, spec, blob, headers = self.context, self.spec, content.blob, self.spec.headers
+        if content.headers is not None:
+            headers = (headers or {}) | content.headers
+        context.failpoint("write.before_command")
+        ids, self.has_command = context.new_ids(self.path), True
+        command = self.command(
+            at=context.now(),
+            principal=self.principal,
+            path=self.path,
+            inode_id=ids[0],
+            parent_ids=ids[1:],
+            content_id=spec.content_id or new_content_id(context.token_bytes),
+            blob=blob,
+            content=content.data,
+            goal=content.goal,
+            is_guess=content.is_guess,
+            preconditions=spec.preconditions,
+            content_type=spec.content_type,
+            headers=headers,
+            mode=spec.mode,
+            mtime=spec.mtime,
+            readers=spec.readers,
+            save_began=spec.save_began,
+        )
+        applying = apply_with_usage(context, command, guard=self.guard(blob.size))
+        return apply_publishing(context, self.path, (blob,), applying)
+
+    def guard(self, _size: int, /) -> Guard | None:
+        """Return the quota check that the command cannot make for content of this size, if there is one."""
+        return None
+
+    def command(self, **fields: Any) -> CreateFile | PutFile:
+        """Return the command that publishes the content."""
+        if self.spec.create_only:
+            return CreateFile(**fields)
+        return PutFile(garbage_not_before_at=self.context.garbage_not_before(fields["at"]), **fields)
+
+    async def ensure_mtime(self, written: Written) -> Written:
+        """Set the mtime if older nodes kept the command from doing so. A failure is only logged."""
+        inode, mtime = written.inode, self.spec.mtime
+        if mtime in (None, inode.mtime) or inode.etag is None:
+            return written
+        unchanged = Preconditions(if_match=(inode.etag,), lock_tokens=self.spec.preconditions.lock_tokens)
+        try:
+            inode = await set_attributes(
+                self.context, self.principal, inode.path, AttributeChanges(mtime=mtime), unchanged
+            )
+        except CallFSError as error:
+            _log.warn(
+                "could not set the modification time of {path}, so it keeps its upload time: {reason}",
+                event="upload_time_lost",
+                path=inode.path,
+                reason=error.message,
+            )
+        return replace(written, inode=inode)

@@ -1,0 +1,114 @@
+"""
+The one decision about who can read the result of a creation, an overwrite or a move.
+
+Commands commit its result together with the content, so a refused request changes nothing.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from callfs.errors import PermissionDenied
+from callfs.model import FILE_MODE, Inode, Principal
+from callfs.permissions import OTHERS_MAY_READ, owns
+from callfs.sharing import Intent, closed, is_explicit, is_private
+
+
+class Relation(enum.Enum):
+    """How an entry relates to the one whose name it takes."""
+
+    NAMESAKE = enum.auto()
+    """It may be unrelated, and inherits only privacy."""
+    UPLOAD = enum.auto()
+    """It was uploaded just after the other was deleted. It is probably the same document, but gets no links."""
+    SAVE = enum.auto()
+    """It is the same document."""
+    OVERWRITE = enum.auto()
+    """It is the same file with new content."""
+
+
+class Predecessor(NamedTuple):
+    """
+    The entry that has or had the name.
+
+    :param passes_mode: whether its whole mode replaces one that the client has chosen.
+    """
+
+    mode: int
+    owner: str
+    relation: Relation
+    passes_mode: bool = False
+
+
+class Readers(NamedTuple):
+    """The mode and owner of the result, and what passes to it from its predecessor."""
+
+    mode: int
+    owner: str
+    gets_links: bool = False
+    gets_versions: bool = False
+
+
+def decide_readers(
+    principal: Principal,
+    ancestors: Sequence[Inode],
+    path: str,
+    intent: Intent | None,
+    source: Readers,
+    predecessor: Predecessor | None = None,
+) -> Readers:
+    """
+    Return the readers of the entry that a request puts at a path.
+
+    :param ancestors: the existing ancestors of the path, which determine the sharing policy.
+    :param source: the mode and owner of the moved entry, or those that a new one would have by itself.
+    :raises callfs.errors.PermissionDenied: private content would overwrite another user's file.
+    """
+    explicit = is_explicit(ancestors)
+    must_close = intent is Intent.PRIVATE or (intent in (Intent.LOCAL, Intent.SOURCE) and not explicit)
+    if predecessor is not None and predecessor.relation is Relation.OVERWRITE:
+        # A download from a home or share is closed, and uploading it again must not lock anybody out.
+        is_returning = intent is Intent.LOCAL and any(is_private(each.mode) for each in ancestors)
+        return _overwritten(principal, path, predecessor, must_close and not is_returning)
+    if must_close:
+        source = Readers(closed(source.mode), source.owner)
+    if predecessor is None:
+        return source
+    return _inherited(principal, source, predecessor, explicit)
+
+
+def _overwritten(principal: Principal, path: str, file: Predecessor, must_close: bool) -> Readers:
+    if not must_close:
+        return Readers(file.mode, file.owner, gets_links=True, gets_versions=True)
+    if not owns(principal, file.owner):
+        raise PermissionDenied(f"{path} belongs to another user, so it can't get private content")
+    return Readers(closed(file.mode), file.owner, gets_links=True, gets_versions=True)
+
+
+def _inherited(principal: Principal, source: Readers, predecessor: Predecessor, explicit: bool) -> Readers:
+    is_save = predecessor.relation is Relation.SAVE
+    is_same_document = is_save or (predecessor.relation is Relation.UPLOAD and explicit)
+    is_narrower = is_private(source.mode) and not is_private(predecessor.mode)
+    mode, owner = source.mode, source.owner
+    # Otherwise a writer could become the owner of another user's file by moving it over their own.
+    if owns(principal, source.owner):
+        if predecessor.passes_mode or (is_save and source.mode == FILE_MODE):
+            mode = predecessor.mode
+        # A private file has no other reader than its owner, so it can be handed over only to that same reader.
+        needs_owner = is_private(predecessor.mode) or (is_same_document and not is_narrower)
+        if needs_owner and (owns(principal, predecessor.owner) or (explicit and is_same_document)):
+            owner = predecessor.owner
+    if is_private(source.mode) or is_private(predecessor.mode):
+        mode = closed(mode)
+    # Versions are as private as their file, so joining them would take them away from their owner.
+    hides_versions = explicit and is_narrower and owner != predecessor.owner
+    return Readers(mode, owner, is_save and not is_narrower, is_same_document and not hides_versions)
+
+
+def copied_mode(chain: Sequence[Inode], current: int, requested: int) -> int:
+    """Return the mode that results from a client's ``chmod``, which may only be copying a local mode."""
+    if is_explicit(chain):
+        return requested & ~OTHERS_MAY_READ | current & OTHERS_MAY_READ
+    return requested

@@ -1,0 +1,83 @@
+"""Finds the predecessor of a moved entry, and records the name that the entry leaves."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from callfs import paths
+from callfs.metadata.backup_names import becomes_backup, is_backup_of
+from callfs.metadata.commands import Move
+from callfs.metadata.decisions.effects import Effect
+from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.namespace.readers import Predecessor, Readers, Relation, decide_readers
+from callfs.metadata.decisions.namespace.saves import Arrival, fill_vacancy, is_young, vacancy_at, vacate
+from callfs.metadata.decisions.namespace.succession import Succession, with_readers
+from callfs.metadata.decisions.tree.lookup import PathLookup
+from callfs.model import Inode, Level
+from callfs.permissions import Access
+from callfs.sharing import Intent, is_explicit, is_private
+
+
+def succession_of_move(command: Move, inode: Inode, lookup: PathLookup, facts: Facts) -> Succession:
+    """Return what a moved entry inherits at its destination."""
+    principal, path, requested = command.principal, command.destination, command.attributes
+    source = Readers(inode.mode if requested.mode is None else requested.mode, requested.owner or inode.owner)
+    if lookup.inode is not None:
+        return _over_existing(command, inode, source, lookup)
+    began, may_fill = (
+        command.save_began,
+        not (inode.is_directory or lookup.missing or is_backup_of(path, inode.path)),
+    )
+    if began is not None and may_fill:
+        arrival = Arrival(with_readers(inode, source), path, min(began, inode.created_at), command.readers)
+        if (succession := fill_vacancy(facts, command.at, principal, lookup.ancestors, arrival)) is not None:
+            return succession
+    return Succession(decide_readers(principal, lookup.ancestors, path, command.readers, source))
+
+
+def _over_existing(command: Move, inode: Inode, source: Readers, lookup: PathLookup) -> Succession:
+    replaced, requested = lookup.chain[-1], command.attributes
+    predecessor = _as_predecessor(command, inode, source, lookup)
+    readers = decide_readers(
+        command.principal, lookup.ancestors, command.destination, command.readers, source, predecessor
+    )
+    if command.save_began is None and requested.mode is not None and command.readers is Intent.KEEP:
+        readers = readers._replace(mode=requested.mode)  # a sharing action
+    if requested.owner is not None:
+        readers = readers._replace(owner=requested.owner)
+    if predecessor is None or predecessor.relation is not Relation.SAVE:
+        return Succession(readers)
+    return Succession(readers, (), replaced.id, replaced, None, is_young(inode, command.at))
+
+
+def _as_predecessor(command: Move, inode: Inode, source: Readers, lookup: PathLookup) -> Predecessor | None:
+    """Return the replaced entry, unless the moved one inherits nothing from it."""
+    replaced, is_editor = lookup.chain[-1], command.save_began is not None
+    # A grant can permit deleting a file without permitting to write it. Its links must not serve other content.
+    could_overwrite = not (inode.is_directory or replaced.is_directory) and lookup.access.level >= Level.WRITE
+    if not (is_editor or is_explicit(lookup.ancestors)):
+        if could_overwrite and not is_private(source.mode) and command.attributes.mode is None:
+            return Predecessor(replaced.mode, replaced.owner, Relation.NAMESAKE)
+        return None
+    # A file that replaces its previous backup has its own owner and links.
+    if could_overwrite and not is_backup_of(command.destination, command.source):
+        return Predecessor(replaced.mode, replaced.owner, Relation.SAVE, passes_mode=is_editor)
+    return Predecessor(replaced.mode, source.owner, Relation.NAMESAKE)
+
+
+def leave_name(
+    command: Move, access: Access, succession: Succession, facts: Facts
+) -> tuple[bool, Sequence[Effect]]:
+    """Return whether a move may be setting a file aside for a save, and the effects that record its vacancy."""
+    file, old_name, new_name = access.inode, paths.name(command.source), paths.name(command.destination)
+    if command.save_began is None or not (vacancy := vacate(command.at, access, is_deleted=False)):
+        return False, ()
+    is_extended = old_name in new_name or becomes_backup(command.source, command.destination)
+    if succession.predecessor_id is not None and succession.is_young and not is_extended:
+        # The name of a temporary file passes nothing on, because the next save may be that of another document.
+        # A rotation differs in that the same name has supplied the predecessor.
+        own = vacancy_at(facts, command.principal.user, file.parent_id, old_name)
+        is_rotation = own is not None and own.value.inode_id == succession.predecessor_id
+        return False, vacancy if is_rotation else ()
+    # A file that only loses a prefix or suffix is being put in place.
+    return paths.parent(command.source) == paths.parent(command.destination) and new_name not in old_name, vacancy

@@ -1,0 +1,54 @@
+"""
+Vacancies: the names from which a user has lately deleted or renamed a file over WebDAV or SFTP.
+
+Programs save a file by taking it away and putting another in its place, in several requests. The user's next file
+at a vacated name is the *successor*. :mod:`callfs.metadata.decisions.namespace.saves` decides what it inherits.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import unicodedata
+
+import msgspec
+
+from callfs.metadata.history.lineage import SAVE_SECONDS
+from callfs.metadata.history.policy import SECOND
+from callfs.metadata.records import RecordKind
+
+REFILL_TIME = 60 * SECOND
+"""The time within which a successor's upload must start if it is to inherit more than privacy."""
+SAVE_TIME = SAVE_SECONDS * SECOND
+LIFETIME = 86_400 * SECOND
+"""The time for which privacy passes. A laptop can sleep between a deletion and its upload."""
+
+
+class Vacancy(msgspec.Struct, frozen=True, array_like=True):
+    """
+    A vacated name, and the file as it was before it left.
+
+    :param is_deleted: whether the file was deleted, and not renamed.
+    :param successor_id: the file that has filled the vacancy. No other file can fill it afterward.
+    :param filled_at: when that file arrived, if deleting the renamed file would complete a save. Otherwise 0.
+    """
+
+    at: int
+    inode_id: str
+    content_id: str | None
+    mode: int
+    owner: str
+    is_deleted: bool
+    successor_id: str | None = None
+    filled_at: int = 0
+
+
+VACANCIES = RecordKind("vacancy", Vacancy)
+"""The vacancies, named by :func:`vacancy_name`."""
+
+
+def vacancy_name(directory_id: str, name: str, user: str) -> str:
+    """Return the name of a record. It is a hash, because the name of a purged file may be confidential."""
+    # WebDAV composes new names. All nodes must agree on the result, whatever their version of Unicode.
+    composed = unicodedata.ucd_3_2_0.normalize("NFC", name)
+    digest = hashlib.sha256(f"{user}/{composed}".encode()).hexdigest()
+    return f"{directory_id}/{digest[:32]}"
