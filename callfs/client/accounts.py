@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import datetime
 from typing import Any, TypeVar
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import BaseClient
@@ -67,6 +67,7 @@ class NewUser:
 
     :ivar key: the user's first API key.
     :ivar home: the path of the home directory, or ``None`` if ``warning`` says why there is none.
+    :ivar warning: also says what the user inherits from an earlier one of the same name.
     """
 
     user: str
@@ -169,25 +170,32 @@ class AccountMethods(BaseClient):
         """
         return _parse(Key, self._json(_send("POST", _target("users", name) + "/rotate", now=now)))
 
-    def remove_user(self, name: str) -> None:
-        """Remove a user with their keys, memberships, links, locks and uploads. Their files and grants stay."""
-        self._execute(Request(method="DELETE", target=_target("users", name)))
+    def remove_user(self, name: str) -> str | None:
+        """
+        Remove a user with their keys, memberships, links, locks and uploads. Their files and grants stay.
+
+        :return: a warning that names what a new user of that name would inherit, if anything.
+        """
+        return self._execute_for_warning(Request(method="DELETE", target=_target("users", name)))
 
     def groups(self) -> Mapping[str, Sequence[str]]:
         """Return the members of every group."""
         return {item["group"]: item["members"] for item in self._json(_get("/v1/groups"))["groups"]}
 
-    def add_to_group(self, name: str, members: Iterable[str] = ()) -> None:
-        """Create a group if it does not exist, and add members to it."""
-        self._execute(_send("POST", "/v1/groups", True, group=name, members=_names(members)))
+    def add_to_group(self, name: str, members: Iterable[str] = ()) -> str | None:
+        """Create a group if it does not exist, and add members to it. Return a warning if it inherits grants."""
+        return self._execute_for_warning(_send("POST", "/v1/groups", True, group=name, members=_names(members)))
 
     def remove_from_group(self, name: str, members: Iterable[str]) -> None:
         """Remove members from a group."""
         self._execute(_send("POST", _target("groups", name) + "/remove-members", True, members=_names(members)))
 
-    def remove_group(self, name: str) -> None:
-        """Remove a group. Its grants stay, and apply again if the name is reused."""
-        self._execute(Request(method="DELETE", target=_target("groups", name)))
+    def remove_group(self, name: str) -> str | None:
+        """Remove a group. Return a warning if it has grants, which stay and apply again if the name is reused."""
+        return self._execute_for_warning(Request(method="DELETE", target=_target("groups", name)))
+
+    def _execute_for_warning(self, request: Request) -> str | None:
+        return unquote(self._execute(request).headers.get("X-CallFS-Warning", "")) or None
 
     def create_key(
         self,

@@ -68,6 +68,7 @@ VOCABULARY = Vocabulary(
         "X-CallFS-Tags",
         "X-CallFS-Type",
         "X-CallFS-Version",
+        "X-CallFS-Warning",
         "X-Request-ID",
         "*",
     ),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 
@@ -30,3 +31,10 @@ def json_response(
 ) -> Response:
     """Build a small JSON response."""
     return small_response(request, msgspec.json.encode(value), JSON, status, headers)
+
+
+def no_content_response(warning: str | None) -> Response:
+    """Return 204, with any warning percent-encoded in ``X-CallFS-Warning``."""
+    if warning is None:
+        return Response(status=204)
+    return Response(status=204, headers={"X-CallFS-Warning": quote(warning, safe=" /,;'()@")})

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from callfs.cli.administrator import connected, server_options
-from callfs.cli.files.common import json_option, print_json
+from callfs.cli.files.common import json_option, print_json, print_warning
 from callfs.cli.files.failures import STATUS_HELP
 from callfs.cli.options import config_option
 from callfs.cli.output import table
@@ -30,7 +30,7 @@ def group() -> None:
 def add(name: str, users: tuple[str, ...], server: str) -> None:
     """Create the group NAME if it does not exist, and add each USER to it."""
     with connected("group add", server) as client:
-        client.add_to_group(name, users)
+        print_warning(client.add_to_group(name, users))
 
 
 @group.command(epilog=STATUS_HELP)
@@ -43,7 +43,7 @@ def remove(name: str, users: tuple[str, ...], server: str) -> None:
         if users:
             client.remove_from_group(name, users)
         else:
-            client.remove_group(name)
+            print_warning(client.remove_group(name))
 
 
 @group.command("list", epilog=STATUS_HELP)

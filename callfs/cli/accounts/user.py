@@ -12,7 +12,7 @@ from callfs.cli.accounts.sign_in import invite, second_factor, sessions
 from callfs.cli.accounts.target import Target, connected
 from callfs.cli.accounts.user_file import UserChangeError, UserFile
 from callfs.cli.administrator import server_options
-from callfs.cli.files.common import json_option, print_json, printable
+from callfs.cli.files.common import json_option, print_json, print_warning, printable
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, format_error, hint, report_failures
 from callfs.cli.files.prompts import read_secret
 from callfs.cli.files.quotas import parse_quota, quota_options, quota_text
@@ -131,8 +131,7 @@ def add(
         record_item("users", **asdict(new))
         if not is_recording():
             click.echo(new.key if len(names) == 1 else f"{new.user} {new.key}")
-        if new.warning is not None:
-            click.echo(printable(f"Warning: {new.warning}"), err=True)
+        print_warning(new.warning)
 
     def label(each: str) -> str:
         return each if len(names) > 1 else ""
@@ -147,9 +146,9 @@ def add(
         if local is not None and is_plain and not (local.config.auth.stored_users and target.is_running()):
             for each in dict.fromkeys(names):
                 with failures.continuing(label(each)):
-                    report(
-                        NewUser(user=each, key=_add_to_file(target, local, each, admin), home=None, warning=None)
-                    )
+                    warning = _reuse_warning(target, each)
+                    key = _add_to_file(target, local, each, admin)
+                    report(NewUser(user=each, key=key, home=None, warning=warning))
             return
         if restricted is None and not admin and local is not None and local.config.auth.restrict_new_users:
             restricted = True  # the daemon may not have reloaded the setting yet
@@ -162,7 +161,7 @@ def add(
                     for group in groups:
                         advice = f"{each} was added; run 'callfs group add {group} {each}'"
                         with failures.continuing(label(each)), hint(CallFSError, advice):
-                            client.add_to_group(group, [each])
+                            print_warning(client.add_to_group(group, [each]))
                     if secret is not None:
                         with hint(CallFSError, f"{each} was added; run 'callfs user passwd {each}'"):
                             client.set_password(each, secret)
@@ -185,6 +184,19 @@ def _read_password(name: str) -> str:
             f"the password for {name} must be {MIN_LENGTH} to {MAX_LENGTH} characters long; no user was added"
         )
     return password
+
+
+def _reuse_warning(target: Target, name: str) -> str | None:
+    """Return a warning if a running daemon knows a name that is about to be added to the configuration."""
+    if target.is_running():
+        with suppress(CallFSError), target.probe() as client:
+            client.shared(user=name)  # this fails for a name that was never used
+            return f"the user name {name} was used before, and inherits {_holdings(name)}"
+    return None
+
+
+def _holdings(name: str) -> str:
+    return f"any files and grants of {name}; 'callfs access --user {name}' lists the grants"
 
 
 def _add_to_file(target: Target, local: LoadedConfig, name: str, is_admin: bool) -> str:
@@ -278,11 +290,12 @@ def _remove_password(target: Target, name: str) -> bool:
 @click.argument("name")
 @server_options
 def remove(name: str, server: str) -> None:
-    """Remove the user NAME. The user's files are kept and remain owned by NAME."""
+    """Remove the user NAME. The user's files and grants stay, and a new user of that name inherits them."""
     with report_failures("user remove"):
         target = Target(server)
         if (file := _file_of(target, name)) is not None:
             file.remove(name)
+            print_warning(f"a new user named {name} would inherit {_holdings(name)}")
             if not target.is_running():
                 click.echo(
                     f"Warning: start the daemon before you add the name {name} again. Otherwise the new user gets "
@@ -291,7 +304,7 @@ def remove(name: str, server: str) -> None:
                 )
             return
         with target.client() as client:
-            client.remove_user(name)
+            print_warning(client.remove_user(name))
 
 
 @user.command("set", epilog=STATUS_HELP)

@@ -79,3 +79,9 @@ def local_time(when: datetime) -> str:
 def printable(text: str) -> str:
     """Replace unprintable characters, so that a name cannot send control sequences to the terminal."""
     return "".join(character if character.isprintable() else "?" for character in text)
+
+
+def print_warning(warning: str | None) -> None:
+    """Print a server's warning, if there is one."""
+    if warning is not None:
+        click.echo(printable(f"Warning: {warning}"), err=True)

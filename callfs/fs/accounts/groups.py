@@ -7,8 +7,10 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from callfs.errors import BadRequest, Conflict, NotFound
+from callfs.fs.accounts.namesakes import inheritance_warning, removal_warning
 from callfs.fs.accounts.writer import Change, Write, commit, read_account, require_support
 from callfs.fs.context import FileContext
+from callfs.grants import GROUP
 from callfs.metadata.accounts import GROUPS, MAX_GROUPS, USERS, Group, User, check_name, is_name, is_oidc_group
 from callfs.metadata.records import Stored
 
@@ -44,18 +46,20 @@ class Groups:
                     groups.setdefault(group, []).append(stored.name)
         return dict(sorted(groups.items()))
 
-    async def add(self, name: str, users: Sequence[str]) -> None:
+    async def add(self, name: str, users: Sequence[str]) -> str | None:
         """
         Add users to a group, creating it if needed. If one of them is unknown, nothing changes.
 
+        :return: a warning if a new group inherits grants.
         :raises NotFound: a user does not exist.
         """
         context = self._context
         _check_change(name, users)
         check_name("group", name)
 
-        async def plan() -> Change[None]:
+        async def plan() -> Change[str | None]:
             stored = await GROUPS.read(context.metadata, name)
+            warning = await inheritance_warning(context, GROUP + name) if stored is None else None
             writes: list[Write] = [
                 GROUPS.create(name, Group(context.now()))
                 if stored is None
@@ -64,9 +68,9 @@ class Groups:
             for user in dict.fromkeys(users):
                 account = await read_account(context, user)
                 writes += account.replace(with_groups(user, account.user, (*account.user.groups, name)))
-            return Change(None, writes, invalidates=bool(users))
+            return Change(warning, writes, invalidates=bool(users))
 
-        await commit(context, plan)
+        return await commit(context, plan)
 
     async def remove_members(self, name: str, users: Sequence[str]) -> None:
         """
@@ -86,10 +90,11 @@ class Groups:
 
         await commit(self._context, plan)
 
-    async def remove(self, name: str) -> None:
+    async def remove(self, name: str) -> str | None:
         """
         Remove a group and its memberships. Grants to the group stay.
 
+        :return: a warning if there are any.
         :raises NotFound: the group does not exist.
         """
         _check_change(name, ())
@@ -105,6 +110,7 @@ class Groups:
 
         while not await commit(self._context, plan):
             pass
+        return await removal_warning(self._context, GROUP + name)
 
     async def _find(self, name: str) -> Stored[Group]:
         stored = await GROUPS.read(self._context.metadata, name) if is_name(name) else None

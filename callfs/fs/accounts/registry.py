@@ -13,6 +13,7 @@ from callfs.fs.accounts.groups import Groups
 from callfs.fs.accounts.homes import HOMES, create_home
 from callfs.fs.accounts.invitations import Invitations
 from callfs.fs.accounts.keys import Keys, first_key
+from callfs.fs.accounts.namesakes import inheritance_warning, removal_warning
 from callfs.fs.accounts.second_factors import SecondFactors
 from callfs.fs.accounts.sessions import Sessions
 from callfs.fs.accounts.writer import (
@@ -48,6 +49,7 @@ class NewUser:
 
     :param token: the user's first key, if one was requested.
     :param home: the path of the home directory, or ``None`` if ``warning`` says why there is none.
+    :param warning: also says what the user inherits from an earlier one of the same name.
     """
 
     user: User
@@ -147,8 +149,11 @@ class Accounts:
             writes = (*account.replace(user), *(KEYS.create(each, new.key) for each in user.keys))
             return Change((user, new.token if with_key else None), writes, invalidates=old is not None)
 
+        require_support(context)
+        inherited = await inheritance_warning(context, USER + name)
         user, token = await commit(context, plan)
-        return NewUser(user, token, *await create_home(context, name))
+        home, problem = await create_home(context, name)
+        return NewUser(user, token, home, "; ".join(filter(None, (problem, inherited))) or None)
 
     async def change(self, name: str, change: Callable[[User], User]) -> User:
         """
@@ -174,12 +179,13 @@ class Accounts:
 
         return await commit(self._context, plan)
 
-    async def remove(self, name: str) -> None:
+    async def remove(self, name: str) -> str | None:
         """
         Remove a stored user with their keys, memberships, links, locks and uploads. Files and grants stay.
 
         If this fails midway, the user is left disabled.
 
+        :return: a warning about what stays with the name, if anything does.
         :raises callfs.errors.NotFound: the user does not exist.
         :raises Conflict: the user is in the configuration.
         """
@@ -194,6 +200,7 @@ class Accounts:
             raise Conflict(f"{name} is defined in the configuration; run 'callfs user remove' on each node")
 
         user_id = await commit(self._context, disable)
+        warning = await removal_warning(self._context, USER + name)
         # The links and locks under this name are those of the user in the configuration, if there is one.
         if self._context.users.configured(name) is None:
             await self._revoke_links(name)
@@ -201,6 +208,7 @@ class Accounts:
             await UnfinishedMultipart(self._context).remove_of_user(name)
         await self._delete(name, lambda user: user.id == user_id)
         self._on_removed()
+        return warning
 
     @returns_deferred
     async def forget_configured(self, names: Iterable[str] | None = None) -> None:

@@ -10,7 +10,8 @@ from msgspec import Struct
 from callfs.fs.accounts.groups import MAX_MEMBERS_PER_CHANGE
 from callfs.fs.filesystem import Filesystem
 from callfs.web.bodies import JsonBody, reject_body
-from callfs.web.messages import Request
+from callfs.web.messages import Request, Response
+from callfs.web.responses import no_content_response
 from callfs.web.rest.accounts import CHANGE_ERRORS, SETTLED
 from callfs.web.routing import Access, Operation, record_subject, route
 from callfs.web.schemas import documented
@@ -61,19 +62,39 @@ class GroupResource:
         """List the groups with their members."""
         return Groups([_Group(name, members) for name, members in (await self._groups.members()).items()])
 
-    @route(router, "/v1/groups", methods=("POST",), access=Access.ADMIN, action="create groups")
-    @Operation("addToGroup", "users", "The group has these members.", errors=CHANGE_ERRORS, description=SETTLED)
-    async def add(self, request: Request, body: GroupOrder) -> None:
+    @route(router, "/v1/groups", methods=("POST",), access=Access.ADMIN, action="create groups", status=204)
+    @Operation(
+        "addToGroup",
+        "users",
+        "The group has these members. X-CallFS-Warning names the grants that a new group inherits.",
+        errors=CHANGE_ERRORS,
+        description=SETTLED,
+    )
+    async def add(self, request: Request, body: GroupOrder) -> Response:
         """Create a group if needed and add members to it."""
         record_subject(request, "group", body.group)
-        await self._groups.add(body.group, body.members)
+        return no_content_response(await self._groups.add(body.group, body.members))
 
-    @route(router, "/v1/groups/{name}", methods=("DELETE",), access=Access.ADMIN, action=_MANAGE, subject="group")
-    @Operation("removeGroup", "users", "The group was removed.", errors=CHANGE_ERRORS, description=SETTLED)
-    async def remove(self, request: Request) -> None:
+    @route(
+        router,
+        "/v1/groups/{name}",
+        methods=("DELETE",),
+        access=Access.ADMIN,
+        action=_MANAGE,
+        subject="group",
+        status=204,
+    )
+    @Operation(
+        "removeGroup",
+        "users",
+        "The group was removed. X-CallFS-Warning names the grants that stay.",
+        errors=CHANGE_ERRORS,
+        description=SETTLED,
+    )
+    async def remove(self, request: Request) -> Response:
         """Remove a group."""
         await reject_body(request)
-        await self._groups.remove(request.captured["name"])
+        return no_content_response(await self._groups.remove(request.captured["name"]))
 
     @route(
         router,

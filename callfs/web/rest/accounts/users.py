@@ -13,7 +13,8 @@ from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import User as UserRecord
 from callfs.metadata.quotas import NO_QUOTA, changed_quota
 from callfs.web.bodies import JsonBody, reject_body
-from callfs.web.messages import Request
+from callfs.web.messages import Request, Response
+from callfs.web.responses import no_content_response
 from callfs.web.rest.accounts import CHANGE_ERRORS, SETTLED
 from callfs.web.rest.accounts.keys import NewKey, describe_new_key
 from callfs.web.rest.usage import Quota, QuotaChange
@@ -138,7 +139,7 @@ class NewUser(Account):
     The user and their first key.
 
     :param key: the API key. It is shown only once. It is empty if create_key was false.
-    :param warning: why the user has no home.
+    :param warning: why the user has no home, and what they inherit from an earlier user of that name.
     """
 
     key: str
@@ -234,9 +235,15 @@ class UserResource:
         warning = await self._usage.user_quota_warning(name, user.quota) if body.quota else None
         return ChangedAccount(**asdict(self._describe(name, user)), warning=warning)
 
-    @route(router, _USER, methods=("DELETE",), access=Access.ADMIN, action=_MANAGE, subject="user")
-    @Operation("removeUser", "users", "The user was removed.", errors=CHANGE_ERRORS, description=SETTLED)
-    async def remove(self, request: Request) -> None:
+    @route(router, _USER, methods=("DELETE",), access=Access.ADMIN, action=_MANAGE, subject="user", status=204)
+    @Operation(
+        "removeUser",
+        "users",
+        "The user was removed. X-CallFS-Warning names the files and grants that stay.",
+        errors=CHANGE_ERRORS,
+        description=SETTLED,
+    )
+    async def remove(self, request: Request) -> Response:
         """
         Remove a user.
 
@@ -244,7 +251,7 @@ class UserResource:
         """
         await reject_body(request)
         _refuse_lockout(request, request.captured["name"])
-        await self._accounts.remove(request.captured["name"])
+        return no_content_response(await self._accounts.remove(request.captured["name"]))
 
     @route(router, f"{_USER}/rotate", methods=("POST",), access=Access.ADMIN, action=_MANAGE, subject="user")
     @Operation("rotateKey", "users", errors=CHANGE_ERRORS, description=SETTLED)
