@@ -59,6 +59,19 @@ def encode_settings(settings: DirectoryAccess) -> str | None:
     return None if settings == NO_SETTINGS else msgspec.json.encode(settings, order="sorted").decode()
 
 
+def without_grant(inode: Inode, subject: str) -> Inode:
+    """Return an inode without its own grant for a subject."""
+    settings = settings_of(inode)
+    if subject not in settings.grants:
+        return inode
+    grants = {each: level for each, level in settings.grants.items() if each != subject}
+    headers = dict(inode.headers or ())
+    del headers[ACCESS_ATTRIBUTE]
+    if (text := encode_settings(msgspec.structs.replace(settings, grants=grants))) is not None:
+        headers[ACCESS_ATTRIBUTE] = text
+    return msgspec.structs.replace(inode, headers=headers or None)
+
+
 def subjects_of(principal: Principal) -> list[str]:
     """Return the subjects whose grants apply to a principal."""
     return [ANYONE, USER + principal.user, *[GROUP + group for group in principal.groups]]

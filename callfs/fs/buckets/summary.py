@@ -11,7 +11,7 @@ from callfs.fs.buckets.lifecycle import Lifecycles, Rule
 from callfs.fs.context import FileContext
 from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.metadata.buckets.multipart import may_inspect, state_of
-from callfs.metadata.buckets.versioning import VERSIONS, Versioning, access_as_live, versioning_of
+from callfs.metadata.buckets.versioning import VERSIONS, Versioning, access_to_noncurrent, versioning_of
 from callfs.metadata.quotas import NOTHING, Totals
 from callfs.metadata.records import truncated
 from callfs.model import Inode, Level, Principal
@@ -74,7 +74,7 @@ async def bucket_usage(context: FileContext, principal: Principal, path: str, li
             continue
         if (parent := paths.parent(version.path)) not in chains:
             chains[parent] = () if principal.is_admin else await metadata.get_chain(parent)
-        access = access_as_live(principal, chains[parent], version.file)
+        access = access_to_noncurrent(principal, chains[parent], version.file)
         if access is not None and access.level >= Level.READ:
             total += Totals(1, version.file.size)
     return total, len(records) <= limit

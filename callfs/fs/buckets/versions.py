@@ -22,6 +22,7 @@ from callfs.metadata.buckets.versioning import (
     Period,
     Version,
     access_as_live,
+    access_to_noncurrent,
     version_id_of,
 )
 from callfs.metadata.buckets.versions import Deleted, DeleteObject, SetVersionAttributes, SetVersioning
@@ -85,7 +86,8 @@ class Versions:
             live = await self._context.metadata.get_chain(path)
             found = await self._look_up(live, path, version_id)
             inode = found.as_inode() if isinstance(found, Version) else found
-            if inode is None or (access := access_as_live(principal, live, inode)) is None:
+            access_to = access_as_live if found is live[-1] else access_to_noncurrent
+            if inode is None or (access := access_to(principal, live, inode)) is None:
                 continue
             if access.level < Level.READ:
                 raise access.refusal(Level.READ, path, f"this version of {path} is private to {inode.owner}")
