@@ -419,6 +419,7 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     :param closed: the target and its ancestors that were private when an administrator created the link. It is
         ``None`` for other creators, and for an older link until a background job has recorded it.
     :param salt: the value from which the secret derives the token. Links from before format 4 have none.
+    :param omits_private: whether a directory link also omits its creator's private entries. It needs format 5.
     """
 
     kind: LinkKind = LinkKind.FILE
@@ -434,6 +435,7 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     key_id: str | None = None
     closed: Closed | None = None
     salt: bytes | None = None
+    omits_private: bool = False
 
     @property
     def needs_format_3(self) -> bool:

@@ -98,7 +98,7 @@ from callfs.client.errors import (
     UriTooLong,
 )
 from callfs.client.grants import Access, AccessLink, Grant, Owner, PrivateEntry, SharedDirectory
-from callfs.client.history import HistoryItem, Loss, Purged, Restored, Retention, Rollback, RollbackStep
+from callfs.client.history import HistoryItem, Loss, Purged, Restored, Retention, Rollback, RollbackStep, WayIn
 from callfs.client.policies import Policy, PolicyPreview
 from callfs.client.servers import connect
 from callfs.client.sign_in import Invitation, Login, Session
@@ -192,6 +192,7 @@ __all__ = [
     "UsageByUser",
     "User",
     "Watch",
+    "WayIn",
     "Webhook",
     "WebhookTest",
     "connect",

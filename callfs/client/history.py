@@ -19,6 +19,7 @@ from callfs.client.errors import NotADirectory
 from callfs.client.values import Entry, from_listing
 
 HISTORY = "/v1/history"
+_TRASH_ACCESS = "/v1/trash-access"
 _ROLLBACK = "/v1/rollback"
 
 
@@ -78,15 +79,37 @@ class Loss:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class WayIn:
+    """
+    A way in to a deleted or recovered entry.
+
+    :ivar kind: ``grant``, ``link``, ``policy`` or ``acl``. ``private`` stands for all those within a private entry
+        that you cannot read.
+    :ivar description: a phrase for people.
+    :ivar subject: the grantee, or the creator of a link.
+    """
+
+    kind: str
+    path: str
+    description: str
+    subject: str | None
+    level: str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Restored:
     """
     The result of a restore.
 
     :ivar is_partial: whether a part of the tree had been purged and is missing.
+    :ivar reopened: the ways in that work again.
+    :ivar lost: the ways in that led to the entry and no longer do.
     """
 
     entry: Entry
     is_partial: bool
+    reopened: tuple[WayIn, ...] = ()
+    lost: tuple[WayIn, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,11 +119,13 @@ class Purged:
 
     :ivar protected: the items that were left because of firm retention.
     :ivar denied: the items that were left because you lack the level ``manage``.
+    :ivar withdrawn: how many of the items that were left are now private to you.
     """
 
     purged: int
     protected: int
     denied: int
+    withdrawn: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -127,12 +152,16 @@ class Rollback:
     The result of a rollback.
 
     :ivar newer: the number of files that were created after the time and left in place.
-    :ivar warnings: the reasons why the history may lack changes.
+    :ivar warnings: the reasons why the history may lack changes, and a sentence for each lost way in.
+    :ivar reopened: the ways in that work again.
+    :ivar lost: the ways in that led to the recovered entries and no longer do.
     """
 
     steps: tuple[RollbackStep, ...]
     newer: int
     warnings: tuple[str, ...]
+    reopened: tuple[WayIn, ...] = ()
+    lost: tuple[WayIn, ...] = ()
 
     @property
     def is_complete(self) -> bool:
@@ -200,18 +229,25 @@ class HistoryMethods(BaseClient, ABC):
         body = body_of(json.dumps({name: value for name, value in fields.items() if value is not None}).encode())
         headers = {"Content-Type": "application/json"}
         response = self._json(Request(method="POST", target=_target(HISTORY, path), headers=headers, body=body))
-        return Restored(entry=from_listing(response), is_partial=response["partial"])
+        return Restored(
+            entry=from_listing(response),
+            is_partial=response["partial"],
+            reopened=_parse_ways(response, "reopened"),
+            lost=_parse_ways(response, "lost"),
+        )
 
     def purge(self, path: ServerPath, version: str | None = None, *, recursive: bool = False) -> Purged:
         """
         Permanently delete the items that were at a path. This requires the level ``manage``.
+
+        Without it, a deleted entry at the path itself becomes private if you wrote all of it and of its versions.
 
         :param version: the only item to delete.
         :param recursive: whether to also delete the items that were below the path.
         """
         counts = Counter[str]()
         for page in self._batches("DELETE", _target(HISTORY, path), _query(version=version, recursive=recursive)):
-            counts.update({name: page[name] for name in ("purged", "protected", "denied")})
+            counts.update({name: page.get(name, 0) for name in ("purged", "protected", "denied", "withdrawn")})
         return Purged(**counts)
 
     def rollback(
@@ -234,6 +270,7 @@ class HistoryMethods(BaseClient, ABC):
         :param on_step: called with each step as soon as the server has reported it.
         """
         steps, newer, warnings = list[RollbackStep](), 0, dict[str, None]()
+        reopened, lost = dict[WayIn, None](), dict[WayIn, None]()
         query = _query(to=time_text(to, "to"), dry_run=dry_run, renames=renames)
         for page in self._batches("POST", _target(_ROLLBACK, path), query, repeatable=dry_run):
             for step in map(_parse_step, page["steps"]):
@@ -242,7 +279,26 @@ class HistoryMethods(BaseClient, ABC):
                     on_step(step)
             newer += page["newer"]
             warnings |= dict.fromkeys(page["warnings"])
-        return Rollback(steps=tuple(steps), newer=newer, warnings=tuple(warnings))
+            reopened |= dict.fromkeys(_parse_ways(page, "reopened"))
+            lost |= dict.fromkeys(_parse_ways(page, "lost"))
+        return Rollback(
+            steps=tuple(steps), newer=newer, warnings=tuple(warnings), reopened=tuple(reopened), lost=tuple(lost)
+        )
+
+    def trash_access(self, path: ServerPath = "/", *, user: str | None = None) -> tuple[WayIn, ...]:
+        """
+        Return the grants and links of the deleted entries at and below a path that you can read.
+
+        :param user: list only this user's grants and links. Only administrators can name another user.
+        :raises NotFound: the server is version 0.4.0 or older.
+        """
+        target = f"{_target(_TRASH_ACCESS, path)}?{urlencode(_query(user=user))}"
+        return _parse_ways(self._json(Request(method="GET", target=target, repeatable=True)), "items")
+
+    def revoke_in_trash(self, path: ServerPath, subject: str) -> None:
+        """Revoke the grant of a subject, such as ``user:bob``, on the deleted directories at a path."""
+        target = f"{_target(_TRASH_ACCESS, path)}?{urlencode(_query(subject=subject), quote_via=quote)}"
+        self._execute(Request(method="DELETE", target=target))
 
     def _batches(self, method: str, target: str, query: dict[str, str], repeatable: bool = False) -> Iterator[Any]:
         """Yield the responses of an operation that continues with a cursor."""
@@ -286,6 +342,19 @@ def _parse_item(item: Mapping[str, Any]) -> HistoryItem:
         expires_at=datetime.fromisoformat(item["expires_at"]),
         is_firm=item["firm"],
         is_partial=item["partial"],
+    )
+
+
+def _parse_ways(response: Mapping[str, Any], name: str) -> tuple[WayIn, ...]:
+    return tuple(
+        WayIn(
+            kind=way["kind"],
+            path=way["path"],
+            description=way["description"],
+            subject=way.get("subject"),
+            level=way.get("level"),
+        )
+        for way in response.get(name, ())
     )
 
 

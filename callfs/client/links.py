@@ -26,6 +26,7 @@ class LinkMethods(BaseClient):
         max_uses: int | None = None,
         password: str | None = None,
         upload: bool = False,
+        include_private: bool | None = None,
     ) -> Link:
         """
         Create a share link, which works without an API key.
@@ -37,8 +38,12 @@ class LinkMethods(BaseClient):
         :param password: a password that is required before the link reveals or serves anything.
         :param upload: whether to create an upload link. It lets others upload any number of files to the directory
             without seeing its contents.
+        :param include_private: whether a download link to a directory shows your private entries in it. By default,
+            it does unless sharing is explicit there. Servers up to 0.4.0 refuse this option.
         """
         payload = {"path": path_text(path), "expiry_seconds": seconds, "max_uses": max_uses, "password": password}
+        if include_private is not None:
+            payload |= {"kind": "download", "include_private": include_private}
         if upload:
             payload["kind"] = "upload"
         payload = {name: value for name, value in payload.items() if value is not None}

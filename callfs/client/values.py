@@ -111,6 +111,9 @@ class OwnLink:
     :ivar max_uses: the number of allowed transfers, or 0 if they are unlimited.
     :ivar uses: the number of completed transfers. Unlimited transfers are not counted.
     :ivar created_by: the user who created the link, or ``None`` if the server is too old to report it.
+    :ivar include_private: whether a download link to a directory shows its creator's private entries. It is
+        ``None`` for other links, and if the server is too old.
+    :ivar deleted_path: the path of a target that is in the trash. The link works again after a restore.
     """
 
     id: str
@@ -121,6 +124,8 @@ class OwnLink:
     has_password: bool
     expires_at: datetime
     created_by: str | None = None
+    include_private: bool | None = None
+    deleted_path: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -177,6 +182,8 @@ def parse_own_link(item: Mapping[str, Any]) -> OwnLink:
         has_password=item["has_password"],
         expires_at=datetime.fromisoformat(item["expires_at"]),
         created_by=item.get("created_by"),
+        include_private=item.get("include_private"),
+        deleted_path=item.get("deleted_path"),
     )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from callfs import paths
 from callfs.fs.types import Page
+from callfs.metadata.decisions.namespace.members import shares_as_owner
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Level, Principal
 from callfs.permissions import Access
@@ -21,6 +22,7 @@ def permitted_actions(access: Access, has_foreign_entries: bool) -> list[str]:
         "write": access.level >= Level.WRITE,
         "delete": inode.path != paths.ROOT and access.may_delete() and may_delete_contents,
         "manage": inode.is_directory and access.may_manage(has_foreign_entries),
+        "share": shares_as_owner(access),
     }
     return [name for name, is_permitted in permitted.items() if is_permitted]
 

@@ -14,6 +14,7 @@ from callfs.fs.copies.background import BackgroundCopies
 from callfs.fs.grants import Grants
 from callfs.fs.handles.table import Handles
 from callfs.fs.history.service import History
+from callfs.fs.history.ways_in import TrashAccess
 from callfs.fs.imports.service import Imports
 from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
@@ -50,6 +51,7 @@ class Filesystem:
     :ivar grants: the access settings of directories.
     :ivar publishing: the policies and ACLs that make buckets and objects public.
     :ivar history: the deleted and overwritten content that is retained.
+    :ivar trash_access: the grants and links of deleted entries.
     :ivar usage: the usage of directories and users.
     :ivar policies: the storage policies, history policies and quotas of directories.
     :ivar changes: the change feed.
@@ -81,7 +83,8 @@ class Filesystem:
         self.grants = Grants(context)
         self.publishing = Publishing(context)
         self.buckets = Buckets(context)
-        self.history = History(context, lambda: tokens.derived_key(b"history cursors"))
+        self.history = History(context, self.links, lambda: tokens.derived_key(b"history cursors"))
+        self.trash_access = TrashAccess(context, self.links)
         self.usage = UsageReports(context, self.history)
         self.policies = Policies(context)
         self.changes = ChangeFeed(context.metadata, context.clock)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Literal
 
@@ -12,8 +12,11 @@ from callfs.errors import BadRequest, PermissionDenied
 from callfs.fs.access import access_to, checked, entry_points, require_level
 from callfs.fs.context import FileContext
 from callfs.grants import ANYONE, GROUP, USER, check_subject, settings_of, subjects_of
+from callfs.metadata.accounts import REMOVED_USERS, is_name
 from callfs.metadata.buckets.publishing import SetObjectAcl, first_private, has_public_acl
-from callfs.metadata.decisions.namespace.grants import SetAccess
+from callfs.metadata.decisions.namespace.grants import SHARED, SetAccess
+from callfs.metadata.decisions.namespace.members import is_member, shares_as_owner
+from callfs.metadata.records import SEPARATOR
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access
 from callfs.publishing import (
@@ -78,6 +81,7 @@ class Explanation:
     :param others_level: the level of unrestricted users who own nothing on the path and have no grant.
     :param closed: the closed inodes along the path, root first.
     :param chain: all inodes along the path.
+    :param may_share: whether the caller may grant members up to ``write``, without managing the path.
     """
 
     inode: Inode
@@ -90,6 +94,7 @@ class Explanation:
     closed: Sequence[Inode]
     owners: Sequence[Owner]
     chain: Sequence[Inode]
+    may_share: bool
 
 
 async def change_grants(
@@ -116,6 +121,19 @@ async def change_grants(
             and bool(grants.get(ANYONE)),
         )
     )
+
+
+async def reported_principal(context: FileContext, caller: Principal, user: str | None) -> Principal:
+    """Return the principal that a report is about. A removed user stands for a restricted one of the same name."""
+    if user is None or user == caller.user:
+        return caller
+    if (found := await context.users.resolve(user)) is not None:
+        return found
+    if is_name(user) and not await context.users.has_user(user):
+        has_grants = await SHARED.read_page(context.metadata, USER + user + SEPARATOR, limit=1)
+        if has_grants or await REMOVED_USERS.read(context.metadata, user) is not None:
+            return Principal(user, is_restricted=True)
+    raise BadRequest(f"there is no user {user[:80]!r}, or the user is disabled")
 
 
 class Grants:
@@ -158,10 +176,20 @@ class Grants:
         :raises PermissionDenied: the principal cannot change the grants of the path.
         """
         await require_level(self._context, principal, path, Level.MANAGE)
-        subjects = set(subjects_of(principal))
+        own = set(subjects_of(principal)) - {ANYONE}
+        subjects = set(own)
         for access in await self.shared_with(principal):
-            subjects |= {USER + access.inode.owner, *settings_of(access.inode).grants}
-        return subjects
+            grants = settings_of(access.inode).grants
+            if not own.isdisjoint(grants) or ANYONE not in grants:  # otherwise it is merely published
+                subjects |= {USER + access.inode.owner, *grants}
+        return subjects - {ANYONE}
+
+    async def member_filter(self, principal: Principal, path: str) -> Callable[[str, Sequence[str]], bool] | None:
+        """Return a test for a subject and its groups, if the principal may share a path only with members."""
+        access = await access_to(self._context.metadata, principal, path)
+        if access.inode.path == path and shares_as_owner(access):
+            return partial(is_member, ancestors=access.chain[:-1])
+        return None
 
     async def _check_exists(self, subject: str) -> None:
         users, name = self._context.users, subject.partition(":")[2]
@@ -182,12 +210,10 @@ class Grants:
         """
         access = await access_to(self._context.metadata, principal, path)
         checked(access, path, Level.READ if user in (None, principal.user) else Level.MANAGE)
-        return await self._explain(principal, await self._principal_of(principal, user), access.whole_chain)
-
-    async def _principal_of(self, caller: Principal, user: str | None) -> Principal:
-        found = caller if user is None or user == caller.user else await self._context.users.resolve(user)
-        if found is None:
-            raise BadRequest(f"there is no user {str(user)[:80]!r}, or the user is disabled")
+        reported = await reported_principal(self._context, principal, user)
+        found = await self._explain(principal, reported, access.whole_chain)
+        if reported is not principal and await self._context.users.resolve(reported.user) is None:
+            return replace(found, reasons=["removed, so this applies to a new user of that name", *found.reasons])
         return found
 
     async def _explain(self, caller: Principal, principal: Principal, chain: Sequence[Inode]) -> Explanation:
@@ -201,7 +227,7 @@ class Grants:
                 subject,
                 level,
                 directory.path,
-                _blocker(subject, directory, closed),
+                blocker_of(subject, directory, closed),
                 is_suspended=is_restricted and subject == ANYONE,
             )
             for directory in chain
@@ -216,7 +242,7 @@ class Grants:
             or each.subject in own
             or Access.along(caller, chain[: paths.depth(each.directory) + 1]).level_at(each.directory)
         ]
-        access, published = Access.along(principal, chain), list(_published(chain))
+        access, published = Access.along(principal, chain), list(published_along(chain))
         reasons = list(_reasons(access, grants, closed))
         reasons += [
             f"anyone can {each.description}" for each in published if not (each.blocked_by or each.is_suspended)
@@ -236,6 +262,7 @@ class Grants:
                 if user is not None
             ],
             chain=chain,
+            may_share=shares_as_owner(Access.along(caller, chain)),
         )
 
     async def public_below(self, directory: str) -> list[str]:
@@ -251,12 +278,14 @@ class Grants:
         """
         if user not in (None, caller.user) and not caller.is_admin:
             raise PermissionDenied("only administrators may list what is shared with another user")
-        found = entry_points(self._context.metadata, await self._principal_of(caller, user), paths.ROOT)
+        found = entry_points(
+            self._context.metadata, await reported_principal(self._context, caller, user), paths.ROOT
+        )
         by_path = {access.inode.path: access async for access in found}
         return [by_path[path] for path in sorted(by_path)]
 
 
-def _published(chain: Sequence[Inode]) -> Iterator[Grant]:
+def published_along(chain: Sequence[Inode]) -> Iterator[Grant]:
     """Yield the parts of the bucket's publication that can apply to the end of a chain, or to an entry below it."""
     if len(chain) < 2:
         return
@@ -297,7 +326,8 @@ def _by_ownership(principal: Principal, chain: Sequence[Inode]) -> Level:
     return access.by_ownership if len(access.chain) == len(chain) else Level.NONE
 
 
-def _blocker(subject: str, directory: Inode, closed: Sequence[Inode]) -> Inode | None:
+def blocker_of(subject: str, directory: Inode, closed: Sequence[Inode]) -> Inode | None:
+    """Return the first closed entry below a directory that stops its grant for a subject."""
     below = (each for each in closed if len(each.path) > len(directory.path))
     return next((each for each in below if USER + each.owner != subject), None)
 
@@ -312,12 +342,12 @@ def _reasons(access: Access, grants: Sequence[Grant], closed: Sequence[Inode]) -
         yield "restricted, so only grants count"
     elif by_ownership:
         yield "owner" if inode.owner == principal.user else f"other users have {by_ownership.label}"
-    elif (first := _blocker(USER + principal.user, access.whole_chain[0], closed)) is not None:
+    elif (first := blocker_of(USER + principal.user, access.whole_chain[0], closed)) is not None:
         yield f"{first.path} is private to {first.owner}"
     subjects, by_path = subjects_of(principal), {each.path: each for each in access.whole_chain}
     for grant in grants:
         if grant.subject in subjects:
-            blocker = _blocker(USER + principal.user, by_path[grant.directory], closed)
+            blocker = blocker_of(USER + principal.user, by_path[grant.directory], closed)
             text = f"{grant.subject} has {grant.level.label} on {grant.directory}"
             yield text if blocker is None else f"{text}, but {blocker.path} is private to {blocker.owner}"
     if principal.level < Level.MANAGE:

@@ -651,6 +651,8 @@ class IssueLink(Command[Link], frozen=True, kw_only=True, tag="issue_link"):
     def required_feature(self) -> Feature:
         if isinstance(self.more, msgspec.UnsetType):
             return Feature.FORMAT_1
+        if self.more.omits_private:
+            return Feature.FORMAT_5
         if self.more.needs_format_4:
             return Feature.FORMAT_4
         return Feature.FORMAT_3 if self.more.needs_format_3 else Feature.FORMAT_2

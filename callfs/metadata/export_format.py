@@ -137,6 +137,8 @@ def feature_of(record: Record) -> Feature:
             return Feature.FORMAT_4
         case TableRecord():
             return Feature.FORMAT_3
+        case LinkRecord() if record.link.terms.omits_private:
+            return Feature.FORMAT_5
         case LinkRecord() if record.link.terms.needs_format_4:
             return Feature.FORMAT_4
         case LinkRecord() if record.link.more is not msgspec.UNSET:

@@ -255,6 +255,7 @@ HISTORY = "/v1/history{path}"
 LIST_HISTORY = {
     "history": http("GET", HISTORY + "?recursive=true"),
     "newest history": http("GET", HISTORY + "?recursive=true&order=newest"),
+    "trash access": http("GET", "/v1/trash-access{path}"),
     "history HEAD": http("HEAD", HISTORY),
     "purge": http("DELETE", HISTORY + "?recursive=true"),
 }
@@ -262,6 +263,7 @@ LIST_HISTORY = {
 PROBES = {
     "version": http("GET", HISTORY + "?version=" + 24 * "0"),
     "restore": http("POST", HISTORY, b""),
+    "revoke in the trash": http("DELETE", "/v1/trash-access{path}?subject=user:carol"),
     "rollback": http("POST", "/v1/rollback{path}?to=2001-01-01", b""),
     "manifest": http("GET", FILES + "?manifest=true"),
     "shard": http("GET", "/v1/shards{path}/0"),

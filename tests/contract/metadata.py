@@ -26,6 +26,7 @@ from tests.contract.metadata_history import HistoryContract
 from tests.contract.metadata_keys import KeyListingContract
 from tests.contract.metadata_locks import WriteLockContract
 from tests.contract.metadata_machine import MachineContract
+from tests.contract.metadata_members import MemberContract
 from tests.contract.metadata_modes import ModeContract
 from tests.contract.metadata_moving import MovingContract
 from tests.contract.metadata_multipart import MultipartContract
@@ -79,6 +80,7 @@ class MetadataContract(
     StorageContract,
     UsageContract,
     GrantContract,
+    MemberContract,
     HistoryContract,
     KeyListingContract,
     MultipartContract,

@@ -2,18 +2,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
+from pathlib import PurePosixPath
+from posixpath import normpath
 from urllib.parse import quote
 
 import click
 
 from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
-from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
+from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.undo import quoted
 from callfs.cli.output import table
-from callfs.client import Access, BadRequest, Client, FileNotFound, Grant, PermissionDenied, SharedDirectory
+from callfs.client import (
+    Access,
+    ApiError,
+    BadRequest,
+    Client,
+    FileNotFound,
+    Grant,
+    NotFound,
+    PermissionDenied,
+    SharedDirectory,
+    WayIn,
+)
 
 LEVELS = ("read", "append", "write", "manage")
 _ANYONE = "anyone"
@@ -29,6 +43,9 @@ def grant(path: str, subject: str, level: str) -> None:
 
     SUBJECT is user:NAME (or just NAME), group:NAME or anyone. Administrators can grant read to anyone, which
     publishes the directory under /public/. A new level replaces the subject's previous one.
+
+    Under explicit sharing, the owner of a private directory needs only write to grant the members of its parent up
+    to write.
 
     \b
     LEVEL is one of these. Each includes the ones before it.
@@ -57,6 +74,7 @@ def revoke(path: str, subject: str) -> None:
     Remove a grant from a directory. SUBJECT is user:NAME (or just NAME), group:NAME or anyone.
 
     Revoking anyone on a bucket also ends its bucket policy and every ACL in it. On a file, it ends the file's ACL.
+    Deleted directories at PATH lose the grant too.
 
     It is an error if the directory has no such grant, or if a grant on a parent still gives the subject access. Any
     other access that remains is a warning.
@@ -64,7 +82,14 @@ def revoke(path: str, subject: str) -> None:
     with report_failures("revoke") as failures:
         remote, subject = parse(path), _subject(subject)
         client = Servers().client(remote)
-        before = client.access(remote.path, links=subject == _ANYONE)
+        was_in_trash = _revoke_in_trash(client, remote, subject, failures)
+        try:
+            before = client.access(remote.path, links=subject == _ANYONE)
+        except FileNotFound:
+            if not was_in_trash:
+                raise
+            _note_inherited(client, remote.path, subject, failures)
+            return
         has_grant = any((each.subject, each.directory) == (subject, before.path) for each in before.grants)
         after = client.set_grants(remote.path, {subject: None}) if has_grant else before
         for each in _inherited(after, subject):
@@ -83,8 +108,42 @@ def revoke(path: str, subject: str) -> None:
             failures.note(f"warning: {directory} stays public, because it has its own grant to anyone")
         if remaining := _remaining_access(client, remote.server, after, subject):
             failures.note(f"warning: {remaining}")
-        if not has_grant:
+        if not has_grant and not was_in_trash:
             raise FileNotFoundError(f"{before.path} has no grant for {subject}; 'callfs access' lists its grants")
+
+
+def _trash_access(client: Client, path: str, user: str | None = None) -> Sequence[WayIn]:
+    try:
+        return client.trash_access(path, user=user)
+    except NotFound:  # the server is too old
+        return ()
+
+
+def _revoke_in_trash(client: Client, remote: RemotePath, subject: str, failures: Failures) -> bool:
+    """Revoke a grant of the deleted directories at a path, and warn about others. Return whether there was one."""
+    path = normpath(remote.path)
+    ways = [way for way in _trash_access(client, path) if way.subject == subject and way.kind != "link"]
+    for way in ways:
+        if way.path != path:
+            command = f"callfs revoke {quoted(RemotePath(remote.server, way.path))} {subject}"
+            failures.note(f"warning: {way.description} remains in the trash; '{command}' ends it")
+    if all(way.path != path for way in ways):
+        return False
+    try:
+        client.revoke_in_trash(path, subject)
+    except ApiError as error:  # the live directory must still lose its grant
+        failures.add(error)
+    return True
+
+
+def _note_inherited(client: Client, path: str, subject: str, failures: Failures) -> None:
+    """Warn if a subject has a grant that reaches the nearest readable ancestor of a deleted directory."""
+    for ancestor in PurePosixPath(path).parents:
+        with suppress(FileNotFound, PermissionDenied):
+            for each in client.access(str(ancestor), links=False).grants:
+                if (each.subject, each.source, each.blocked_by) == (subject, "grant", None):
+                    failures.note(f"warning: {subject} still has {each.level} on {each.directory}")
+            return
 
 
 def _remaining_access(client: Client, server: str, after: Access, subject: str) -> str | None:
@@ -140,14 +199,30 @@ def _inherited(found: Access, subject: str) -> list[Grant]:
 @click.option("--user", metavar="NAME", help="Report on this user. You must manage PATH, or be an administrator.")
 @json_option
 def access(path: str | None, user: str | None, as_json: bool) -> None:
-    """Show who can do what with a file or directory, and why. Without PATH, list what is shared with you."""
+    """
+    Show who can do what with a file or directory, and why. Without PATH, list what is shared with you.
+
+    The grants and links of deleted entries follow. For a removed user, it shows what the name would inherit.
+    """
     with report_failures("access"):
         remote = parse(path or "/")
         client = Servers().client(remote)
         if path is None:
             _print_shared(client.shared(user=user), as_json)
-        elif as_json:
-            fields = asdict(client.access(remote.path, user=user))
+            _print_trash(_trash_access(client, "/", user or client.me().user), as_json)
+            return
+        in_trash = _trash_access(client, remote.path)
+        try:
+            found = client.access(remote.path, user=user)
+        except FileNotFound:
+            if not in_trash:
+                raise
+            _print_trash(in_trash, as_json)
+            return
+        if as_json:
+            fields = asdict(found)
+            if in_trash:
+                fields["trash"] = [asdict(way) for way in in_trash]
             for link in fields["links"] or ():
                 link["expires_at"] = utc_time(link["expires_at"])
             for each in fields["grants"]:
@@ -158,7 +233,17 @@ def access(path: str | None, user: str | None, as_json: bool) -> None:
                 del fields["public_below"]
             print_json(**fields)
         else:
-            _print_access(client.access(remote.path, user=user))
+            _print_access(found)
+            _print_trash(in_trash, as_json)
+
+
+def _print_trash(ways: Sequence[WayIn], as_json: bool) -> None:
+    if as_json:
+        for way in ways:
+            print_json(**asdict(way), owner=None, deleted=True)  # each line has the fields of a shared directory
+    elif ways:
+        rows = [(way.path, way.level or "", way.description) for way in ways]
+        click.echo("\n" + "\n".join(table(("IN THE TRASH", "LEVEL", "WAY IN"), rows)))
 
 
 def _print_shared(shared: list[SharedDirectory], as_json: bool) -> None:

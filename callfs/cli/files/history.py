@@ -6,10 +6,12 @@ import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import asdict
 from datetime import datetime
 from itertools import islice
 from pathlib import Path
 from posixpath import normpath
+from typing import Any
 
 import click
 
@@ -28,6 +30,8 @@ from callfs.client import (
     HistoryItem,
     Loss,
     PermissionDenied,
+    Restored,
+    Rollback,
     RollbackStep,
 )
 
@@ -108,7 +112,7 @@ def restore(path: str, version: str | None, target: str | None, overwrite: bool,
                 )
         advice = "use --to for another path" + ("" if overwrite else ", or --overwrite to replace a file")
         with hint(FileAlreadyExists, advice):
-            entry = _restore(client, remote.path, version, destination, overwrite, as_json)
+            entry = _restore(client, remote.path, version, destination, overwrite, as_json, failures)
         _note_readers(client, remote, entry, failures, is_moved=destination is not None)
         # A client may have emptied the directory before deleting it.
         if entry.is_directory and _has_trash_below(client, remote.path):
@@ -131,19 +135,35 @@ def _has_trash_below(client: Client, path: str) -> bool:
 
 
 def _restore(
-    client: Client, path: str, version: str | None, destination: str | None, overwrite: bool, as_json: bool
+    client: Client,
+    path: str,
+    version: str | None,
+    destination: str | None,
+    overwrite: bool,
+    as_json: bool,
+    failures: Failures,
 ) -> Entry:
     restored = client.restore(path, version, destination=destination, overwrite=overwrite)
     if as_json:
-        print_entry(restored.entry, partial=restored.is_partial)
+        print_entry(restored.entry, partial=restored.is_partial, **_way_fields(restored))
     else:
         click.echo(printable(f"Restored {restored.entry.path}."))
+    for way in restored.reopened:
+        failures.note(f"reopened {way.description}")
+    for way in restored.lost:
+        failures.add(CallFSError(f"{way.description} no longer works for the recovered files"))
     if restored.is_partial:
         raise CallFSError(
             f"{restored.entry.path} may be incomplete, because a part of the deleted directory had been purged; "
             "recover missing entries from a backup"
         )
     return restored.entry
+
+
+def _way_fields(result: Restored | Rollback) -> dict[str, Any]:
+    """Return the JSON fields for the ways in that were reopened or lost, unless they are empty."""
+    fields = {"reopened": result.reopened, "lost": result.lost}
+    return {name: [asdict(way) for way in ways] for name, ways in fields.items() if ways}
 
 
 def _note_readers(client: Client, remote: RemotePath, entry: Entry, failures: Failures, is_moved: bool) -> None:
@@ -175,16 +195,26 @@ def _note_readers(client: Client, remote: RemotePath, entry: Entry, failures: Fa
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 def empty(path: str, version: str | None, yes: bool, as_json: bool) -> None:
-    """Permanently delete the trash and the old versions at and below PATH. This requires the level manage."""
+    """
+    Permanently delete the trash and the old versions at and below PATH. This requires the level manage.
+
+    Without it, you can take back your own upload: if PATH itself is in the trash and you wrote all of its versions,
+    it becomes private. The exit status still says that it was not deleted.
+    """
     with _connected("trash empty", path) as (client, remote, failures):
         subject = "the trash and all old versions at and below" if version is None else f"version {version} of"
         if not yes:
             click.confirm(printable(f"Permanently delete {subject} {remote.path}?"), abort=True, err=True)
         result = client.purge(remote.path, version, recursive=version is None)
         if as_json:
-            print_json(purged=result.purged, protected=result.protected, denied=result.denied)
+            more = {"withdrawn": result.withdrawn} if result.withdrawn else {}
+            print_json(purged=result.purged, protected=result.protected, denied=result.denied, **more)
         else:
             click.echo(f"Permanently deleted {count_text(result.purged, 'item')}.")
+        if result.withdrawn:
+            failures.note(
+                f"your upload {remote.path} was withdrawn: it and its versions are private until they expire"
+            )
         if result.protected:
             left = count_text(result.protected, "item")
             failures.add(PermissionDenied(f"left {left} under firm retention, which ends only on expiry"))
@@ -212,7 +242,7 @@ def versions(
         if get_version is not None and (restore_version is not None or as_json):
             raise UsageFailure("--get cannot be combined with --restore or --json")
         if restore_version is not None:
-            _restore(client, remote.path, restore_version, None, True, as_json)
+            _restore(client, remote.path, restore_version, None, True, as_json, failures)
         elif get_version is not None:
             _download(client, remote, get_version, output)
         else:
@@ -325,7 +355,8 @@ def rollback(path: str, time: datetime, renames: bool, dry_run: bool, verbose: b
     Restore the entries at and below PATH that were deleted or overwritten after a time.
 
     Newer files stay in place, and the replaced content goes into the history. The exit status is 1 if an entry is
-    not as it was, or the history may be incomplete. The command can be repeated.
+    not as it was, a link, grant or ACL no longer leads to it, or the history may be incomplete. The command can be
+    repeated.
     """
     with _connected("rollback", path) as (client, remote, failures):
         counts = Counter[str]()
@@ -348,13 +379,15 @@ def rollback(path: str, time: datetime, renames: bool, dry_run: bool, verbose: b
                 failures.add(CallFSError(step.problem), step.path)
 
         result = client.rollback(remote.path, time, dry_run=dry_run, renames=renames, on_step=report)
+        for way in result.reopened:
+            failures.note(f"{'would reopen' if dry_run else 'reopened'} {way.description}")
         for warning in result.warnings:
             failures.add(CallFSError(warning))
         if as_json:
             restored, warnings = counts["file"] + counts["directory"], result.warnings
             totals = {"restored": restored, "problems": counts["problem"], "newer": result.newer}
             totals |= {"moved": counts["move"]} if renames else {}
-            print_json(action="summary", **totals, warnings=warnings, dry_run=dry_run)
+            print_json(action="summary", **totals, warnings=warnings, dry_run=dry_run, **_way_fields(result))
         else:
             click.echo(_summary(counts, result.newer, dry_run))
 

@@ -17,7 +17,13 @@ from callfs.cli.quantities import Duration
 from callfs.client import CallFSError, Client, LinkNotFound, OwnLink
 
 _UNLIMITED = 0
-_CREATION_OPTIONS = {"seconds": "--for", "uses": "--uses", "has_password": "--password", "upload": "--upload"}
+_CREATION_OPTIONS = {
+    "seconds": "--for",
+    "uses": "--uses",
+    "has_password": "--password",
+    "upload": "--upload",
+    "include_private": "--include-private or --omit-private",
+}
 
 
 @click.command(epilog=STATUS_HELP)
@@ -45,6 +51,11 @@ _CREATION_OPTIONS = {"seconds": "--for", "uses": "--uses", "has_password": "--pa
 @click.option(
     "--upload", is_flag=True, help="Let others upload files to the directory without seeing its contents."
 )
+@click.option(
+    "--include-private/--omit-private",
+    default=None,
+    help="Whether a directory link shows your private entries. By default, it does unless sharing is explicit.",
+)
 @click.option("--list", "listed", is_flag=True, help="List the links for PATH (default /) and everything below it.")
 @click.option("--end", is_flag=True, help="Revoke the links for PATH and everything below it.")
 @click.option(
@@ -59,6 +70,7 @@ def share(
     uses: int | None,
     has_password: bool,
     upload: bool,
+    include_private: bool | None,
     listed: bool,
     end: bool,
     all_users: bool,
@@ -86,7 +98,7 @@ def share(
                     with suppress(LinkNotFound):
                         client.unshare(own.id)
                 url = None
-                if addresses:
+                if addresses and own.deleted_path is None:
                     with failures.continuing(own.path or own.id):
                         url = client.link_address(own.id)
                 _show(own, as_json, all_users, url)
@@ -94,7 +106,14 @@ def share(
                 failures.note(f"nothing was revoked because {_explain_no_links(remote, all_users)}")
             return
         password = read_secret("Password for the link", confirm=True) if has_password else None
-        link = client.share(remote.path, seconds=seconds, max_uses=uses, password=password, upload=upload)
+        link = client.share(
+            remote.path,
+            seconds=seconds,
+            max_uses=uses,
+            password=password,
+            upload=upload,
+            include_private=include_private,
+        )
         if as_json:
             print_json(url=link.url, token=link.token, expires_at=utc_time(link.expires_at))
         else:
@@ -135,7 +154,11 @@ def _check_options(has_path: bool, listed: bool, end: bool, has_id: bool, all_us
 def _select(client: Client, path: str, link_id: str | None, all_users: bool) -> list[OwnLink]:
     """Return the links for a path and its descendants. Links without a visible path belong to the root."""
     prefix = f"{normpath(path).rstrip('/')}/"
-    links = [own for own in client.links(all_users=all_users) if f"{own.path or ''}/".startswith(prefix)]
+    links = [
+        own
+        for own in client.links(all_users=all_users)
+        if f"{own.path or own.deleted_path or ''}/".startswith(prefix)
+    ]
     if link_id is not None and not (links := [own for own in links if own.id == link_id]):
         raise LinkNotFound(f"there is no link with the ID {link_id}; 'callfs share --list --json' shows the IDs")
     return links
@@ -152,12 +175,15 @@ def _show(own: OwnLink, as_json: bool, all_users: bool, url: str | None) -> None
             has_password=own.has_password,
             created_by=own.created_by,
             expires_at=utc_time(own.expires_at),
+            **({} if own.deleted_path is None else {"deleted_path": own.deleted_path}),
             **({} if url is None else {"url": url}),
         )
         return
     kind = "upload" if own.is_upload else "download"
     creator = f"{own.created_by or '?':8}  " if all_users else ""
     path = own.path or f"(no longer visible; ID {own.id})"
+    if own.deleted_path is not None:
+        path += f" {own.deleted_path} is in the trash"
     uses = "unlimited" if own.max_uses == _UNLIMITED else f"{own.uses}/{own.max_uses}"
     click.echo(printable(f"{local_time(own.expires_at)}  {kind:8}  {uses}  {creator}{path}"))
     if url is not None:

@@ -7,6 +7,9 @@ The history of deleted and overwritten content; see :mod:`callfs.metadata.histor
 - ``cursors``: encrypts positions in the history
 - ``restoring``: the restores that take several commands
 - ``recreating``: recreates a deleted directory in a bucket with S3 versions
+- ``withdrawing``: makes a deleted upload private
+- ``ways_in``: lists and revokes the grants and links of deleted entries
+- ``access_report``: the ways in that a recovery reopens or does not bring back
 - ``rollback``: returns a directory to an earlier time
 - ``timeline``: determines what a path had at that time
 - ``renames``: undoes or reports a move since that time

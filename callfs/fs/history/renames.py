@@ -81,6 +81,13 @@ class Renames:
             self.displaced_to = await self._free_path(path)
         return True
 
+    async def link_target_after(self, departure: FoundItem) -> str | None:
+        """Return the ID of the file whose links would lead to an entry after :meth:`undo`, for a dry run."""
+        moved = await self._current(departure)
+        if isinstance(moved, FoundItem):
+            return moved.inode.id
+        return None if moved is None else moved.id
+
     async def is_settled(self, departure: FoundItem) -> bool:
         """Return whether the last :meth:`undo` has put a file back with its content, and has moved nothing else."""
         timeline = await self._timeline(target_of(departure, self._to))

@@ -21,6 +21,8 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
 
+from msgspec.structs import replace
+
 from callfs import paths
 from callfs.errors import (
     BadRequest,
@@ -34,6 +36,7 @@ from callfs.errors import (
 )
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
+from callfs.fs.history.access_report import AccessReport, FormerWay
 from callfs.fs.history.recreating import check_recreatable, has_versions_below, recreate
 from callfs.fs.history.renames import Renames
 from callfs.fs.history.timeline import (
@@ -51,8 +54,8 @@ from callfs.fs.listing import list_page
 from callfs.fs.namespace import restore
 from callfs.metadata.buckets.versioning import VERSIONS, versioning_of
 from callfs.metadata.decisions.history.protection import check_not_versioned
-from callfs.metadata.decisions.namespace.restore import NEEDS_SINGLE_FILES, check_private_ancestors
-from callfs.metadata.history.items import HISTORY_PATH, Kind, index_name
+from callfs.metadata.decisions.namespace.restore import NEEDS_SINGLE_FILES, check_private_ancestors, file_to_succeed
+from callfs.metadata.history.items import HISTORY_PATH, ITEM_DEPTH, Kind, index_name
 from callfs.metadata.history.lineage import was_in_place
 from callfs.metadata.history.periods import NEVER, end_of_period, was_changed_since, was_in_history
 from callfs.metadata.history.policy import SECOND, firm_keep, kept_since, own_history, rule_of
@@ -113,6 +116,7 @@ class Rollback:
         context: FileContext,
         principal: Principal,
         reader: ItemReader,
+        report: AccessReport,
         path: str,
         to: int,
         dry_run: bool,
@@ -121,6 +125,7 @@ class Rollback:
         self._context = context
         self._principal = principal
         self._reader = reader
+        self._report = report
         self._path = path
         self._to = to
         self._dry_run = dry_run
@@ -274,19 +279,30 @@ class Rollback:
     async def _undo_move(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
         if trace.cause is Cause.MOVED and entry.access is not None:
             with suppress(*_REFUSALS):  # the last pass over the traces reports it
-                if await renames.undo(entry, dry_run=False):
+                if await self._move_back(renames, entry):
                     path, is_directory = target_of(entry, self._to), entry.inode.is_directory
                     self.steps.append(Step(path, is_directory, is_move=True, displaced_to=renames.displaced_to))
+
+    async def _move_back(self, renames: Renames, entry: FoundItem) -> bool:
+        ways, path = await self._report.collect(entry), target_of(entry, self._to)
+        if not await renames.undo(entry, self._dry_run):
+            return False
+        if not self._dry_run:
+            await self._report.verify(ways, path)
+        elif ways:
+            planned = (*await self._planned_ancestors(entry, path), replace(entry.inode, path=path))
+            await self._report.predict(ways, planned, await renames.link_target_after(entry))
+        return True
 
     async def _check_trace(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
         if entry.access is None:
             await self._report_hidden(entry)
         elif trace.cause is not Cause.MOVED:
             await self._visit_loss(trace, entry)
-        else:
+        elif not await self._yields_to_predecessor(entry):
             step = partial(Step, target_of(entry, self._to), entry.inode.is_directory)
             try:
-                is_moved = self._undoes_renames and await renames.undo(entry, self._dry_run)
+                is_moved = self._undoes_renames and await self._move_back(renames, entry)
                 problem = await renames.problem(entry, is_moved and self._dry_run, self._undoes_renames)
                 if is_moved and not self._dry_run and not await renames.is_settled(entry):
                     problem = problem or "it was moved back after other entries were checked; run this again"
@@ -294,6 +310,15 @@ class Rollback:
                 is_moved, problem = False, f"it can't be moved back: {error.message}"
             if problem is not None or is_moved:
                 self.steps.append(step(problem=problem, is_move=problem is None, displaced_to=renames.displaced_to))
+
+    async def _yields_to_predecessor(self, entry: FoundItem) -> bool:
+        """Return whether a dry run skips the move of a saved file, because the original would move back instead."""
+        if not (self._dry_run and self._undoes_renames) or entry.inode.created_at <= self._to:
+            return False
+        return any(
+            trace.cause is Cause.MOVED and end_of_period(other.inode, other.retained.at, self._to)
+            for trace, other in await self._traces_at(target_of(entry, self._to))
+        )
 
     async def _visit_loss(self, trace: Trace, entry: FoundItem) -> None:
         path = target_of(entry, self._to)
@@ -411,7 +436,7 @@ class Rollback:
             await self._report_no_version(item.path)
             return ""
         exists = is_merged = is_directory and live is not None and live.is_directory
-        problem = None
+        problem, ways = None, await self._report.collect(item, recursive=not exists)
         try:
             if not exists and not await self._restore(item, live):
                 is_merged = True
@@ -421,11 +446,65 @@ class Rollback:
                     self._reader.forget(trees=False)
         except _REFUSALS as error:
             problem = error.message
+        else:
+            await self._report_access(item, ways, live, is_merged)
         if is_directory and item.retained.is_partial and (item.is_top or item.path == self._path):
             problem = problem or _PARTIAL
         if problem is not None or not exists:
             self.steps.append(Step(item.path, is_directory, item.version, problem))
         return "" if is_merged else item.version
+
+    async def _report_access(
+        self, item: FoundItem, ways: Sequence[FormerWay], live: Inode | None, is_merged: bool
+    ) -> None:
+        """Report the ways in to a restored item. The entries of a merged directory get their own steps."""
+        if is_merged:
+            ways = [each for each in ways if not each.relative]
+        if not ways:
+            return
+        ancestors = await self._planned_ancestors(item, item.path)
+        if is_merged:
+            # An implicit directory is recreated only with its first entry, so there may be nothing to verify yet.
+            await self._report.predict(ways, (*ancestors, live or replace(item.inode, id="", headers=None)))
+        elif self._dry_run:
+            await self._report.predict(
+                ways, (*ancestors, item.inode), await self._succeeded_id(item, ancestors, live)
+            )
+        else:
+            await self._report.verify(ways, item.path)
+
+    async def _planned_ancestors(self, entry: FoundItem, path: str) -> Sequence[Inode]:
+        """Return the existing directories above a path, and those that a dry run expects back from the history."""
+        live = await self._context.metadata.get_chain(paths.parent(path))
+        returning = [each for each in entry.place.slot[len(live) : -1] if await self._returns_in_tree(each)]
+        return (*live, *returning)
+
+    async def _returns_in_tree(self, inode: Inode) -> bool:
+        """Return whether the rollback would restore a whole directory that is or contains an inode."""
+        metadata = self._context.metadata
+        current = await metadata.get_by_id(inode.id) if inode.id else None
+        if current is None or not paths.is_hidden(current.path):
+            return False
+        for each in (await metadata.get_chain(current.path))[ITEM_DEPTH:]:
+            tree = await self._reader.at_hidden_path(each.path) if each.is_directory else None
+            if tree is None or not end_of_period(tree.inode, tree.retained.at, self._to):
+                continue
+            is_free = await metadata.get(tree.path) is None and not await has_versions_below(metadata, tree.path)
+            if is_free and paths.is_within(tree.path, self._path):
+                return True
+        return False
+
+    async def _succeeded_id(self, item: FoundItem, ancestors: Sequence[Inode], live: Inode | None) -> str | None:
+        """Return the ID of the file whose links would serve a restored item, for a dry run."""
+        for file in (item.place.file or ())[-1:]:
+            if await self._is_carried_back(item) or (file.path == item.path and await self._returns_in_tree(file)):
+                return file.id
+        if live is None or item.access is None:
+            return None
+        existing = Access.along(self._principal, (*ancestors, live))
+        return (
+            live.id if file_to_succeed(self._context.metadata.rules, item.access, item.retained, existing) else None
+        )
 
     async def _restore(self, item: FoundItem, live: Inode | None) -> bool:
         """Restore an item as a whole. Return false for a directory whose entries must return one by one."""
@@ -512,7 +591,10 @@ class Rollback:
         return False
 
     async def _report_no_version(self, path: str) -> None:
-        if not any(trace.cause is Cause.PURGED for trace, _ in await self._traces_at(path)):
+        causes = {trace.cause for trace, _ in await self._traces_at(path)}
+        if self._dry_run and self._undoes_renames and Cause.MOVED in causes:
+            return  # the file of that time would be back by now, or else the check of its trace says why not
+        if Cause.PURGED not in causes:
             self.steps.append(Step(path, False, None, NO_VERSION))
 
     async def _check_live_entries(self, start: Position) -> AsyncGenerator[Position, None]:

@@ -12,19 +12,24 @@ from twisted.internet.task import deferLater
 from callfs import paths
 from callfs.errors import BadRequest, Conflict, FileNotFound, NotADirectory, PermissionDenied
 from callfs.fs.context import FileContext
+from callfs.fs.history.access_report import AccessReport
 from callfs.fs.history.cursors import Cursors
 from callfs.fs.history.restoring import Restoring
 from callfs.fs.history.rollback import Rollback, Step
+from callfs.fs.history.ways_in import LinkIndex, WayIn
+from callfs.fs.history.withdrawing import withdraw
 from callfs.fs.history_items import FoundItem, Item, ItemReader, Position
+from callfs.fs.links.shared import SharedLinks
 from callfs.fs.read import open_with_retry
 from callfs.fs.types import OpenFile
-from callfs.metadata.commands import Purge, PurgeReason, Restored
+from callfs.metadata.commands import Purge, PurgeReason
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.access import access_to_item
 from callfs.metadata.history.items import HISTORY_KINDS, Kind
+from callfs.metadata.history.periods import NEVER
 from callfs.metadata.history.traces import NO_NAME, Cause, Trace
 from callfs.metadata.interfaces import StoredFile
-from callfs.model import Level, Principal
+from callfs.model import Inode, Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, check_scope
 from callfs.storage.placement.rules import backend_type
 
@@ -49,15 +54,30 @@ class ItemPage:
 
 @dataclass(frozen=True)
 class PurgePage:
-    """The numbers of items that were purged, that are firm, and that the principal does not manage."""
+    """
+    The numbers of items that were purged, that are firm, and that the principal does not manage.
+
+    :param withdrawn: how many of the remaining items were made private instead.
+    """
 
     purged: int
     protected: int
     denied: int
     cursor: str | None
+    withdrawn: int = 0
 
 
 _NOTHING_PURGED = PurgePage(0, 0, 0, None)
+
+
+@dataclass(frozen=True)
+class Recovered:
+    """A restored entry, whether a part of it had been purged, and the ways in that are back and that are not."""
+
+    inode: Inode
+    is_partial: bool
+    reopened: Sequence[WayIn]
+    lost: Sequence[WayIn]
 
 
 @dataclass(frozen=True)
@@ -67,12 +87,15 @@ class RollbackPage:
 
     :param newer: the number of files that were created later. They stay.
     :param warnings: the reasons why the steps may be incomplete. Only the first page has any.
+    :param reopened: the ways in that work again. ``lost`` has those that do not lead to the recovered entries.
     """
 
     steps: Sequence[Step]
     newer: int
     warnings: Sequence[str]
     cursor: str | None
+    reopened: Sequence[WayIn]
+    lost: Sequence[WayIn]
 
 
 async def _newest(reader: ItemReader, path: str) -> FoundItem:
@@ -99,8 +122,9 @@ class History:
     :param cursor_key: see :class:`callfs.fs.history.cursors.Cursors`.
     """
 
-    def __init__(self, context: FileContext, cursor_key: Callable[[], bytes]) -> None:
+    def __init__(self, context: FileContext, links: SharedLinks, cursor_key: Callable[[], bytes]) -> None:
         self._context = context
+        self._links = links
         self._cursors = Cursors(cursor_key, context.token_bytes)
 
     async def list(
@@ -202,7 +226,7 @@ class History:
         version: str | None = None,
         destination: str | None = None,
         overwrite: bool = False,
-    ) -> Restored:
+    ) -> Recovered:
         """
         Restore a version of a path, by default the newest.
 
@@ -222,7 +246,15 @@ class History:
                 f"the newest version of {path} {'was' if path in later else 'may have been'} purged before it "
                 f"expired; to restore an older one, give its version, such as {item.version}"
             )
-        return await Restoring(self._context, principal, reader).restore(item, destination, overwrite)
+        report = await self._access_report(principal)
+        ways = await report.collect(item, is_in_place=destination is None or destination in item.place.all_paths)
+        restored = await Restoring(self._context, principal, reader).restore(item, destination, overwrite)
+        await report.verify(ways, restored.inode.path)
+        return Recovered(restored.inode, restored.is_partial, tuple(report.reopened), tuple(report.lost))
+
+    async def _access_report(self, principal: Principal, time: int = NEVER) -> AccessReport:
+        links = LinkIndex([link async for link in self._links.unexpired()])
+        return AccessReport(self._context, principal, links, time)
 
     async def purge(
         self,
@@ -232,14 +264,18 @@ class History:
         version: str | None = None,
         cursor: str | None = None,
     ) -> PurgePage:
-        """Destroy one version of a path, or a page of the items that :meth:`list` returns. Firm items stay."""
+        """
+        Destroy one version of a path, or a page of the items that :meth:`list` returns. Firm items stay.
+
+        An item at the path itself that has to stay is withdrawn if possible; see :func:`withdraw`.
+        """
         if principal.level < Level.MANAGE:
             raise PermissionDenied(f"this key allows only {principal.level.label}, and purging needs manage")
         if version is not None:
             if recursive or cursor:
                 raise BadRequest("a version can't be combined with recursive or a cursor")
             item = await self._reader(principal, path).find(path, version)
-            return await self._destroy(principal, ItemPage([item], None), _NOTHING_PURGED)
+            return await self._destroy(principal, path, ItemPage([item], None), _NOTHING_PURGED)
         clock, result = self._context.clock, _NOTHING_PURGED
         if recursive and paths.is_within(principal.scope, path):
             path = principal.scope
@@ -247,15 +283,15 @@ class History:
         while True:
             began_seconds = clock.seconds()
             page = await self._page(reader, path, recursive, None, cursor, _PURGE_BATCH_SIZE)
-            result = await self._destroy(principal, page, result)
+            result = await self._destroy(principal, path, page, result)
             if (cursor := page.cursor) is None or clock.seconds() >= deadline:
                 return result
             if busy_seconds := clock.seconds() - began_seconds:
                 await deferLater(clock, busy_seconds)  # leave the store to other requests for as long
 
-    async def _destroy(self, principal: Principal, page: ItemPage, earlier: PurgePage) -> PurgePage:
+    async def _destroy(self, principal: Principal, path: str, page: ItemPage, earlier: PurgePage) -> PurgePage:
         """Purge a page of items, and add the result to that of the earlier pages."""
-        context, at, purged = self._context, self._context.now(), 0
+        context, at, purged = self._context, self._context.now(), set[str]()
         if ordinary := tuple(item.hidden_path for item in page.items if not item.is_firm):
             command = Purge(
                 at=at,
@@ -264,13 +300,18 @@ class History:
                 reason=PurgeReason.REQUESTED,
                 principal=principal,
             )
-            purged = len((await context.metadata.apply(command)).paths)
+            purged = set((await context.metadata.apply(command)).paths)
             context.on_garbage_queued()
+        withdrawn = 0
+        for item in page.items:
+            if item.path == path and item.hidden_path not in purged:
+                withdrawn += await context.background.run(withdraw(context, principal, item))
         return PurgePage(
-            earlier.purged + purged,
+            earlier.purged + len(purged),
             earlier.protected + len(page.items) - len(ordinary),
-            earlier.denied + len(ordinary) - purged,
+            earlier.denied + len(ordinary) - len(purged),
             page.cursor,
+            earlier.withdrawn + withdrawn,
         )
 
     async def rollback(
@@ -290,7 +331,8 @@ class History:
         :raises callfs.errors.FileNotFound: the path has neither an entry nor a history since that time.
         """
         context, request = self._context, f"rollback {to} {dry_run} {renames} {path}"
-        rollback = Rollback(context, principal, self._reader(principal, path), path, to, dry_run, renames)
+        reader, report = self._reader(principal, path), await self._access_report(principal, to)
+        rollback = Rollback(context, principal, reader, report, path, to, dry_run, renames)
         if renames:
             require(context.metadata, Feature.FORMAT_4, "undoing renames")
         after = self._cursors.decode(request, cursor)
@@ -307,7 +349,10 @@ class History:
                 ):
                     position = reached
                     break
-        return RollbackPage(rollback.steps, rollback.newer, warnings, self._cursors.encode(request, position))
+        cursor = self._cursors.encode(request, position)
+        return RollbackPage(
+            rollback.steps, rollback.newer, warnings, cursor, tuple(report.reopened), tuple(report.lost)
+        )
 
     def _reader(self, principal: Principal, path: str) -> ItemReader:
         require(self._context.metadata, Feature.FORMAT_3, "the history")

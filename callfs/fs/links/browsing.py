@@ -1,7 +1,8 @@
 """
 Lookups and listings below the directory of a download link.
 
-They reveal only what its creator can read, and never other users' private entries.
+They reveal only what its creator can read, and never other users' private entries. A link's terms say whether it
+includes those of its creator.
 """
 
 from __future__ import annotations
@@ -16,8 +17,9 @@ from callfs.fs.listing import list_page
 from callfs.fs.read import open_with_retry
 from callfs.fs.types import FoundLink, OpenFile
 from callfs.metadata.interfaces import StoredFile
-from callfs.model import Inode, Level, Principal
+from callfs.model import Inode, Level, Link, Principal
 from callfs.permissions import Access
+from callfs.sharing import is_private
 from callfs.storage.content.read import require_blob
 
 _MIN_PAGE_SIZE = 200
@@ -34,14 +36,16 @@ async def locate(context: FileContext, found: FoundLink, relative: str) -> Seque
     chain = await context.metadata.get_chain(path)
     # Another directory may have taken the path since the link was looked up.
     is_inside = any(each.id == found.inode.id for each in chain)
-    if not is_inside or not shows(found.creator, found.inode, chain, path):
+    if not is_inside or not shows(found.link, found.creator, found.inode, chain, path):
         raise FileNotFound(f"{relative} does not exist")
     return chain
 
 
-def shows(creator: Principal, target: Inode, chain: Sequence[Inode], path: str) -> bool:
+def shows(link: Link, creator: Principal, target: Inode, chain: Sequence[Inode], path: str) -> bool:
     """Return whether a link to ``target`` shows the entry at a path within it, given the path's inodes."""
     below = chain[paths.depth(target.path) + 1 :]
+    if link.terms.omits_private and any(is_private(each.mode) for each in below):
+        return False
     if any(is_foreign_private(creator, each) for each in below):
         return False
     return Access.along(creator, chain).level_at(path) >= Level.READ
@@ -50,7 +54,9 @@ def shows(creator: Principal, target: Inode, chain: Sequence[Inode], path: str) 
 async def has_entry(context: FileContext, found: FoundLink, inode: Inode) -> bool:
     """Return whether a link shows an inode that was read with its creator's permissions."""
     chain = await context.metadata.get_chain(inode.path)
-    return chain[-1].id == inode.id and shows(found.creator, found.inode, (*chain[:-1], inode), inode.path)
+    return chain[-1].id == inode.id and shows(
+        found.link, found.creator, found.inode, (*chain[:-1], inode), inode.path
+    )
 
 
 async def list_entries(
@@ -71,7 +77,11 @@ async def list_entries(
             page = None
         if page is None or page.directory.id != directory.id:
             raise FileNotFound("the directory has been moved or closed")
-        entries += (each for each in page.entries if shows(found.creator, found.inode, (*chain, each), each.path))
+        entries += (
+            each
+            for each in page.entries
+            if shows(found.link, found.creator, found.inode, (*chain, each), each.path)
+        )
         position = page.after
     return entries[:limit]
 

@@ -60,7 +60,12 @@ async def has_become_private(context: FileContext, creator: Principal, link: Lin
     """
     if not (creator.is_admin or creator.is_limited_admin) or not context.metadata.enforces_mode:
         return False
-    chain, closed = await _chain_to(context, target), link.terms.closed
+    return is_newly_private(creator, link, await _chain_to(context, target))
+
+
+def is_newly_private(creator: Principal, link: Link, chain: Sequence[Inode]) -> bool:
+    """Like :func:`has_become_private`, for an administrator and the inodes that lead to the target."""
+    target, closed = chain[-1], link.terms.closed
     if closed is None:
         return _seems_newly_private(creator, chain, link.created_at)
     # An editor may have replaced the private file.

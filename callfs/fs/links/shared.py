@@ -12,6 +12,7 @@ from twisted.logger import Logger
 from callfs import paths
 from callfs.errors import CallFSError, Conflict, LinkNotFound, LinkUsed, PermissionDenied, ServiceUnavailable
 from callfs.fs.context import FileContext
+from callfs.fs.history_items import ItemReader
 from callfs.fs.links import browsing, links, passwords
 from callfs.fs.links.creator import as_seen_by, closed_for_older_link, is_by_admin, is_lasting
 from callfs.fs.links.tokens import LinkTokens
@@ -55,12 +56,14 @@ class ListedLink(msgspec.Struct, frozen=True):
 
     :param path: the path of the target, or ``None`` if the caller can no longer read it.
     :param expires_at: the expiry under the current limit on lifetimes.
+    :param deleted_path: the path of a target that the caller can see in the trash.
     """
 
     link: Link
     expires_at: int
     type: InodeType
     path: str | None
+    deleted_path: str | None = None
 
 
 class SharedLinks:
@@ -105,6 +108,8 @@ class SharedLinks:
         """
         context = self._context
         self.lifetime.check(expiry_seconds)
+        if terms.omits_private:
+            require(context.metadata, Feature.FORMAT_5, "creating a link that omits private entries")
         if is_lasting(terms, microseconds(expiry_seconds)):
             require(context.metadata, Feature.FORMAT_3, "creating a link for more than a day or for unlimited uses")
             await self._check_link_count(principal.user)
@@ -117,7 +122,7 @@ class SharedLinks:
     async def _check_link_count(self, user: str) -> None:
         """Enforce :data:`MAX_LASTING_LINKS`. Concurrent requests can each take the last place."""
         count = 0
-        async for link in self._unexpired(user):
+        async for link in self.unexpired(user):
             count += is_lasting(link.terms, self.lifetime.end_of(link) - link.created_at)
         if count >= MAX_LASTING_LINKS:
             raise Conflict(
@@ -227,7 +232,7 @@ class SharedLinks:
             if link.terms.kind is LinkKind.UPLOAD:
                 reaches = inode.is_directory and Access.along(creator, chain).level_at(inode.path) >= Level.APPEND
             else:
-                reaches = browsing.shows(creator, target, chain, inode.path)
+                reaches = browsing.shows(link, creator, target, chain, inode.path)
             if target is inode or reaches:
                 yield ListedLink(link, self.lifetime.end_of(link), target.type, target.path)
 
@@ -250,15 +255,19 @@ class SharedLinks:
         if of_everyone and not principal.is_admin:
             raise PermissionDenied("only administrators can list the links of all users")
         context = self._context
-        async for link in self._unexpired(ANY_CREATOR if of_everyone else principal.user, after):
+        trash = ItemReader(context.metadata, principal, context.now())
+        async for link in self.unexpired(ANY_CREATOR if of_everyone else principal.user, after):
             inode = await context.metadata.get_by_id(link.inode_id)
             if inode is not None and _key_covers(principal, link, await self._last_path(inode)):
-                # A link to a retained item is listed without a path, so that it can be revoked before a restore.
-                readable = None if paths.is_hidden(inode.path) else await as_seen_by(context, principal, inode)
-                path = None if readable is None else readable.path
-                yield ListedLink(link, self.lifetime.end_of(link), inode.type, path)
+                path = deleted_path = None
+                if paths.is_hidden(inode.path):
+                    if (item := await trash.at_hidden_path(inode.path)) is not None:
+                        deleted_path = item.path
+                elif (readable := await as_seen_by(context, principal, inode)) is not None:
+                    path = readable.path
+                yield ListedLink(link, self.lifetime.end_of(link), inode.type, path, deleted_path)
 
-    async def _unexpired(self, user: str, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
+    async def unexpired(self, user: str = ANY_CREATOR, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
         """Yield the links that have uses left, and that have ended neither by time nor with their key."""
         context, now = self._context, self._context.now()
         has_key: dict[str | None, bool] = {None: True}

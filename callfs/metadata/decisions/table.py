@@ -82,6 +82,7 @@ from callfs.metadata.decisions.namespace.policies import set_directory
 from callfs.metadata.decisions.namespace.remove import remove
 from callfs.metadata.decisions.namespace.rename import move
 from callfs.metadata.decisions.namespace.restore import restore
+from callfs.metadata.decisions.namespace.retained_access import RevokeRetained, Withdraw, revoke_retained, withdraw
 from callfs.metadata.decisions.placement.goals import update_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.placement.marks import abandon_blobs, mark_damaged, queue_repair, repair_inline
@@ -125,6 +126,8 @@ _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mapp
         TakeApart: take_apart,
         Restore: restore,
         Purge: purge,
+        Withdraw: withdraw,
+        RevokeRetained: revoke_retained,
         PostponeExpiry: postpone_expiry,
         Move: move,
         Relocate: relocate,

@@ -19,7 +19,7 @@ from callfs.metadata.history.items import HISTORY_PATH, Kind, Retained, index_na
 from callfs.metadata.history.lineage import stay_of
 from callfs.metadata.history.periods import first_since, with_explicit_periods
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range
-from callfs.metadata.system_attributes import LINEAGE, RESTORED, RETAINED
+from callfs.metadata.system_attributes import LINEAGE, PUBLIC, RESTORED, RETAINED
 from callfs.model import HISTORY_ID, ROOT_INODE, ROOT_INODE_ID, Inode
 
 _KEPT_ATTRIBUTES = (ACCESS_ATTRIBUTE, LINEAGE, RESTORED)
@@ -67,18 +67,21 @@ TRACE_ENDS = RecordKind("trace-end", str)
 
 
 def add_trace(
-    cause: Cause, at: int, inode: Inode, retained: Retained, size: int | None = None
+    cause: Cause, at: int, inode: Inode, retained: Retained, size: int | None = None, keeps_acl: bool = False
 ) -> tuple[DropRecords | SetRecord, ...]:
     """
     Return the effects that record a trace.
 
     :param retained: where and when the inode left its path. The trace ends at its ``expires_at``.
     :param size: the size, if the inode has no blob.
+    :param keeps_acl: whether to record a file's ACL, which its move ends. This needs rules version 5.
     """
     headers = with_explicit_periods(inode).headers or {}
     if cause is Cause.ERASED:
         retained = replace(retained, path=paths.join(paths.parent(retained.path), NO_NAME))
     kept = {name: headers[name] for name in _KEPT_ATTRIBUTES if name in headers}
+    if keeps_acl and PUBLIC in headers:
+        kept[PUBLIC] = headers[PUBLIC]
     version = version_of(inode.id, retained.at)
     entry = replace(
         inode,

@@ -20,6 +20,7 @@ from callfs.fs.links.shared import ListedLink, link_id
 from callfs.fs.links.tokens import parse_token, token_hash
 from callfs.fs.types import IssuedLink
 from callfs.model import MAX_LINK_USES, InodeType, LinkKind, LinkTerms
+from callfs.sharing import is_explicit
 from callfs.telemetry.metrics import Metrics
 from callfs.web.bodies import JsonBody, decode, reject_body
 from callfs.web.links.guard import LinkLimits
@@ -52,6 +53,8 @@ class LinkOrder(JsonBody, frozen=True, kw_only=True):
     :param max_uses: 0 means unlimited. Defaults to 1, or to the maximum for uploads.
     :param password: required before anything about the target is revealed.
     :param kind: for a directory: download its contents, or upload files into it.
+    :param include_private: whether a download link to a directory shows your private entries in it. The default is
+        false under explicit sharing, and otherwise true.
     """
 
     max_bytes = MAX_BODY_BYTES + _MAX_ESCAPE_BYTES * paths.MAX_PATH_BYTES
@@ -61,6 +64,7 @@ class LinkOrder(JsonBody, frozen=True, kw_only=True):
     max_uses: Annotated[int, Meta(ge=0, le=MAX_LINK_USES)] | None = None
     password: Annotated[str, Meta(min_length=1, max_length=MAX_PASSWORD_LENGTH)] | None = None
     kind: Literal["download", "upload"] | None = None
+    include_private: bool | None = None
 
 
 class Link(Struct):
@@ -78,6 +82,8 @@ class OwnLink(Struct):
     :param path: the current path of the target, or null if the caller cannot read it.
     :param max_uses: 0 means unlimited.
     :param uses: the number of completed transfers. It stays 0 if they are unlimited.
+    :param include_private: for a download link to a directory: whether it shows its creator's private entries.
+    :param deleted_path: present if the target is in the trash. The link works again after a restore.
     """
 
     id: str
@@ -90,6 +96,8 @@ class OwnLink(Struct):
     max_uses: int
     uses: int
     has_password: bool
+    include_private: bool | UnsetType = UNSET
+    deleted_path: str | UnsetType = UNSET
 
 
 class OwnLinks(Struct):
@@ -144,6 +152,8 @@ class LinkResource:
         if options.kind is None and (path == paths.ROOT or paths.indicates_directory(options.path)):
             raise NotAFile(_KIND_REQUIRED)
         terms = await self._terms(request, options, path)
+        if options.include_private is not None and terms.kind is not LinkKind.FOLDER:
+            raise BadRequest("including or omitting private entries applies only to a download link to a directory")
         if options.password is not None:
             self._limits.check_new_password(request.principal.user)
         link = await self._links.issue(request.principal, path, options.expiry_seconds, terms, options.password)
@@ -160,14 +170,16 @@ class LinkResource:
         uses = default_uses if options.max_uses is None else options.max_uses
         if options.kind is None:
             return LinkTerms(max_uses=uses)
-        inode = await self._filesystem.session(request.principal).stat(
-            path, paths.indicates_directory(options.path)
-        )
+        session = self._filesystem.session(request.principal)
+        inode = await session.stat(path, paths.indicates_directory(options.path))
         if options.kind == "upload":
             return LinkTerms(kind=LinkKind.UPLOAD, max_uses=uses)
         if not inode.is_directory:
             return LinkTerms(max_uses=uses)
-        return LinkTerms(kind=LinkKind.FOLDER, max_uses=uses)
+        include_private = options.include_private
+        if include_private is None:
+            include_private = not is_explicit((await session.access(path)).chain)
+        return LinkTerms(kind=LinkKind.FOLDER, max_uses=uses, omits_private=not include_private)
 
     @route(router, "/v1/links", parameters=(_ALL, LIMIT, CURSOR))
     @Operation("listLinks", "links", errors=(400, 403), returns=OwnLinks)
@@ -255,6 +267,8 @@ def _entry(listed: ListedLink) -> OwnLink:
         max_uses=terms.max_uses,
         uses=terms.uses,
         has_password=terms.password is not None,
+        include_private=not terms.omits_private if terms.kind is LinkKind.FOLDER else UNSET,
+        deleted_path=listed.deleted_path or UNSET,
     )
 
 

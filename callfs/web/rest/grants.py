@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Annotated, Literal
 
 from klein import Klein
@@ -100,6 +100,7 @@ class Access(Struct, omit_defaults=True):
     :param links: the working links of all users that lead to the path, or null with links=false.
     :param copy_is_private: the answer to copy_to, or null without it.
     :param public_below: the descendants that have their own grant to anyone, if any. Absent with links=false.
+    :param may_share: present if you lack manage, but own this private directory and may grant members up to write.
     """
 
     path: str
@@ -116,6 +117,7 @@ class Access(Struct, omit_defaults=True):
     links: list[_Link] | None
     copy_is_private: bool | None
     public_below: Sequence[str] = ()
+    may_share: bool = False
 
 
 class _SharedDirectory(Struct):
@@ -185,20 +187,27 @@ class GrantResource:
         List the users and groups to offer for a new grant on a path. It requires manage.
 
         A restricted user or a limited key gets only the user's own groups with their members, and the owners and
-        grantees of the directories that are shared with them.
+        grantees of the directories that are shared with them. An owner with may_share gets the parent's members.
         """
         principal = request.principal
-        known = await self._grants.associates(principal, request.path)
-        sees_all = principal.is_admin or not (principal.is_restricted or principal.is_limited)
+        is_offered = await self._subject_filter(principal, request.path)
         users = [
             name
             for name, user in (await self._accounts.all()).items()
-            if (sees_all or USER + name in known or set(user.groups) & set(principal.groups))
+            if is_offered(USER + name, user.groups)
             and name not in (principal.user, ROOT_USER)
             and not user.is_disabled
         ]
-        groups = [name for name in await self._accounts.groups.members() if sees_all or GROUP + name in known]
+        groups = [name for name in await self._accounts.groups.members() if is_offered(GROUP + name, ())]
         return _Subjects(users, groups)
+
+    async def _subject_filter(self, principal: Principal, path: str) -> Callable[[str, Sequence[str]], bool]:
+        """Return a function that tells whether to offer a subject, given the subject's groups."""
+        if (is_member := await self._grants.member_filter(principal, path)) is not None:
+            return is_member
+        known = await self._grants.associates(principal, path)
+        sees_all = principal.is_admin or not (principal.is_restricted or principal.is_limited)
+        return lambda subject, groups: sees_all or subject in known or not set(groups).isdisjoint(principal.groups)
 
     @route(router, "/v1/shared", parameters=(_SHARED_WITH,))
     @Operation("listShared", "directories", errors=(400, 403))
@@ -246,6 +255,7 @@ def _describe(found: Explanation, copy_is_private: bool | None = None) -> Access
         ],
         owners=[_Owner(each.user, each.path, each.level.label) for each in found.owners],
         links=None,
+        may_share=found.may_share,
         copy_is_private=copy_is_private,
     )
 

@@ -1,5 +1,5 @@
 """
-The history of deleted and overwritten entries: ``/v1/history/{path}`` and ``/v1/rollback/{path}``.
+The history of deleted and overwritten entries: ``/v1/history``, ``/v1/rollback`` and ``/v1/trash-access``.
 
 The routes are separate from ``/v1/files``, because an older node would ignore a version and use the live file.
 """
@@ -16,6 +16,8 @@ from msgspec.structs import asdict, replace
 from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.history.ways_in import WayIn as FoundWay
+from callfs.fs.history.ways_in import WayKind
 from callfs.fs.history_items import Item
 from callfs.fs.types import OpenFile
 from callfs.metadata.history.items import HISTORY_KINDS, Kind, is_version
@@ -28,7 +30,7 @@ from callfs.web.responses import NO_STORE, json_response
 from callfs.web.rest.files import download
 from callfs.web.rest.files.cursors import CURSOR, DEFAULT_LIMIT, LIMIT
 from callfs.web.routing import Operation, route
-from callfs.web.schemas import BYTES, Count, Cursor, DateTime, any_of, documented
+from callfs.web.schemas import BYTES, Count, Cursor, DateTime, LevelName, any_of, documented
 from callfs.web.semantics.dates import rfc3339
 from callfs.web.semantics.representation import JSON, Entry, common_headers, entry
 
@@ -49,6 +51,10 @@ _TO = Parameter("to", "Required. An RFC 3339 time or UTC date in the past.", is_
 _DRY_RUN = Parameter("dry_run", "Change nothing, and report the steps.", bool, is_reserved=False)
 _RENAMES = Parameter("renames", "Also undo the renames and moves within the path.", bool, is_reserved=False)
 _PURGED_CURSOR = Parameter("purged_cursor", "List only the next page of the losses.", is_reserved=False)
+_USER = Parameter(
+    "user", "List only this user's grants and links. Only administrators can name others.", is_reserved=False
+)
+_SUBJECT = Parameter("subject", "Required. user:NAME, group:NAME or anyone.", is_reserved=False)
 _READ_PARAMETERS = (_VERSION, _DOWNLOAD, _RECURSIVE, _KIND, _ORDER, LIMIT, CURSOR, _PURGED_CURSOR)
 _PURGE_PARAMETERS = (_VERSION, _RECURSIVE, CURSOR)
 _ROLLBACK_PARAMETERS = (_TO, _DRY_RUN, _RENAMES, CURSOR)
@@ -69,14 +75,40 @@ class Restore(JsonBody, frozen=True):
     overwrite: bool = False
 
 
+class WayIn(Struct):
+    """
+    A grant, a link, a bucket's policy or an object's ACL.
+
+    :param kind: private stands for all those within a private entry that you cannot read.
+    :param description: a phrase for people.
+    :param subject: the grantee, or the creator of a link.
+    """
+
+    kind: WayKind
+    path: str
+    description: str
+    subject: str | UnsetType = UNSET
+    level: LevelName | UnsetType = UNSET
+
+
+class WaysIn(Struct):
+    """The ways in, ordered by path."""
+
+    items: Sequence[WayIn]
+
+
 class Restored(Entry, frozen=True, kw_only=True):
     """
     The restored entry.
 
     :param partial: whether a part of the deleted tree has been purged.
+    :param reopened: the ways in that work again, if any.
+    :param lost: the ways in that led to the entry and no longer do, if any.
     """
 
     partial: bool
+    reopened: Sequence[WayIn] | UnsetType = UNSET
+    lost: Sequence[WayIn] | UnsetType = UNSET
 
 
 class HistoryItem(Entry, frozen=True, kw_only=True):
@@ -134,11 +166,13 @@ class Purged(Struct):
     :param purged: the number of items that were destroyed.
     :param protected: the number left because of firm retention.
     :param denied: the number left because the caller lacks manage.
+    :param withdrawn: how many of the items that were left are now private to the caller, if any.
     """
 
     purged: Count
     protected: Count
     denied: Count
+    withdrawn: Count | UnsetType = UNSET
     next_cursor: _NextCursor | UnsetType = UNSET
 
 
@@ -162,12 +196,16 @@ class RollbackPage(Struct):
     The steps of this page.
 
     :param newer: the number of files created after the time that were left in place.
-    :param warnings: the reasons why the history may lack changes.
+    :param warnings: the reasons why the history may lack changes, and a sentence for each lost way in.
+    :param reopened: the ways in that work again, if any.
+    :param lost: the ways in that led to the recovered entries and no longer do, if any.
     """
 
     steps: list[_Step]
     newer: Count
     warnings: Sequence[str]
+    reopened: Sequence[WayIn] | UnsetType = UNSET
+    lost: Sequence[WayIn] | UnsetType = UNSET
     next_cursor: _NextCursor | UnsetType = UNSET
 
 
@@ -187,6 +225,7 @@ class HistoryResource:
 
     def __init__(self, filesystem: Filesystem, instance_id: str) -> None:
         self._history = filesystem.history
+        self._trash_access = filesystem.trash_access
         self._instance_id = instance_id
 
     @route(router, _PATTERN, methods=("GET", "HEAD"), parameters=_READ_PARAMETERS)
@@ -282,7 +321,12 @@ class HistoryResource:
         restored = await self._history.restore(
             request.principal, request.path, _version(body.version), destination, body.overwrite
         )
-        return Restored(**asdict(entry(restored.inode, self._instance_id)), partial=restored.is_partial)
+        return Restored(
+            **asdict(entry(restored.inode, self._instance_id)),
+            partial=restored.is_partial,
+            reopened=_ways(restored.reopened) or UNSET,
+            lost=_ways(restored.lost) or UNSET,
+        )
 
     @route(router, _PATTERN, methods=("DELETE",), parameters=_PURGE_PARAMETERS, headers={})
     @Operation("purgeHistory", "history", errors=(400, 403, 404, 409, 504), captures=_FORMER_PATH)
@@ -290,12 +334,13 @@ class HistoryResource:
         """
         Permanently delete the history of a path.
 
-        It requires manage. Repeat the request with next_cursor until there is none.
+        It requires manage. Repeat the request with next_cursor until there is none. If you may not purge a deleted
+        entry at the path itself, but wrote all of it and of its versions, it becomes private instead.
         """
         await _check_query_only(request, _PURGE_PARAMETERS)
         recursive, version = _RECURSIVE.of(request), _version(_VERSION.of(request))
         page = await self._history.purge(request.principal, request.path, recursive, version, _cursor(request))
-        return Purged(page.purged, page.protected, page.denied, page.cursor or UNSET)
+        return Purged(page.purged, page.protected, page.denied, page.withdrawn or UNSET, page.cursor or UNSET)
 
     @route(router, "/v1/rollback/{path}", methods=("POST",), parameters=_ROLLBACK_PARAMETERS, headers={})
     @Operation("rollback", "history", errors=(400, 403, 404, 409, 504, 507))
@@ -322,7 +367,30 @@ class HistoryResource:
             )
             for step in page.steps
         ]
-        return RollbackPage(steps, page.newer, page.warnings, page.cursor or UNSET)
+        # Older clients judge the result only by the problems and the warnings.
+        warnings = [
+            *page.warnings,
+            *(f"{way.description} no longer works for the recovered files" for way in page.lost),
+        ]
+        reopened, lost = _ways(page.reopened), _ways(page.lost)
+        return RollbackPage(steps, page.newer, warnings, reopened or UNSET, lost or UNSET, page.cursor or UNSET)
+
+    @route(router, "/v1/trash-access/{path}", parameters=(_USER,))
+    @Operation("listTrashAccess", "history", errors=(400, 403))
+    async def list_access(self, request: Request) -> WaysIn:
+        """
+        List the grants and links of the deleted entries at and below a path that you can read.
+
+        Grants of write and manage still give access in the trash. A restore reopens the others.
+        """
+        return WaysIn(_ways(await self._trash_access.ways_in(request.principal, request.path, _USER.of(request))))
+
+    @route(router, "/v1/trash-access/{path}", methods=("DELETE",), parameters=(_SUBJECT,))
+    @Operation("revokeTrashAccess", "history", "The grant was revoked.", errors=(400, 403, 404, 504, 507))
+    async def revoke_access(self, request: Request) -> None:
+        """Revoke a grant of the deleted directories at a path. It requires the same level as for a live one."""
+        await _check_query_only(request, (_SUBJECT,))
+        await self._trash_access.revoke(request.principal, request.path, _SUBJECT.of(request) or "")
 
     def _item(self, item: Item) -> HistoryItem:
         return HistoryItem(
@@ -335,6 +403,13 @@ class HistoryResource:
             firm=item.is_firm,
             partial=item.retained.is_partial and item.inode.is_directory,
         )
+
+
+def _ways(ways: Sequence[FoundWay]) -> list[WayIn]:
+    return [
+        WayIn(way.kind, way.path, way.description, way.subject or UNSET, way.level.label if way.level else UNSET)
+        for way in ways
+    ]
 
 
 def _uncacheable(file: Inode) -> Inode:

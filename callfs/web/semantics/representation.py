@@ -54,7 +54,7 @@ _NEEDS_QUOTING = re.compile(f"[^A-Za-z0-9{re.escape(_PATH_CHARS)}]")
 _NOT_PLAIN = re.compile(r'[^ -~]|["\\/]|%(?=[0-9A-Fa-f]{2})')
 
 Actions = Annotated[
-    list[Annotated[str, documented(enum=["read", "create", "write", "delete", "manage"])]],
+    list[Annotated[str, documented(enum=["read", "create", "write", "delete", "manage", "share"])]],
     Meta(description="The actions that the caller's permissions allow. Present only with actions=true."),
 ]
 

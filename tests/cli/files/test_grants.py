@@ -2,6 +2,8 @@
 
 import json
 import os
+from datetime import timedelta
+from functools import partial
 
 import pytest
 
@@ -98,3 +100,56 @@ def test_a_share_is_never_open_or_half_made(run, files, home, monkeypatch):
         monkeypatch.setattr(Client, method, fail)
     assert "is not set up" in run("mkdir", f"{home}/share", "--share-with", "bob", status=6).stderr
     assert files.stat(f"{home}/share").is_private
+
+
+def test_the_ways_in_to_a_deleted_directory(run, files, home):
+    run("mkdir", share := f"{home}/share", "--share-with", "bob")
+    files.write(f"{share}/plan", b"plan")
+    run("share", share, "--omit-private")
+    assert [each.include_private for each in files.links() if each.path == share] == [False]
+    run("rm", "-r", share)
+    grant, link = f"the write grant of user:bob on {share}", f"the download link of user:alice to {share}"
+    assert f"reopened {grant}" in run("trash", "restore", share).stderr
+    run("rm", "-r", share)
+    for path in (home, share):
+        assert all(each in run("access", path).stdout for each in (grant, link))
+    assert grant in run("access", "--user", "bob", user="carol").stdout
+    assert "remains in the trash" in run("revoke", home, "bob", status=3).stderr
+    run("revoke", share, "bob", user="bob", status=4)
+    run("revoke", share, "bob")
+    assert share not in run("trash", "ls", user="bob").stdout
+    assert share in run("share", share, "--end", "--all", user="carol").stdout
+    assert [way["subject"] for way in json.loads(run("access", home, "--json").stdout)["trash"]] == ["user:alice"]
+
+
+def test_a_recovery_fails_if_a_link_stays_broken(run, files, home):
+    files.set_policy(home, history={"keep": 3600})
+    files.write(f"{home}/d/f", b"f")
+    files.share(f"{home}/d")
+    before = files.remove(f"{home}/d", recursive=True).retained_at - timedelta(microseconds=1)
+    lost = f"link of user:alice to {home}/d no longer works"
+    assert lost in run("trash", "restore", f"{home}/d/f", status=1).stderr
+    assert lost in run("rollback", home, "--to", before.isoformat(), status=1).stderr
+
+
+def test_taking_back_an_upload(run, files, home, folder):
+    run("mkdir", share := f"{home}/share", "--share-with", "bob")
+    create(folder, "payslip")
+    run("put", "payslip", f"{share}/", user="bob")
+    version = files.remove(path := f"{share}/payslip").version
+    assert json.loads(run("trash", "empty", path, "--yes", "--json", user="bob", status=4).stdout)["withdrawn"] == 1
+    assert "private to bob" in run("versions", path, "--get", version, status=4).stderr
+
+
+@pytest.mark.parametrize("kind", ["user", "group"])
+def test_a_namesake_is_warned(run, home, kind):
+    admin, name, share = partial(run, user="carol"), f"alex-{os.urandom(4).hex()}", f"{home}/café"
+    assert "Warning" not in admin(kind, "add", name).stderr
+    run("mkdir", share, "--share-with", f"{kind}:{name}")
+    assert share in admin(kind, "remove", name).stderr
+    if kind == "user":
+        assert share in admin("access", "--user", name).stdout
+        assert f"{name} has write: removed" in run("access", share, "--user", name).stdout
+        assert "there is no user" in admin("access", "--user", name + "x", status=1).stderr
+    assert share in admin(kind, "add", name).stderr
+    admin(kind, "remove", name)

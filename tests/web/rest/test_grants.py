@@ -10,9 +10,10 @@ from msgspec.structs import replace
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.feed_entries import latest_cursor
 from callfs.fs.session import Session
-from callfs.metadata.commands import WriteRecords
+from callfs.metadata.commands import SetDirectory, WriteRecords
 from callfs.metadata.decisions.namespace.grants import SHARED
 from callfs.model import Level, Principal
+from callfs.sharing import Sharing
 from tests.support.engine import ADMIN, ALICE, BOB
 from tests.support.routes import NOBODY, RouteCase
 
@@ -282,3 +283,62 @@ class TestSubjects(GrantCase):
         assert found["groups"] == ["oidc:other", "oidc:team"]
         limited = (await self.send("GET", "/v1/subjects/a", principal=replace(ALICE, scope="/a"))).json()
         assert limited == {"users": ["guest", "rita"], "groups": []}
+
+
+class TestMembers(GrantCase):
+    async def setUp(self):
+        await super().setUp()
+        for name, groups in (("rita", RITA.groups), ("mate", RITA.groups), ("stranger", ())):
+            await self.filesystem.accounts.add(name, partial(replace, groups=groups, is_restricted=True))
+        await self.put("/team/open")
+        await self.grant("/team", TEAM, "write")
+        await self.put("/team/presents/list", principal=RITA)
+        await self.chmod("/team/presents", "0700", RITA)
+
+    async def set_sharing(self, sharing):
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", sharing=Sharing(sharing)))
+
+    async def test_a_public_share_does_not_reveal_its_members(self):
+        await self.grant("/team", "anyone", "read", ADMIN)
+        stranger = Principal("stranger", is_restricted=True)
+        found = await self.send("GET", "/v1/subjects/home/stranger", principal=stranger)
+        assert found.json() == {"users": [], "groups": []}
+
+    async def test_an_owner_is_offered_the_members(self):
+        get = partial(self.send, "GET", principal=RITA)
+        assert "may_share" not in (await get("/v1/grants/team/presents")).json()
+        assert (await get("/v1/subjects/team/presents")).status == 403
+        await self.set_sharing("explicit")
+        assert "share" in (await get("/v1/directories/team/presents?actions=true")).json()["actions"]
+        offered = (await get("/v1/subjects/team/presents")).json()
+        assert offered == {"users": ["alice", "mate"], "groups": ["oidc:team"]}
+        assert (await self.grant("/team/presents", "user:mate", "write", RITA)).json()["may_share"]
+
+    async def test_the_private_entries_of_a_directory_link(self):
+        order = {"path": "/team", "kind": "download", "expiry_seconds": 60, "max_uses": 0}
+        generate = partial(self.send, "POST", "/v1/links/generate", principal=RITA)
+        for sharing, option, is_shown in (
+            ("modes", None, True),
+            ("modes", False, False),
+            ("explicit", None, False),
+            ("explicit", True, True),
+        ):
+            await self.set_sharing(sharing)
+            await self.advance(60)
+            url = "/download/" + (await generate(order | {"include_private": option})).json()["token"]
+            assert (await self.send("GET", f"{url}/presents/list", principal=NOBODY)).status == (
+                200 if is_shown else 404
+            )
+            for suffix in ("", "/"):  # the archive and the listing
+                body = (await self.send("GET", url + suffix, principal=NOBODY)).body
+                assert (b"open" in body, b"presents" in body) == (True, is_shown)
+            assert (
+                len((await self.send("GET", "/v1/grants/team/presents", principal=RITA)).json()["links"])
+                == is_shown
+            )
+            (link,) = (await self.send("GET", "/v1/links", principal=RITA)).json()["links"]
+            assert link["include_private"] is is_shown
+            await self.send("DELETE", f"/v1/links/{link['id']}", principal=RITA)
+        for other in ({"kind": "upload"}, {"path": "/team/open"}):
+            await self.advance(60)
+            assert (await generate(order | other | {"include_private": False})).status == 400

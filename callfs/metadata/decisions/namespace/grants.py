@@ -23,6 +23,7 @@ from callfs.metadata.commands import Command
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.protection import check_may_regulate
+from callfs.metadata.decisions.namespace.members import check_owners_grants, shares_as_owner
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
 from callfs.metadata.decisions.tree.publishing import blocked, check_may_publish
@@ -49,6 +50,7 @@ class SetAccess(Command[Inode], omit_defaults=True, frozen=True, kw_only=True, t
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: the path is a file.
     :raises callfs.errors.PermissionDenied: the principal does not manage the directory, or may not publish it.
+        See :mod:`callfs.metadata.decisions.namespace.members` for an exception.
     :raises callfs.errors.BadRequest: a subject or level is invalid, or there would be too many grants.
     """
 
@@ -75,7 +77,13 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
     directory, ancestors = access.inode, access.chain[:-1]
     if not directory.is_directory:
         raise NotADirectory(f"{command.path} is a file; grants belong to a directory")
-    check_may_manage(access, facts, "access")
+    changes_only_grants = command.others_may_create is None and not (
+        command.inherit_others_may_create or command.ends_publication
+    )
+    if facts.rules >= 5 and changes_only_grants and shares_as_owner(access):
+        check_owners_grants(access, command.grants, facts)
+    else:
+        check_may_manage(access, facts, "access")
     check_may_regulate(facts, access, access.chain)
     old = settings_of(directory)
     new = _changed(command, old, access)
@@ -111,12 +119,13 @@ def _changed(command: SetAccess, old: DirectoryAccess, access: Access) -> Direct
     others_may_create = None if command.inherit_others_may_create else old.others_may_create
     if command.grants.get(ANYONE):
         check_may_publish(command.principal, access.chain, command.managers_may_publish)
-        _check_not_blocked(access.chain)
+        if (flag := blocking_flag(access.chain)) is not None:
+            raise blocked(access.chain[1], flag)
         if command.grants[ANYONE] > Level.READ:
             raise BadRequest("anyone can only be granted read")
         others_may_create = False  # otherwise every user could publish files here
     # Without a grant of their own, an owner would stop managing the directory once somebody else added a file.
-    is_owners_first = access.by_grants < Level.MANAGE and any(command.grants.values())
+    is_owners_first = access.by_grants < Level.MANAGE <= access.level and any(command.grants.values())
     own = {USER + command.principal.user: Level.MANAGE} if is_owners_first else {}
     grants = {subject: level for subject, level in (old.grants | own | command.grants).items() if level}
     if len(grants) > MAX_GRANTS_PER_DIRECTORY:
@@ -126,11 +135,15 @@ def _changed(command: SetAccess, old: DirectoryAccess, access: Access) -> Direct
     )
 
 
-def _check_not_blocked(chain: Sequence[Inode]) -> None:
+def blocking_flag(chain: Sequence[Inode]) -> str | None:
+    """Return the flag of the public access block that forbids a new grant to ``anyone`` in a chain's bucket."""
     for bucket in chain[1:2]:
         block = publication_of(bucket).blocks
-        if block.block_public_policy or block.restrict_public_buckets:
-            raise blocked(bucket, "BlockPublicPolicy" if block.block_public_policy else "RestrictPublicBuckets")
+        if block.block_public_policy:
+            return "BlockPublicPolicy"
+        if block.restrict_public_buckets:
+            return "RestrictPublicBuckets"
+    return None
 
 
 def is_at_limit(subject: str, facts: Facts) -> bool:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import Conflict, FileAlreadyExists, FileNotFound, PermissionDenied
+from callfs.grants import ANYONE, without_grant
 from callfs.metadata.buckets.versioning import outlives_replacement
 from callfs.metadata.commands import Move, Restore, Restored
 from callfs.metadata.decisions.effects import (
@@ -24,6 +25,7 @@ from callfs.metadata.decisions.history.protection import check_not_versioned, ch
 from callfs.metadata.decisions.history.retention import retain_content, retained_inside
 from callfs.metadata.decisions.history.tracking import record_fate, track_move
 from callfs.metadata.decisions.history.versions import with_new_version
+from callfs.metadata.decisions.namespace.grants import SHARED, blocking_flag, unindex
 from callfs.metadata.decisions.namespace.rename import check_destination, check_destination_locks, move_effects
 from callfs.metadata.decisions.placement.goals import with_current_goal
 from callfs.metadata.decisions.placement.index import reindex
@@ -41,6 +43,7 @@ from callfs.metadata.history.places import Place
 from callfs.metadata.history.policy import SECOND, rule_of
 from callfs.metadata.history.traces import Cause, add_trace
 from callfs.metadata.quotas import charged_to, charged_user, writer_of
+from callfs.metadata.records import SEPARATOR
 from callfs.metadata.storage.policy import policy_of
 from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
 from callfs.metadata.system_attributes import INHERITED_STORAGE, LINEAGE, LOCKED, RETAINED, with_attribute
@@ -71,6 +74,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
     if is_in_place:
         inode = with_new_period(with_inherited_gaps(inode, hidden[:-1]), retained.at, command.at)
     versioned: Sequence[Effect] = ()
+    revoked: Sequence[Effect] = ()
     if not inode.is_directory:
         new, versioned = with_new_version(
             facts, command.at, command.principal, lookup.chain, replace(inode, path=destination)
@@ -78,6 +82,8 @@ def restore(command: Restore, facts: Facts) -> Decision:
         inode = replace(new, path=inode.path)
     else:
         _check_directory(command, facts, inode, lookup, is_in_place)
+        if facts.rules >= 5 and blocking_flag(lookup.ancestors):
+            inode, revoked = _without_public_grants(facts, inode)
     move = Move(
         at=command.at,
         principal=command.principal,
@@ -91,7 +97,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
         # Replaced content is retained even if the policy has since been turned off.
         min_keep=max(1, (retained.expires_at - retained.at) // SECOND),
     )
-    file = _file_to_succeed(facts, access, retained, lookup)
+    file = None if lookup.inode is None else file_to_succeed(facts.rules, access, retained, lookup.access)
     if file is not None and facts.rules >= 4 and file.id != retained.file_id:
         # One inode must not get the content of another that existed at the same time. A rollback needs both.
         move = replace(move, succeeds=file.id)
@@ -118,9 +124,9 @@ def restore(command: Restore, facts: Facts) -> Decision:
     moved, effects = move_effects(move, inode, hidden[:-1], lookup, facts, kind)
     if facts.rules >= 4 and is_in_place:
         effects = tuple(map(_as_stand_in, effects))
-    unindex = unindex_item(hidden[-1]) if len(hidden) == ITEM_DEPTH + 1 else []
+    unindexed = unindex_item(hidden[-1]) if len(hidden) == ITEM_DEPTH + 1 else []
     result = Restored(moved, retained.is_partial and moved.is_directory)
-    return Decision(result, (*charges, *effects, *unindex, *versioned, *tracking))
+    return Decision(result, (*revoked, *charges, *effects, *unindexed, *versioned, *tracking))
 
 
 def _find(command: Restore, facts: Facts) -> tuple[Sequence[Inode], Retained, ItemAccess]:
@@ -198,6 +204,20 @@ def _check_directory(command: Restore, facts: Facts, inode: Inode, lookup: PathL
         _check_free(command, inode, lookup)
 
 
+def _without_public_grants(facts: Facts, top: Inode) -> tuple[Inode, Sequence[Effect]]:
+    """Return a retained directory without a grant to ``anyone``, and the effects that revoke those below it."""
+    effects: list[Effect] = []
+    for record in SHARED.scan(facts, ANYONE + SEPARATOR):
+        directory = facts.inode(record.name.rpartition(SEPARATOR)[2])
+        if directory is None or not paths.is_within(directory.path, top.path):
+            continue
+        if directory.id != top.id:
+            changed = without_grant(directory, ANYONE)
+            effects.append(ChangeInode(replace(changed, generation=directory.generation + 1)))
+        effects += unindex(directory, [ANYONE])
+    return without_grant(top, ANYONE), effects
+
+
 def _check_stays_kept(command: Restore, facts: Facts, access: ItemAccess, inode: Inode, lookup: PathLookup) -> None:
     """Refuse to let a principal who may not purge an item move it to where they could get rid of it."""
     foreign = facts.foreign_entries(inode.id) if inode.is_directory else 0
@@ -244,12 +264,12 @@ def _as_stand_in(effect: Effect) -> Effect:
     return AddInode(with_lineage(effect.inode, Lineage(is_stand_in=True))) if type(effect) is AddInode else effect
 
 
-def _file_to_succeed(facts: Facts, access: ItemAccess, retained: Retained, lookup: PathLookup) -> Inode | None:
+def file_to_succeed(rules: int, access: ItemAccess, retained: Retained, existing: Access) -> Inode | None:
     """Return the existing file if its links and locks are to apply to the restored content."""
-    file, source = lookup.inode, access.now.inode
-    if file is None or file.is_directory or min(access.level, lookup.access.level) < Level.WRITE:
+    file, source = existing.inode, access.now.inode
+    if file.is_directory or min(access.level, existing.level) < Level.WRITE:
         return None
-    if facts.rules >= 4 and retained.kind is Kind.OVERWRITTEN and access.place.file is not None:
+    if rules >= 4 and retained.kind is Kind.OVERWRITTEN and access.place.file is not None:
         return file if file.id == access.place.file[-1].id else None
     # The links of an unrelated file must not serve this content. An editor's save passes them to a successor.
     is_predecessor = retained.kind is Kind.OVERWRITTEN and source.id == retained.file_id

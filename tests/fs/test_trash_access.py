@@ -1,0 +1,209 @@
+"""Taking back an upload, and the ways in that deleted entries keep, regain and lose."""
+
+import itertools
+
+from callfs.errors import FileNotFound, LinkNotFound, PermissionDenied
+from callfs.fs.buckets.pages import KeyRange
+from callfs.fs.history import access_report
+from callfs.metadata.buckets.versioning import version_id_of
+from callfs.model import Level, LinkKind, LinkTerms
+from callfs.publishing import AccessBlock, PublicPolicy
+from tests.fs.test_history import CARL
+from tests.fs.test_history_identity import DORA
+from tests.fs.test_restoring import RestoringCase
+from tests.support.engine import ADMIN, ALICE, BOB
+
+
+def named(ways):
+    return {(way.kind, way.path) for way in ways}
+
+
+class TeamCase(RestoringCase):
+    async def setUp(self):
+        await super().setUp()
+        await self.share("/team", ALICE, BOB)
+
+    async def link(self, path):
+        kind = LinkKind.FOLDER if (await self.store.get(path)).is_directory else LinkKind.FILE
+        return (await self.filesystem.links.issue(ALICE, path, 86_400, LinkTerms(kind=kind))).token
+
+    async def target_of(self, token):
+        try:
+            return (await self.filesystem.links.find(token)).inode.path
+        except LinkNotFound:
+            return None
+
+
+class TestWithdrawing(TeamCase):
+    async def test_the_upload_and_its_versions_become_private(self):
+        for path, top in (("/team/f", "/team/f"), ("/team/d/f", "/team/d")):
+            await self.writes(path + ".draft", b"1", b"2")
+            await self.move(path + ".draft", path)
+            token, before = await self.link(path), await self.moment()
+            await self.put(path, b"3")
+            earlier, item = await self.listed(BOB, path), await self.remove(top, ALICE)
+            versions = [await self.history.find(BOB, path, item.version), *earlier]
+            assert (await self.history.purge(ALICE, "/team", recursive=True)).withdrawn == 0
+            page = await self.history.purge(ALICE, top, version=item.version)
+            assert (page.purged, page.denied, page.withdrawn) == (0, 1, 1)
+            assert [await self.old_content(each, ALICE) for each in versions] == [b"3", b"2", b"1"]
+            refusal = PermissionDenied if path == top else FileNotFound
+            for each in versions:
+                await self.refused(refusal, self.old_content(each, BOB))
+            if path == top:
+                await self.history.restore(BOB, path, versions[-1].version, "/team/moved")
+                await self.refused(PermissionDenied, self.content("/team/moved", BOB))
+            await self.history.restore(BOB, top, item.version)
+            await self.roll_back("/team", before, BOB)
+            await self.refused(refusal, self.content(path, BOB))
+            assert await self.target_of(token) is None
+
+    async def test_the_work_and_the_grants_of_others_prevent_it(self):
+        for path, principal in itertools.product(("/team/f", "/team/d/f"), (ALICE, BOB, ALICE)):
+            await self.put(path, principal=principal)
+        await self.put("/team/granted/e/f")
+        await self.grant("/team/granted/e", "user:carl", Level.WRITE)
+        for path in ("/team/f", "/team/d", "/team/granted"):
+            item = await self.remove(path, ALICE)
+            assert (await self.history.purge(ALICE, path, version=item.version)).withdrawn == 0
+            assert (await self.history.find(BOB, path, item.version)).inode.mode == item.inode.mode
+
+
+class TestWaysIn(TeamCase):
+    async def setUp(self):
+        await super().setUp()
+        await self.put("/team/d/e/f")
+        await self.grant("/team/d", "user:carl", Level.WRITE)
+        await self.grant("/team/d/e", "anyone", Level.READ)
+        await self.link("/team/d")
+        await self.link("/team/d/e/f")
+        self.of_directories = {("grant", "/team/d"), ("link", "/team/d"), ("grant", "/team/d/e")}
+        self.of_file = {("link", "/team/d/e/f")}
+        self.all = self.of_directories | self.of_file
+
+    async def changes(self, to, path="/team", principal=BOB, renames=False):
+        """Return the ways that a rollback reopens and loses, which must be those of its dry run."""
+        await self.advance(1)
+        plan, result = [
+            await self.history.rollback(principal, path, to, dry, None, renames) for dry in (True, False)
+        ]
+        assert (named(plan.reopened), named(plan.lost)) == (named(result.reopened), named(result.lost))
+        return named(result.reopened), named(result.lost)
+
+    async def test_only_readers_see_them(self):
+        await self.chmod("/team/d/e/f", 0o600)
+        await self.remove("/team/d")
+        ways_in = self.filesystem.trash_access.ways_in
+        for path in ("/", "/team/d", "/team/d/e/f"):
+            assert named(await ways_in(ALICE, path)) == self.all
+        assert named(await ways_in(BOB, "/")) == self.of_directories
+        assert await ways_in(DORA, "/") == await ways_in(ALICE, "/team/d/other") == []
+        await self.refused(PermissionDenied, ways_in(BOB, "/", "alice"))
+        restored = await self.history.restore(BOB, "/team/d")
+        assert named(restored.reopened) == self.of_directories | {("private", "/team/d/e/f")}
+
+    async def test_a_whole_tree_reopens_them(self):
+        for page_size in (1000, 1):
+            self.patch(access_report, "_PAGE_SIZE", page_size)
+            before = await self.moment()
+            await self.put("/team/d/e/f", b"changed")
+            await self.remove("/team/d")
+            assert await self.changes(before) == (self.all, set())
+
+    async def test_a_block_keeps_the_public_out(self):
+        before, public = await self.moment(), {("grant", "/team/d/e")}
+        await self.remove("/team/d")
+        block = AccessBlock(block_public_policy=True)
+        await self.filesystem.publishing.set_block(ADMIN, await self.store.get("/team"), block)
+        assert await self.changes(before) == (self.all - public, public)
+
+    async def test_a_recreated_directory_lacks_them(self):
+        before = await self.moment()
+        await self.remove("/team/d")
+        await self.put("/team/d/e/new")
+        assert await self.changes(before) == (self.of_file, self.of_directories)
+
+    async def test_a_single_file_leaves_those_of_its_tree(self):
+        await self.remove("/team/d")
+        restored = await self.history.restore(BOB, "/team/d/e/f")
+        assert (named(restored.reopened), named(restored.lost)) == (self.of_file, self.of_directories)
+
+    async def test_a_copy_has_none(self):
+        await self.share("/bobs", BOB, level=Level.MANAGE)
+        await self.remove("/team/d")
+        restored = await self.history.restore(BOB, "/team/d", destination="/bobs/d")
+        assert (named(restored.reopened), named(restored.lost)) == (set(), self.all)
+
+    async def test_an_acl_does_not_return(self):
+        for name, steps in {"a": "remove", "b": "put", "c": "tree", "g": "remove tree"}.items():
+            await self.put(path := f"/team/{name}/f")
+            await self.filesystem.publishing.set_acl(ADMIN, path, True, None)
+            before = await self.moment()
+            await self.damage(path, steps)
+            assert await self.changes(before, renames=True) == (set(), {("acl", path)}), steps
+
+    async def test_the_policy_of_a_deleted_bucket(self):
+        await self.put("/site/f")
+        await self.filesystem.publishing.set_policy(ADMIN, await self.store.get("/site"), PublicPolicy(("*",)))
+        await self.remove("/site")
+        assert named(await self.filesystem.trash_access.ways_in(ADMIN, "/site")) == {("policy", "/site")}
+        assert named((await self.history.restore(ADMIN, "/site")).reopened) == {("policy", "/site")}
+        await self.remove("/site")
+        await self.filesystem.trash_access.revoke(ADMIN, "/site", "anyone")
+        await self.history.restore(ADMIN, "/site")
+        await self.refused(FileNotFound, self.filesystem.publishing.stat("/site/f"))
+
+    async def test_a_dry_run_counts_on_a_backup_that_would_move_back(self):
+        before = await self.moment()
+        await self.damage("/team/d/e/f", "emacs remove")
+        assert await self.predicted_problems("/team", before, renames=True) == {}
+
+    async def damage(self, path, steps):
+        for step in steps.split():
+            match step:
+                case "put":
+                    await self.put(path, b"changed")
+                case "remove":
+                    await self.remove(path)
+                case "tree":
+                    await self.remove(path.rpartition("/")[0])
+                case "move":
+                    await self.move(path, path + ".locked")
+                case "replace":
+                    await self.put(path + ".new", b"other")
+                    await self.move(path + ".new", path)
+                case editor:
+                    await self.save(path, b"saved", editor)
+
+    async def test_a_rollback_and_its_dry_run_say_whether_a_link_works(self):
+        firsts, seconds = ("", "put", "replace", "word", "emacs"), ("", "remove", "tree", "move", "replace")
+        wrong = []
+        for number, (first, second, renames) in enumerate(itertools.product(firsts, seconds, (False, True))):
+            top = f"/team/{number}"
+            await self.put(path := f"{top}/d/f")
+            token, before = await self.link(path), await self.moment()
+            await self.damage(path, f"{first} {second}")
+            await self.advance(1)
+            pages = [await self.history.rollback(ALICE, top, before, dry, None, renames) for dry in (True, False)]
+            problems = [any(step.problem for step in page.steps) for page in pages]
+            losses = [bool(page.lost) for page in pages]
+            is_broken = await self.target_of(token) != path
+            if not all(problems) and (any(problems) or losses != [is_broken] * 2):
+                wrong.append((first, second, renames, problems, losses, is_broken))
+        assert not wrong, "\n".join(map(str, wrong))
+
+
+class TestPublicVersions(TeamCase):
+    async def test_a_grant_to_anyone_reaches_no_old_version(self):
+        await self.enable_versioning("/team")
+        await self.put("/team/f", b"old")
+        old = version_id_of(await self.store.get("/team/f"))
+        await self.put("/team/f", b"new")
+        await self.grant("/team", "anyone", Level.READ)
+        await self.grant("/team", "user:dora", Level.READ)
+        versions, bucket = self.filesystem.buckets.versions, await self.store.get("/team")
+        assert await self.content("/team/f", CARL) == b"new"
+        await self.refused(FileNotFound, versions.find(CARL, "/team/f", old))
+        assert version_id_of(await versions.find(DORA, "/team/f", old)) == old
+        for principal, count in ((CARL, 1), (DORA, 2)):
+            assert len((await versions.page(principal, bucket, KeyRange(), None)).entries) == count
