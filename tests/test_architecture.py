@@ -121,6 +121,7 @@ KNOW_THE_UPGRADE_LEVEL = {
         "storage.shards.labels",
     ),
     "content is placed before its command exists": ("daemon.metadata", "storage.content.new_content"),
+    "a backup must be found before the upload, because older nodes record no vacancy": ("fs.write.vacated",),
 }
 """The modules that may ask for the level of a rolling upgrade, by reason. All others just apply their commands."""
 

@@ -167,9 +167,7 @@ class WriteOptions:
         spec = _specification(given, parameters if PLACEMENT[0] in self.honors else _NO_PARAMETERS)
         if "x-callfs-readers" not in given or READERS[0] not in self.honors:
             return spec
-        if (intent := given["x-callfs-readers"].strip()) not in self._intents:
-            raise BadRequest(f"X-CallFS-Readers must be one of {', '.join(self._intents)} in this request")
-        return replace(spec, readers=Intent(intent))
+        return replace(spec, readers=parse_intent(given, self._intents))
 
     async def read(
         self, request: Request, session: Session, path: str, conditions: Preconditions | None = None
@@ -323,6 +321,17 @@ def _coding(options: Mapping[str, str]) -> Coding | None:
         raise BadRequest("erasure=false cannot be combined with other erasure coding options")
     node_ids = () if instances is None else tuple(name.strip() for name in instances.split(","))
     return Coding(data_shards=data_shards, parity_shards=parity_shards, instances=node_ids)
+
+
+def parse_intent(
+    headers: Mapping[str, str], allowed: tuple[Intent, ...] = (Intent.KEEP, Intent.PRIVATE)
+) -> Intent | None:
+    """Parse ``X-CallFS-Readers``, or raise :class:`BadRequest`. The default suits a move or a lock."""
+    if "x-callfs-readers" not in headers:
+        return None
+    if (intent := headers["x-callfs-readers"].strip()) not in allowed:
+        raise BadRequest(f"X-CallFS-Readers must be one of {', '.join(allowed)} in this request")
+    return Intent(intent)
 
 
 def parse_mode(text: str, field: str = "mode") -> int:

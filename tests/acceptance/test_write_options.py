@@ -68,6 +68,7 @@ PROBES = {
     "X-CallFS-Tags": Attribute("a=b"),
     "X-CallFS-Meta-": Attribute("b"),
     "X-CallFS-Create-Mode": Attribute("0700", {"X-CallFS-Mode": "0700"}),
+    "X-CallFS-Readers": Attribute("private"),
     "X-CallFS-Set-MTime": Attribute("2001-09-09T01:46:40Z", MODIFIED),
     "X-OC-Mtime": Attribute("1000000000", MODIFIED),
     "X-CallFS-Backend": Attribute("localfs"),
@@ -211,6 +212,8 @@ def test_option(requests, declared, kind, option):
         assert send(probe.value)
         stored = client.head(requests.path)
         is_applied = all(stored.get(key) == value for key, value in (probe.shown or {name: probe.value}).items())
+        if option in write_options.READERS:
+            is_applied = stored["X-CallFS-Mode"] in ("0600", "0700")
         assert is_applied != among(option, declared.ignores)
     elif among(option, declared.ignores):
         assert send(probe.wrong)
@@ -252,6 +255,32 @@ def test_a_move_checks_that_its_destination_is_private(requests, method):
     assert move(requests.bucket) == 412
     assert requests.client.exists(requests.source)
     assert move(requests.directory) < 300
+
+
+@pytest.mark.parametrize("method", ["PATCH", "MOVE", "LOCK"])
+def test_the_intent_of_a_move_or_lock(requests, method):
+    target, body = {
+        "PATCH": (f"/v1/files{requests.source}", b'{"name": "new"}'),
+        "MOVE": (f"/dav{requests.source}", None),
+        "LOCK": (f"/dav{requests.path}", LOCK_INFO),
+    }[method]
+
+    def send(intent):
+        headers = {"X-CallFS-Readers": intent, "Destination": f"/dav{requests.path}"}
+        return requests.client.request(method, target, body, headers).status
+
+    assert send("source") == 400
+    assert send("private") < 300
+    assert requests.client.head(requests.path)["X-CallFS-Mode"] == "0600"
+
+
+@pytest.mark.parametrize("prefix", ["/v1/files", "/dav"])
+def test_the_response_says_who_can_read(requests, prefix):
+    def put(intent):
+        response = requests.client.request("PUT", prefix + requests.path, CONTENT, {"X-CallFS-Readers": intent})
+        return response["X-CallFS-Readers"]
+
+    assert [put(intent) for intent in ("keep", "private", "keep")] == ["directory", "closed", "private"]
 
 
 def test_a_lock_creates_its_file_only_in_a_private_directory(requests):
@@ -299,7 +328,7 @@ IN_SFTP = {
     "test_a_locked_directory": write_options.LOCK_TOKENS,
     "test_a_private_directory_that_moves": write_options.IF_PRIVATE,
     "test_a_write_at_an_offset": write_options.RANGE,
-    "test_a_requested_mode_is_a_umask": write_options.MODE,
+    "test_a_requested_mode_is_a_umask": write_options.MODE + write_options.READERS,
     "test_the_modification_time": write_options.MTIME + write_options.OC_MTIME,
 }
 """The other options, by the test of their equivalent."""

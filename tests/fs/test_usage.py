@@ -1,6 +1,7 @@
 """The usage job and its lease, and what reads report while it is behind."""
 
 from callfs.errors import NotFound, PermissionDenied
+from callfs.fs.types import MoveRequest
 from callfs.fs.usage import ledger, pages, reader, steps
 from callfs.fs.usage.reader import Accuracy
 from callfs.fs.usage.records import DIRECTORIES, STATE_NAME, STATES, DirectoryUsage

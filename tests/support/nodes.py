@@ -364,7 +364,7 @@ class NodesCase(EngineCase):
             await self.nodes[name]
             .session(principal)
             .move(MoveRequest(source=source, destination=destination, **options))
-        )
+        ).inode
 
     async def blob_of(self, path: str) -> BlobRef:
         """The blob of a file."""

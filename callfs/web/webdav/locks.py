@@ -92,7 +92,8 @@ class LockResource:
         )
         session = self._filesystem.session(request.principal)
         only_new = await write_options.confine(request, session, path, only_new)
-        return (await session.save(path, WriteSpec(preconditions=only_new), Source(b"", 0))).inode
+        spec = WriteSpec(preconditions=only_new, readers=write_options.parse_intent(request.headers))
+        return (await session.save(path, spec, Source(b"", 0))).inode
 
     async def _remove(self, request: Request, created: Inode) -> None:
         """Remove the empty file created for a failed LOCK, unless someone else has written to it or locked it."""

@@ -177,6 +177,7 @@ class WebdavResource:
                 destination=destination,
                 overwrite_tree=replaced is not None,
                 preconditions=conditions.target,
+                readers=write_options.parse_intent(request.headers),
                 is_save=True,
                 destination_if_match=confined.if_match,
                 destination_inside=confined.inside,

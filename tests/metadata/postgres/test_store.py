@@ -9,12 +9,19 @@ from callfs.metadata.postgres.store import PostgresStore
 from tests.contract.metadata import MetadataContract
 from tests.contract.metadata_contents import ContentContract
 from tests.contract.metadata_links import LinkTermsContract
+from tests.contract.metadata_saves import SaveContract
 from tests.contract.metadata_shards import ShardRepairContract
 from tests.metadata.postgres.binding import PostgresBinding
 
 
 class PostgresTests(
-    PostgresBinding, MetadataContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase
+    PostgresBinding,
+    MetadataContract,
+    SaveContract,
+    ContentContract,
+    LinkTermsContract,
+    ShardRepairContract,
+    TestCase,
 ):
     """A schema on a real server, whose own collation isn't bytewise."""
 

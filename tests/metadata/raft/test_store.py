@@ -11,13 +11,20 @@ from tests.contract.metadata_contents import ContentContract
 from tests.contract.metadata_copying import CopyContract
 from tests.contract.metadata_links import LinkTermsContract
 from tests.contract.metadata_locks import WriteLockContract
+from tests.contract.metadata_saves import SaveContract
 from tests.contract.metadata_shards import ShardRepairContract
 from tests.contract.metadata_trees import TreeRemovalContract
 from tests.metadata.raft.binding import SingleLogBinding
 
 
 class ReplicatedTests(
-    SingleLogBinding, MetadataContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase
+    SingleLogBinding,
+    MetadataContract,
+    SaveContract,
+    ContentContract,
+    LinkTermsContract,
+    ShardRepairContract,
+    TestCase,
 ):
     """A state behind a log."""
 

@@ -8,11 +8,14 @@ from callfs.metadata.redis.store import RedisStore
 from tests.contract.metadata import MetadataContract
 from tests.contract.metadata_contents import ContentContract
 from tests.contract.metadata_links import LinkTermsContract
+from tests.contract.metadata_saves import SaveContract
 from tests.contract.metadata_shards import ShardRepairContract
 from tests.metadata.redis.binding import RedisBinding
 
 
-class RedisTests(RedisBinding, MetadataContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase):
+class RedisTests(
+    RedisBinding, MetadataContract, SaveContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase
+):
     """A real server."""
 
     provider = RedisStore

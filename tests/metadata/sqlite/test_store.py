@@ -9,6 +9,7 @@ from callfs.metadata.sqlite.store import SqliteStore
 from tests.contract.metadata import MetadataContract
 from tests.contract.metadata_contents import ContentContract
 from tests.contract.metadata_links import LinkTermsContract
+from tests.contract.metadata_saves import SaveContract
 from tests.contract.metadata_shards import ShardRepairContract
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
 
@@ -24,7 +25,7 @@ class SqliteOnDiskTests(
 
 
 class SqliteOnTmpfsTests(
-    SqliteBinding, MetadataContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase
+    SqliteBinding, MetadataContract, SaveContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase
 ):
     """The same on tmpfs."""
 

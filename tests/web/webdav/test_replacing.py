@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from callfs.fs.copies.copy_tree import mode_of_copy
+from callfs.metadata.system_attributes import of_content
 from callfs.model import LinkTerms, Principal
 from tests.support.engine import ALICE, BOB, read_all
 from tests.web.webdav.case import LOCK, WebdavCase
@@ -154,7 +155,7 @@ class TestReplacing(WebdavCase):
         await self.dav("MOVE", "/doc", to="/doc~")
         assert await self.status("MOVE", "/doc~", to="/doc") == 201
         after = await self.inode("/doc")
-        assert (await self.tree(), after.id, after.headers) == (["/doc"], before.id, None)
+        assert (await self.tree(), after.id, of_content(after.headers)) == (["/doc"], before.id, None)
 
     async def test_private_source(self) -> None:
         """A private file does not become readable by replacing a public one."""

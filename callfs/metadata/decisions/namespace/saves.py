@@ -96,7 +96,7 @@ def is_young(file: Inode, at: int) -> bool:
 def find_vacated(lookups: Lookups, user: str, directory_id: str, path: str, at: int) -> Vacated | None:
     """Return the vacancy that a user's new file at a free path would fill."""
     record = vacancy_at(lookups, user, directory_id, paths.name(path))
-    if record is None or record.value.successor_id is not None or at > record.value.at + LIFETIME:
+    if record is None or record.value.successor_id is not None or at >= record.value.at + LIFETIME:
         return None
     vacancy, old = record.value, lookups.inode(record.value.inode_id)
     if old is None or vacancy.is_deleted:

@@ -263,9 +263,12 @@ class FileResource:
             preconditions=conditions,
         )
         session = self._filesystem.session(request.principal)
+        readers = write_options.parse_intent(request.headers)
         if move.destination != move.source:
             confined = await write_options.confine(request, session, move.destination, conditions)
-            move = dataclasses.replace(move, destination_inside=confined.inside)
+            move = dataclasses.replace(move, destination_inside=confined.inside, readers=readers)
+        elif readers is not None:
+            raise BadRequest("X-CallFS-Readers applies only to a move; set the mode instead")
         try:
             moved = await session.move(move)
         except FileAlreadyExists as error:

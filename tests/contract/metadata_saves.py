@@ -1,0 +1,333 @@
+"""The contract of metadata stores: the readers of a result, editors' saves, and moving out of a share."""
+
+from itertools import count, product
+
+from msgspec.structs import replace
+from twisted.internet.defer import gatherResults
+
+from callfs.errors import FileAlreadyExists, PermissionDenied, PreconditionFailed
+from callfs.jobs.maintenance.vacancies import delete_expired_vacancies
+from callfs.metadata.commands import AttributeChanges, SetDirectory
+from callfs.metadata.decisions.namespace.grants import SetAccess
+from callfs.metadata.history.items import Kind, retained_of
+from callfs.metadata.history.lineage import document_id
+from callfs.metadata.postgres.store import PostgresStore
+from callfs.metadata.quotas import charged_user
+from callfs.metadata.redis.store import RedisStore
+from callfs.metadata.vacancies import LIFETIME, VACANCIES
+from callfs.model import Level, Preconditions, Principal
+from callfs.sharing import Intent, Sharing, is_private
+from tests.contract.history_model import SECOND, check_indexes, set_history
+from tests.contract.metadata_base import StoreTests
+from tests.support.commands import ADMIN
+
+ALICE, BOB = Principal("alice", is_restricted=True), Principal("bob", is_restricted=True)
+USERS = {"alice": ALICE, "bob": BOB, "admin": ADMIN, "append": replace(ALICE, level=Level.APPEND)}
+SAVES = (
+    "put t; mv t doc",
+    "put t; put t; mv t doc",
+    "put t; rm doc; mv t doc",
+    "put t; mv doc x; mv t doc; rm x",
+    "put t; mv doc x; rm x; mv t doc",
+    "mv doc x; put doc; put doc; rm x",
+    "mv doc x; rm x; wait 50; put doc",
+    "mv doc x; rm x; put doc 3600",
+    "mv doc doc~; put doc; rm doc~",
+    "put t; mv doc x; mv t doc; put u; mv u doc; rm x",
+    "put t; rm doc; mv t doc; put t; rm doc; mv t doc",
+)
+NAMESAKES = (
+    "mv doc x; put doc",
+    "mv doc x; rm x; wait 61; put doc",
+    "put t; rm doc; wait 61; mv t doc",
+    "mv doc x; put doc; wait 600; rm x",
+    "mv doc x; put doc; put x; rm x",
+    "mv doc x; put x; rm x; put doc",
+    "mv doc x; put doc; mv x y; rm y",
+    "mv doc x; put doc; delete x",
+    "mv doc x; delete x; put doc",
+    "mv doc x; put doc; as admin; rm x",
+    "mv doc x; put doc; mv doc y; put doc; rm x",
+    "mv doc x; rm x; as append; put doc",
+    "rm doc; wait 80000; put doc",
+    "mv doc x; put doc; mv doc y; put doc; mv doc y; put doc",
+)
+STRANGERS = (
+    "delete doc; put doc",
+    "rm doc; upload doc",
+    "rm doc; as bob; put doc",
+    "as bob; rm doc; put doc",
+    "rm doc; wait 86400; put doc",
+    "rm doc; put doc; delete doc; put doc",
+    "put other; wait 600; mv doc x; mv other doc; mv x other",
+)
+
+
+class SaveContract(StoreTests):
+    _numbers = count()
+
+    async def team(self, sharing=Sharing.EXPLICIT, path="/team", keep=10**6):
+        make, grants = self.make, {"user:alice": Level.WRITE, "user:bob": Level.WRITE}
+        await self.apply_all(
+            make.make_directory(path, principal=ADMIN, mode=0o700),
+            SetAccess(at=make.tick(), principal=ADMIN, path=path, grants=grants),
+            SetDirectory(at=make.tick(), principal=ADMIN, path=path, sharing=sharing),
+            set_history(make, path, keep=keep, overwrites=True),
+        )
+
+    async def document(self, mode):
+        """Give Alice a linked document in a new directory of the share."""
+        self.directory = f"/team/{next(self._numbers)}"
+        self.doc = f"{self.directory}/doc"
+        self.old = (await self.apply(self.make.put(self.doc, principal=ALICE, mode=mode))).inode
+        self.link = await self.apply(self.make.issue_link(self.old, principal=ALICE))
+
+    def step(self, principal, verb, name, argument=None):
+        """Return a command of an editor, or with ``upload`` and ``delete`` one of the REST API."""
+        make, path = self.make, f"{self.directory}/{name}"
+        if verb == "put":
+            began = make.now
+            make.now += int(argument or 0) * SECOND
+            return make.put(path, principal=principal, save_began=began)
+        if verb == "mv":
+            options = {"overwrite": True, "readers": Intent.KEEP, "save_began": make.now + 2 * SECOND}
+            return make.move(path, f"{self.directory}/{argument}", principal=principal, **options)
+        if verb == "chmod":
+            return make.change(path, principal, mode=int(argument, 8))
+        if verb == "rm":
+            return make.remove(path, principal=principal, is_save=True)
+        return {"upload": make.put, "delete": make.remove}[verb](path, principal=principal)
+
+    async def play(self, script, principal=ALICE):
+        """Apply steps, and return whether the document was private whenever it existed."""
+        was_private = True
+        for verb, *arguments in map(str.split, script.split(";")):
+            if verb == "wait":
+                self.make.now += int(arguments[0]) * SECOND
+            elif verb == "as":
+                principal = USERS[arguments[0]]
+            else:
+                await self.apply(self.step(principal, verb, *arguments))
+            if (file := await self.store.get(self.doc)) is not None:
+                was_private &= is_private(file.mode)
+        return was_private
+
+    async def inheritance(self):
+        """Return the document's owner, and whether it has the first file's link and has that file as a version."""
+        file, old = await self.existing(self.doc), await self.store.get_by_id(self.old.id)
+        is_linked = any(each.inode_id == file.id for each in await self.store.list_links("alice"))
+        is_version = (
+            old is not None and old.parent_id != file.parent_id and retained_of(old).kind is Kind.OVERWRITTEN
+        )
+        return file.owner, is_linked, is_version and document_id(old) == document_id(file)
+
+    async def check_store(self):
+        assert await self.store.verify() == []
+        await check_indexes(self.store)
+
+    async def test_a_save_keeps_the_readers_owner_link_and_versions(self):
+        await self.team()
+        for script, (mode, saver) in product(SAVES, ((0o600, ALICE), (0o600, ADMIN), (0o755, BOB))):
+            await self.document(mode)
+            assert await self.play(script, saver) == is_private(mode), script
+            assert await self.inheritance() == ("alice", True, True), script
+            saved = await self.existing(self.doc)
+            assert (saved.mode, charged_user(saved)) == (mode, saver.user), script
+        await self.check_store()
+
+    async def test_without_explicit_sharing_the_saver_becomes_the_owner(self):
+        await self.team(Sharing.MODES)
+        for script in SAVES:
+            await self.document(0o644)
+            await self.play(script, BOB)
+            assert await self.inheritance() == ("bob", True, True), script
+
+    async def test_a_doubtful_successor_inherits_only_privacy(self):
+        await self.team()
+        for script in NAMESAKES:
+            await self.document(0o600)
+            assert await self.play(script), script
+            assert await self.inheritance() == ("alice", False, False), script
+
+    async def test_other_files_at_a_vacated_name_inherit_nothing(self):
+        await self.team()
+        for script in STRANGERS:
+            await self.document(0o600)
+            assert not await self.play(script), script
+            assert (await self.inheritance())[1:] == (False, False), script
+
+    async def test_an_upload_after_a_deletion_ends_the_links(self):
+        for sharing, expected in (
+            (Sharing.MODES, ("bob", False, False)),
+            (Sharing.EXPLICIT, ("alice", False, True)),
+        ):
+            await self.team(sharing)
+            for script in ("rm doc; put doc", "rm doc; put t; mv t doc"):
+                await self.document(0o644)
+                await self.play(script, BOB)
+                assert await self.inheritance() == expected, script
+
+    async def test_saves_without_a_trash(self):
+        await self.team(keep=0)
+        for script, is_linked in (("put t; rm doc; mv t doc", False), ("mv doc x; put doc; rm x", True)):
+            await self.document(0o644)
+            await self.play(script, BOB)
+            assert await self.inheritance() == ("alice", is_linked, False), script
+        await self.check_store()
+
+    async def test_a_private_successor_gets_no_link_and_keeps_its_owner(self):
+        await self.team()
+        for script in ("mv t doc", "rm doc; mv t doc", "mv doc x; mv t doc; rm x"):
+            await self.document(0o644)
+            await self.play(f"put t; chmod t 600; {script}", BOB)
+            assert await self.inheritance() == ("bob", False, False), script
+            assert is_private((await self.existing(self.doc)).mode)
+
+    async def test_a_link_to_the_renamed_file_stays_with_it(self):
+        await self.team()
+        for script in ("put doc; rm x", "rm x; put doc"):
+            await self.document(0o644)
+            await self.play("mv doc x")
+            await self.apply(self.make.issue_link(await self.store.get_by_id(self.old.id), principal=BOB))
+            await self.play(script)
+            assert await self.inheritance() == ("alice", True, True)
+            assert self.old.id in [each.inode_id for each in await self.store.list_links("bob")]
+
+    async def test_a_temporary_name_that_has_created_the_document(self):
+        await self.team()
+        for name, mode in product(("doc.part", "t"), (600, 644)):
+            await self.document(0o644)
+            await self.play(f"delete doc; put {name}; mv {name} doc; chmod doc {mode}")
+            self.old = await self.existing(self.doc)
+            await self.apply(self.make.issue_link(self.old, principal=ALICE))
+            assert await self.play(f"put {name}; rm doc; mv {name} doc") == (mode == 600)
+            assert await self.inheritance() == ("alice", True, True), (name, mode)
+
+    async def test_earlier_saves_do_not_close_a_document_that_was_shared_since(self):
+        await self.team()
+        for script in (*SAVES, "mv doc doc~; put doc"):
+            await self.document(0o600)
+            await self.play(f"{script.replace('put t', 'put t; chmod t 600')}; chmod doc 644; {script}")
+            assert (await self.existing(self.doc)).mode == 0o644, script
+
+    async def test_moving_a_file_over_ones_own_does_not_take_it_over(self):
+        await self.team()
+        for script in ("put mine; mv doc mine", "put mine; chmod mine 600; rm mine; mv doc mine"):
+            await self.document(0o644)
+            await self.play(script, BOB)
+            moved = await self.existing(f"{self.directory}/mine")
+            assert (moved.owner, moved.mode) == ("alice", 0o644)
+        await self.play("put secret; chmod secret 600", BOB)
+        await self.refused(self.step(BOB, "mv", "mine", "secret"), PermissionDenied)
+
+    async def test_replacing_another_users_private_file_inherits_no_link(self):
+        await self.team()
+        await self.document(0o600)
+        await self.play("put t; mv t doc", BOB)
+        assert await self.inheritance() == ("bob", False, False)
+
+    async def test_racing_savers_keep_the_link(self):
+        other = await self.open_other() if isinstance(self.store, PostgresStore | RedisStore) else self.store
+        await self.team()
+        for _ in range(5):
+            await self.document(0o644)
+            await self.play("put a; as bob; put b; mv doc x")
+            for first, second in (
+                (self.step(BOB, "put", "doc"), self.step(BOB, "rm", "x")),
+                (self.step(ALICE, "mv", "a", "doc"), self.step(BOB, "mv", "b", "doc")),
+            ):
+                await gatherResults([self.store.apply(first), other.apply(second)], consumeErrors=True)
+            assert await self.inheritance() == ("alice", True, True)
+        await self.check_store()
+
+    async def test_vacancies_are_swept_after_a_day(self):
+        await self.team()
+        await self.document(0o600)
+        await self.play("rm doc")
+        for age, left in ((LIFETIME, 1), (LIFETIME + 1, 0)):
+            await delete_expired_vacancies(self.store, self.make.now + age, lambda: False)
+            assert len(await VACANCIES.read_page(self.store)) == left
+
+    async def test_a_plain_move_over_a_file(self):
+        for sharing, mode in product(Sharing, (None, 0o644)):
+            await self.team(sharing)
+            await self.document(0o600)
+            await self.play("put t")
+            move = replace(self.step(ALICE, "mv", "t", "doc"), save_began=None, attributes=AttributeChanges(mode))
+            moved, passes = await self.apply(move), sharing is Sharing.EXPLICIT
+            assert (moved.inode.mode, moved.links_ended) == (mode or 0o600, 0 if passes else 1)
+            assert await self.inheritance() == ("alice", passes, passes)
+
+    async def test_intents(self):
+        closing = {Sharing.MODES: {Intent.PRIVATE, Intent.LOCAL, Intent.SOURCE}, Sharing.EXPLICIT: {Intent.PRIVATE}}
+        for sharing in Sharing:
+            await self.team(sharing)
+            for intent in Intent:
+                await self.document(0o644)
+                options, closes = {"principal": ALICE, "readers": intent}, intent in closing[sharing]
+                file, directory, over = await self.apply_all(
+                    self.make.create(f"{self.doc}1", mode=0o755, **options),
+                    self.make.make_directory(f"{self.doc}2", **options),
+                    self.make.put(self.doc, **options),
+                )
+                assert file.inode.mode == directory.inode.mode == (0o700 if closes else 0o755)
+                assert over.was_closed == is_private(over.inode.mode) == (closes and intent is not Intent.LOCAL)
+        await self.check_store()
+
+    async def test_a_refused_private_write_changes_nothing(self):
+        await self.team()
+        await self.document(0o644)
+        make, stale = self.make, Preconditions(if_match=('"other"',))
+        await self.refused(make.put(self.doc, principal=BOB, readers=Intent.PRIVATE), PermissionDenied)
+        await self.refused(make.put(self.doc, readers=Intent.PRIVATE, preconditions=stale), PreconditionFailed)
+        await self.refused(make.make_directory(self.directory, readers=Intent.PRIVATE), FileAlreadyExists)
+        assert await self.existing(self.doc) == self.old
+
+    async def test_a_copied_mode(self):
+        def chmod(principal, mode):
+            return replace(self.make.change(self.doc, principal, mode=mode), readers=Intent.LOCAL)
+
+        await self.team(Sharing.MODES)
+        await self.document(0o644)
+        await self.refused(chmod(BOB, 0o755), PermissionDenied)
+        assert (await self.apply(chmod(ALICE, 0o600))).inode.mode == 0o600
+        await self.team()
+        assert (await self.apply(chmod(ALICE, 0o755))).inode.mode == 0o751
+        await self.document(0o644)
+        assert (await self.apply(chmod(BOB, 0o700))).inode.mode == 0o704
+        await self.refused(chmod(USERS["append"], 0o644), PermissionDenied)
+        await self.refused(self.make.change(self.doc, BOB, mode=0o600), PermissionDenied)
+
+    async def test_only_an_administrator_sets_the_sharing_policy(self):
+        await self.apply(self.make.make_directory("/own"))
+        for sharing in (*Sharing, None):
+            command = SetDirectory(at=self.make.tick(), principal=Principal("alice"), path="/own", sharing=sharing)
+            await self.refused(command, PermissionDenied)
+
+    async def test_moving_other_users_entries_out_needs_manage(self):
+        make = self.make
+        await self.team()
+        await self.team(path="/other")
+        inside = {
+            name: f"/team/{name}" for name in ("private", "brief", "unversioned", "modes", "managed", "plain")
+        }
+        await self.apply_all(*(make.make_directory(path, principal=BOB) for path in inside.values()))
+        await self.apply_all(
+            make.change(inside["private"], BOB, mode=0o700),
+            set_history(make, inside["brief"], keep=1),
+            set_history(make, inside["unversioned"], overwrites=False),
+            SetDirectory(at=make.tick(), principal=ADMIN, path=inside["modes"], sharing=Sharing.MODES),
+            SetAccess(at=make.tick(), principal=ADMIN, path=inside["managed"], grants={"user:bob": Level.MANAGE}),
+            make.create("/team/photos/his", principal=BOB),
+            make.create("/team/photos/hers", principal=ALICE),
+        )
+        plain = inside.pop("plain")
+        for source, directory in product(("/team/photos", "/team/photos/hers"), ("/other", *inside.values())):
+            refusal = await self.refused(make.move(source, f"{directory}/x", principal=BOB), PermissionDenied)
+            assert refusal.details == {"needs": "manage"}
+        await self.apply_all(
+            make.move("/team/photos/his", "/other/his", principal=BOB),
+            make.move("/team/photos", f"{plain}/photos", principal=BOB),
+            SetAccess(at=make.tick(), principal=ADMIN, path=plain, grants={"user:bob": Level.MANAGE}),
+            make.move(f"{plain}/photos", "/other/photos", principal=BOB),
+        )
