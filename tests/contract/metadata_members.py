@@ -4,7 +4,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from callfs.errors import FileNotFound, PermissionDenied
+from callfs.errors import Conflict, FileNotFound, PermissionDenied
 from callfs.grants import settings_of
 from callfs.metadata.buckets.publishing import SetPublication
 from callfs.metadata.buckets.versions import SetVersioning
@@ -113,3 +113,12 @@ class MemberContract(StoreTests):
         assert [each.path for each in await self.store.walk("/team") if settings_of(each).grants] == ["/team/live"]
         assert await self.granted_subjects() == ["anyone", "group:team"]
         assert await self.store.verify() == []
+
+    async def test_a_restore_moves_no_entry_of_another_user_out_of_a_share(self):
+        await self.create_team()
+        await self.apply(SetDirectory(at=self.make.tick(), principal=ADMIN, path="/", sharing=Sharing.EXPLICIT))
+        await self.apply(self.make.make_directory("/team/bens", principal=BEN, mode=0o700))
+        await self.apply(self.make.put("/team/f", principal=ANN))
+        item = await self.trashed("/team/f")
+        await self.refused(restore(self.make, item, principal=BEN, destination="/team/bens/f"), Conflict)
+        await self.apply(restore(self.make, item, principal=BEN, destination="/team/g"))

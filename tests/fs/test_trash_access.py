@@ -6,8 +6,10 @@ from callfs.errors import FileNotFound, LinkNotFound, PermissionDenied
 from callfs.fs.buckets.pages import KeyRange
 from callfs.fs.history import access_report
 from callfs.metadata.buckets.versioning import version_id_of
+from callfs.metadata.commands import SetDirectory
 from callfs.model import Level, LinkKind, LinkTerms
 from callfs.publishing import AccessBlock, PublicPolicy
+from callfs.sharing import Sharing
 from tests.fs.test_history import CARL
 from tests.fs.test_history_identity import DORA
 from tests.fs.test_restoring import RestoringCase
@@ -178,7 +180,9 @@ class TestWaysIn(TeamCase):
     async def test_a_rollback_and_its_dry_run_say_whether_a_link_works(self):
         firsts, seconds = ("", "put", "replace", "word", "emacs"), ("", "remove", "tree", "move", "replace")
         wrong = []
-        for number, (first, second, renames) in enumerate(itertools.product(firsts, seconds, (False, True))):
+        cases = itertools.product(Sharing, firsts, seconds, (False, True))
+        for number, (sharing, first, second, renames) in enumerate(cases):
+            await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", sharing=sharing))
             top = f"/team/{number}"
             await self.put(path := f"{top}/d/f")
             token, before = await self.link(path), await self.moment()
@@ -189,7 +193,7 @@ class TestWaysIn(TeamCase):
             losses = [bool(page.lost) for page in pages]
             is_broken = await self.target_of(token) != path
             if not all(problems) and (any(problems) or losses != [is_broken] * 2):
-                wrong.append((first, second, renames, problems, losses, is_broken))
+                wrong.append((sharing, first, second, renames, problems, losses, is_broken))
         assert not wrong, "\n".join(map(str, wrong))
 
 

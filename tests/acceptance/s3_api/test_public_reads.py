@@ -435,10 +435,10 @@ def test_the_acl_belongs_to_one_content_at_one_key(site, s3, alice, carol, bucke
         call(alice, "PATCH", f"{top}/{source}", destination=f"/{bucket}/{destination}")
     for name in ("deleted", "e"):
         site.cli("rm", "-r", f"/BUCKET/{name}")
-        site.cli("trash", "restore", f"/BUCKET/{name}")
+        site.cli("trash", "restore", f"/BUCKET/{name}", status=1)  # it reports the lost ACL
     site.cli("rm", "-r", "/BUCKET/f")
     for name in ("f/1", "f"):
-        site.cli("trash", "restore", f"/BUCKET/{name}")
+        site.cli("trash", "restore", f"/BUCKET/{name}", status=1)  # it reports the lost ACL
     (item,) = carol.request("GET", f"/v1/history/{bucket}/old").json()["items"]
     site.publish("old")
     for user, route in [("bob", "/v1/history"), (None, "/public")]:

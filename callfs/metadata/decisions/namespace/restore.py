@@ -26,6 +26,7 @@ from callfs.metadata.decisions.history.retention import retain_content, retained
 from callfs.metadata.decisions.history.tracking import record_fate, track_move
 from callfs.metadata.decisions.history.versions import with_new_version
 from callfs.metadata.decisions.namespace.grants import SHARED, blocking_flag, unindex
+from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
 from callfs.metadata.decisions.namespace.rename import check_destination, check_destination_locks, move_effects
 from callfs.metadata.decisions.placement.goals import with_current_goal
 from callfs.metadata.decisions.placement.index import reindex
@@ -223,12 +224,18 @@ def _check_stays_kept(command: Restore, facts: Facts, access: ItemAccess, inode:
     foreign = facts.foreign_entries(inode.id) if inode.is_directory else 0
     if access.may_destroy(foreign):
         return
+    needs_copy = Conflict(f"{command.path} must stay in the history; copy it instead", **{NEEDS_COPY: True})
+    if facts.rules >= 5:
+        try:
+            check_may_move_out(access.now, lookup.ancestors, foreign, command.at)
+        except PermissionDenied:
+            raise needs_copy from None
     user = replace(command.principal, level=Level.MANAGE, scope=paths.ROOT)  # they may have another key
     at_source = access_to_item(user, access.place)
     at_destination = Access.along(user, (*lookup.ancestors, replace(inode, path=lookup.path)))
     gains = at_destination.may_destroy(foreign) and not (at_source and at_source.may_destroy(foreign))
     if gains or rule_of(lookup.ancestors, command.at).keep < rule_of(access.place.slot[:-1], command.at).keep:
-        raise Conflict(f"{command.path} must stay in the history; copy it instead", **{NEEDS_COPY: True})
+        raise needs_copy
 
 
 def _tracked(
