@@ -46,9 +46,10 @@ from callfs.jobs.health.store import (
 from callfs.metadata.go_server import GoServerDatabase
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import encryption_of
-from callfs.model import Instance, LocalPlacement, S3Placement
+from callfs.model import Inode, Instance, LocalPlacement, S3Placement
 from callfs.paths import ROOT
 from callfs.runtime.quantities import count_text
+from callfs.sharing import is_explicit
 from callfs.storage.context import MICROSECONDS
 from callfs.storage.findings import Finding, Verdict, warning
 from callfs.telemetry.metrics import Metrics
@@ -104,7 +105,8 @@ def doctor() -> None:
                 nodes += await store.instances()
                 checksums += await check_local_checksums(config, store)
                 history += await describe_history(store, reactor, wall_clock())
-                history += check_encryption(config, encryption_of((await store.get_chain(ROOT))[0]))
+                (root,) = await store.get_chain(ROOT)
+                history += check_encryption(config, encryption_of(root)) + check_sharing(config, root)
             except (CallFSError, StartupError) as error:
                 warnings.append(str(error))
                 is_go_server = isinstance(error, GoServerDatabase)
@@ -130,6 +132,15 @@ def doctor() -> None:
             raise CommandFailed(count_text(len(problems), "finding"))
 
     run_with_store("doctor", job, read_only=True)
+
+
+def check_sharing(config: Config, root: Inode) -> list[Finding]:
+    """Recommend explicit sharing to a node that serves SFTP."""
+    if not config.sftp.listen_addr or is_explicit([root]):
+        return []
+    text = "SFTP clients that copy modes, such as scp -p, can open private entries and close shared ones"
+    step = "unless scripts rely on that, run callfs policy set / --sharing explicit"
+    return [Finding("sharing", text, step, is_advisory=True)]
 
 
 def check_host_keys(config: Config) -> list[Finding]:

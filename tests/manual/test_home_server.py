@@ -50,7 +50,8 @@ def test_home_server(machine, pebble, backup_disk):
     assert len("".join(commands).splitlines()) <= 5
     assert all(re.fullmatch(r"callfs [^;&|<>]+\n", each) for each in commands)
     setup, add_people, share = commands
-    answers = ["files.example.org", "acme", "admin@example.org", PASSWORD, PASSWORD, "/mnt/backup/callfs", "n", "y"]
+    answers = ["files.example.org", "acme", "admin@example.org", PASSWORD, PASSWORD, "/mnt/backup/callfs"]
+    answers += ["y", "n", "y"]
     session = node.run(f"on-terminal {setup}", typed="\n".join(answers))
     expected = ".*".join(map(re.escape, shown("home-server", setup).split("...\n")))
     assert re.fullmatch(expected, re.sub(r" +\n", "\n", session), re.DOTALL), session
@@ -72,12 +73,12 @@ def test_home_server(machine, pebble, backup_disk):
     follow(node, "home-server", block("home-server", "callfs share"))
     link = node.output.split()[0]
     assert node.run(f"curl -fsS -u alice:{key} {URL}/dav/family/photos/cat.jpg {link}/cat.jpg") == "cat\ncat\n"
-    assert node.run(f"curl -fsS {link}/dog.jpg") == "dog\n", "it belongs to the link's creator"
-    node.run("callfs chown bob /family/photos/dog.jpg")
+    assert node.run(f"curl -fsS {link}/dog.jpg") == "dog\n", "its local mode does not count"
+    node.run("callfs chmod o-r /family/photos/dog.jpg")
     assert node.attempt(f"curl -fsS {link}/dog.jpg")
     assert "download link to /family/photos from admin" in node.run("callfs access /family/photos/cat.jpg")
     assert node.attempt(f"curl -fsS -u alice:{key} {URL}/dav/family/photos/dog.jpg")
-    node.run(block("home-server", "chmod -R"))
+    node.run("callfs chmod -R o+r /family/photos")
     assert node.run(f"curl -fsS -u alice:{key} {URL}/dav/family/photos/dog.jpg") == "dog\n"
     assert "other users     none" in node.run("callfs access /family/photos")
 
@@ -122,6 +123,7 @@ def test_scripted_setup(node, backup_disk):
     node.write("password.txt", f"\ufeff{PASSWORD}\r\n")
     script = block("home-server", "--password-file")
     assert f"CallFS is running at {URL}:8443/." in node.run(script)
+    assert "explicit" in node.run("callfs policy show /")
     node.run(f"""curl -fsS --cacert /etc/callfs/self-signed.crt {URL}:8443/v1/login \\
         -d '{{"user": "admin", "password": "{PASSWORD}"}}'""")
     state = (

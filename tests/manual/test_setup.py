@@ -98,7 +98,7 @@ def test_a_terminal_asks_again(node):
     occupy(node, 443)
     password = "correct horse battery"
     answers = ["missing.example.org", "Files.Example.org.", "443", "8443", "other", "self-signed", "short", "short"]
-    answers += [password, password, "backups", "none", ""]
+    answers += [password, password, "backups", "none", "", ""]
     before = node.run(STATE)
     assert node.attempt("on-terminal callfs setup", typed="\n".join([*answers, "n"]))
     assert node.output.count("Error: ") == 6
@@ -106,6 +106,7 @@ def test_a_terminal_asks_again(node):
     session = node.run("on-terminal callfs setup", typed="\n".join([*answers, "y"]))
     assert "https://files.example.org:8443/. Sign in" in session
     assert "There are no nightly backups" in session
+    assert "explicit" in node.run("callfs policy show /")
     assert "Nothing to change." in node.run("on-terminal callfs setup", typed="\n" * 6)
 
 

@@ -47,6 +47,11 @@ _LOCK = "/run/callfs-setup.lock"
 @click.option("--password-file", metavar="PATH", help="File with the administrator's password, or - for stdin.")
 @click.option("--backup-dir", metavar="DIR", help="Directory for nightly backups, on another disk.")
 @click.option("--no-backup", is_flag=True, help="Make no nightly backups.")
+@click.option(
+    "--sharing",
+    type=click.Choice(["explicit", "modes"]),
+    help="With explicit (recommended), local modes and SFTP's chmod neither share nor make anything private.",
+)
 @click.option("--encrypt", is_flag=True, help="Encrypt new and existing files, and the backups.")
 @click.option(
     "--saved-copy",
@@ -66,7 +71,7 @@ def setup(**given: Any) -> None:
 
     Run the command as root. It asks for the answers that no option gives, and shows its changes before it makes
     them. It also restricts new users to their own and shared directories, keeps versions of overwritten files, and
-    saves the administrator's login. Encryption is off unless you choose it.
+    saves the administrator's login. Explicit sharing and encryption are off unless you choose them.
 
     Run it again to change an answer. Keys, data and other settings are kept, and encryption is never disabled. If
     the service does not start or the CA refuses, the previous configuration is restored.

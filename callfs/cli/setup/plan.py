@@ -309,6 +309,8 @@ class Plan:
             yield Step("Start the service at boot", partial(systemctl, "enable", SERVICE))
         if changed_history(before.history or {}, self.config.limits.max_retention):
             yield Step("Keep versions of overwritten files", self._keep_versions)
+        if self._answers.sharing not in (None, before.sharing):
+            yield Step(f"Set the sharing policy of / to {self._answers.sharing}", self._set_sharing)
         if password is not None and not (
             before.has_password and is_password(before.config, before.administrator, password)
         ):
@@ -318,6 +320,10 @@ class Plan:
         with local_client(self.config) as client:
             if fields := changed_history(client.policy("/").history, self.config.limits.max_retention):
                 client.set_policy("/", history=fields)
+
+    def _set_sharing(self) -> None:
+        with local_client(self.config) as client:
+            client.set_sharing("/", self._answers.sharing)
 
     def _set_password(self, password: str) -> None:
         with local_client(self.config) as client:

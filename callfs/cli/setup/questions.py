@@ -41,6 +41,9 @@ The certificate can be:
   {ACME}         automatic, from Let's Encrypt. The Internet must reach this machine's port 80 under that name.
   {SELF_SIGNED}  for a private network. Each device must be told to trust it.
   {FILES}        a certificate and a key that you already have."""
+_SHARING = """\
+Explicit sharing is recommended: editors and copy tools then never change who can read a file. In return, local
+modes and SFTP's chmod no longer make anything private; use the web UI or 'callfs chmod o-r' for that."""
 _ENCRYPTION = """\
 Encryption protects the content of files if a disk or a backup is stolen without the key file. If the key file and
 its saved copy are lost, so are all files and backups."""
@@ -61,6 +64,7 @@ class Options:
     password_file: str | None
     backup_dir: str | None
     no_backup: bool
+    sharing: str | None
     encrypt: bool
     saved_copy: str | None
     yes: bool
@@ -126,6 +130,7 @@ class Interview:
             acme=acme,
             password=password,
             backup_directory=backup_directory,
+            sharing=self._sharing(),
             keys=self._keys(backup_directory),
         )
 
@@ -267,6 +272,15 @@ class Interview:
         )
         question = f"Directory for nightly backups, on another disk (or {NONE})"
         return self._ask(question, "--backup-dir DIR or --no-backup", given, present, check)
+
+    def _sharing(self) -> str | None:
+        """Return the sharing policy. Only a first run asks for it, and none chooses it unasked."""
+        options = self._options
+        is_first = not systemd.DROP_IN.exists() and self._installation.sharing is None
+        if options.sharing is not None or options.yes or not (self._has_terminal and is_first):
+            return options.sharing
+        click.echo(_SHARING, err=True)
+        return "explicit" if click.confirm("Use explicit sharing?", default=True, err=True) else None
 
     def _keys(self, backup_directory: Path | None) -> tuple[Path, Path] | None:
         options = self._options

@@ -26,6 +26,7 @@ class Answers:
     :param acme: the ``server.acme_`` settings that were given, by full key.
     :param password: the administrator's password, or ``None`` to leave it as it is.
     :param backup_directory: ``None`` for no backups.
+    :param sharing: the root's sharing policy, or ``None`` to leave it as it is.
     :param keys: the encryption key file and its saved copy, or ``None`` to leave encryption as it is.
     """
 
@@ -36,6 +37,7 @@ class Answers:
     acme: Mapping[str, Any] = field(default_factory=dict)
     password: str | None = field(default=None, repr=False)
     backup_directory: Path | None = None
+    sharing: str | None = None
     keys: tuple[Path, Path] | None = None
 
 
