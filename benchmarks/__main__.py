@@ -34,6 +34,7 @@ from benchmarks import (
     repair,
     s3_api,
     s3_objects,
+    saves,
     search,
     second_site,
     sftp,
@@ -103,6 +104,8 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "workers": workers.measure,
     "feed-latency": changes.measure_latency,
     "second-site": second_site.measure,
+    "saves": saves.measure,
+    "released-puts": released.measure_puts,
     "released": released.measure,
     "released-stores": released.measure_stores,
 }

@@ -24,10 +24,12 @@ from benchmarks.datasets import store_factory
 from benchmarks.figures import GIB, Figure, Scale, compare, interleave
 from benchmarks.large import make_source
 from benchmarks.raft_cluster import raft_cluster
+from benchmarks.s3_api import small_put_cost
 from benchmarks.servers import daemon, server_of
 from benchmarks.wrk import LoadGenerator, cpu_seconds
+from tests.support.s3_api import s3_settings
 
-RELEASE, RELEASE_COMMIT = "0.3.0", "8672942f"
+RELEASE, RELEASE_COMMIT = "0.4.0", "f214281c"
 
 _SECONDS = 1
 _ROUNDS_PER_PAIR = 4
@@ -51,6 +53,15 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     yield from _compare("sqlite", _SMALL | large, directory, released_code(directory, RELEASE_COMMIT), scale)
 
 
+def measure_puts(directory: Path, scale: Scale) -> Iterator[Figure]:
+    """Measure small PUTs through the REST API and the S3 API on SQLite."""
+    loads: dict[str, tuple[Load, str]] = {
+        "PUT of 1 KiB": _SMALL["PUT of 1 KiB"],
+        "S3 PUT of 1 KiB": (lambda load: small_put_cost(load.node, _SECONDS), "us"),
+    }
+    yield from _compare("sqlite", loads, directory, released_code(directory, RELEASE_COMMIT), scale, s3_settings)
+
+
 def measure_stores(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure small requests on the other metadata stores."""
     code = released_code(directory, RELEASE_COMMIT)
@@ -59,7 +70,12 @@ def measure_stores(directory: Path, scale: Scale) -> Iterator[Figure]:
 
 
 def _compare(
-    kind: str, loads: dict[str, tuple[Load, str]], directory: Path, released: Path, scale: Scale
+    kind: str,
+    loads: dict[str, tuple[Load, str]],
+    directory: Path,
+    released: Path,
+    scale: Scale,
+    settings: Callable[[], dict[str, Any]] = dict,
 ) -> Iterator[Figure]:
     """
     Run each load in alternating rounds on several pairs of new nodes.
@@ -76,7 +92,7 @@ def _compare(
             nodes = {}
             for version, environment in versions:
                 stack.callback(shutil.rmtree, directory / version)
-                nodes[version] = start_measured(kind, directory / version, environment, stack)
+                nodes[version] = start_measured(kind, directory / version, environment, stack, **settings())
             for name, (load, _) in loads.items():
                 measures = {version: partial(load, node) for version, node in nodes.items()}
                 pairs[name].append(interleave(_ROUNDS_PER_PAIR, measures))

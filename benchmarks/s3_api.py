@@ -121,24 +121,37 @@ def _figures(name: str, unit: str, rounds: int, measures: dict[str, Callable[[],
         yield compare(f"{name}, vs. {other.split()[0]}", (ours, theirs), unit, other)
 
 
+def _cost(subject: _Subject, requests: list[bytes], seconds: float) -> float:
+    before, sent = cpu_seconds(subject.pid), itertools.count()
+    request_rate(subject.server, (requests[number % len(requests)] for number in sent), seconds)
+    return 1e6 * (cpu_seconds(subject.pid) - before) / next(sent)
+
+
+def _put_cost(subject: _Subject, seconds: float) -> float:
+    headers = f"Content-Length: {len(_SMALL)}\r\n{_digests([_SMALL]) if subject.is_s3 else ''}"
+    prefix, count = f"{subject.bucket}/written/{time.time_ns()}", int(_MAX_PUT_RATE * seconds)
+    requests = [subject.server.head("PUT", f"{prefix}/{number}", headers) + _SMALL for number in range(count)]
+    return _cost(subject, requests, seconds)
+
+
+def small_put_cost(node: Daemon, seconds: float) -> float:
+    """Return the microseconds of CPU time that a node takes for a PutObject of 1 KiB."""
+    subject = _Subject(S3Server(s3_address(node)[1], node.keys[USER]), "/bucket", node.pid)
+    eventually(partial(_creates_bucket, subject), what="the bucket")
+    return _put_cost(subject, seconds)
+
+
 def measure_small(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure the CPU time of 1 KiB requests over 32 connections."""
-    numbers = itertools.count()
-
-    def cost(subject: _Subject, requests: list[bytes]) -> float:
-        before, sent = cpu_seconds(subject.pid), itertools.count()
-        request_rate(subject.server, (requests[next(sent) % len(requests)] for _ in numbers), scale.load_seconds)
-        return 1e6 * (cpu_seconds(subject.pid) - before) / next(sent)
 
     def get(subject: _Subject) -> float:
         own = "x-amz-checksum-mode: ENABLED\r\namz-sdk-invocation-id: {}\r\n" if subject.is_s3 else ""
         targets = [f"{subject.bucket}/read/{number}" for number in range(_FILES)]
-        return cost(subject, [subject.server.head("GET", each, own.format(n)) for n, each in enumerate(targets)])
+        requests = [subject.server.head("GET", each, own.format(n)) for n, each in enumerate(targets)]
+        return _cost(subject, requests, scale.load_seconds)
 
     def put(subject: _Subject) -> float:
-        headers = f"Content-Length: {len(_SMALL)}\r\n{_digests([_SMALL]) if subject.is_s3 else ''}"
-        prefix, count = f"{subject.bucket}/written/{next(numbers)}", int(_MAX_PUT_RATE * scale.load_seconds)
-        return cost(subject, [subject.server.head("PUT", f"{prefix}/{n}", headers) + _SMALL for n in range(count)])
+        return _put_cost(subject, scale.load_seconds)
 
     with _subjects(directory) as (_, subjects):
         for subject in subjects.values():
