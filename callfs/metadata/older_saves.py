@@ -8,13 +8,14 @@ vacancies: a rename to a backup name marks the file, and the next file at the ol
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import CallFSError, OutcomeUnknown
+from callfs.errors import CallFSError, FileAlreadyExists, OutcomeUnknown, PreconditionFailed
 from callfs.metadata.backup_names import becomes_backup, is_backup_of, is_temporary_name, stem
 from callfs.metadata.commands import (
     AttributeChanges,
@@ -39,6 +40,7 @@ Apply = Callable[[Command[Any]], Awaitable[Any]]
 _NEARBY_ENTRIES = 8
 _PAGE_SIZE = 1000
 _MAX_PAGES = 10
+_MAX_MOVE_RETRIES = 7
 
 
 def without_intent(command: Command[Any]) -> Command[Any]:
@@ -60,7 +62,7 @@ async def apply_by_older_rules(store: IMetadataStore, command: Command[Any], app
     if isinstance(command, CreateFile | PutFile):
         return await _write(store, command, apply)
     if isinstance(command, Move) and command.source != command.destination:
-        command = await _decided_move(store, command)
+        return await _move(store, command, apply)
     if isinstance(command, CreateDirectory) and command.readers is not Intent.KEEP:
         command = replace(command, mode=closed(DIRECTORY_MODE if command.mode is UNSET else command.mode))
     return await apply(without_intent(command))
@@ -69,12 +71,16 @@ async def apply_by_older_rules(store: IMetadataStore, command: Command[Any], app
 async def apply_after_upgrade(store: IMetadataStore, command: CreateFile | PutFile | Move, apply: Apply) -> Any:
     """Apply a step of a save whose other steps may follow the older rules, just after an upgrade."""
     principal, path = command.principal, command.destination if isinstance(command, Move) else command.path
-    backup = await _backup_for(store, command)
-    if backup is not None:
-        vacancy = await VACANCIES.read(store, vacancy_name(backup.parent_id, paths.name(path), principal.user))
-        if vacancy is None:
+    parent = (await store.get_chain(path))[-1]
+    if parent.path == paths.parent(path):
+        vacancy = await VACANCIES.read(store, vacancy_name(parent.id, paths.name(path), principal.user))
+        if vacancy is None and await _backup_for(store, command) is not None:
             return await apply_by_older_rules(store, command, apply)
-    if isinstance(command, Move) and (source := await store.get(command.source)) is not None:
+    if (
+        isinstance(command, Move)
+        and command.source != path
+        and (source := await store.get(command.source)) is not None
+    ):
         command = replace(command, attributes=_with_marker(command, source))
     return await apply(command)
 
@@ -140,14 +146,25 @@ def _change(write: CreateFile | PutFile, changes: AttributeChanges, conditions: 
     )
 
 
+async def _move(store: IMetadataStore, command: Move, apply: Apply) -> Any:
+    if command.save_began is None and command.readers is Intent.KEEP:
+        return await apply(without_intent(command))
+    for _ in range(_MAX_MOVE_RETRIES if command.overwrite else 0):
+        with suppress(FileAlreadyExists, PreconditionFailed):  # another client has changed the destination
+            return await apply(without_intent(await _decided_move(store, command)))
+    return await apply(without_intent(await _decided_move(store, command)))
+
+
 async def _decided_move(store: IMetadataStore, command: Move) -> Move:
     """Return a move with the attributes and the predecessor that its source has at the destination."""
-    if command.save_began is None and command.readers is Intent.KEEP:
-        return command
     if (inode := await store.get(command.source)) is None:
         return command
     replaced, changes = await store.get(command.destination), command.attributes
     source = Readers(inode.mode if changes.mode is None else changes.mode, inode.owner)
+    if replaced is None:
+        command = replace(command, overwrite=False)
+    elif command.overwrite and replaced.etag is not None and command.destination_if_match is None:
+        command = replace(command, destination_if_match=(replaced.etag,))
     old = replaced or await _backup_for(store, command)
     if old is None or old.id == inode.id:
         predecessor = None
@@ -155,8 +172,7 @@ async def _decided_move(store: IMetadataStore, command: Move) -> Move:
         predecessor = None if replaced is None else Predecessor(old.mode, inode.owner, Relation.NAMESAKE)
     else:
         predecessor = Predecessor(old.mode, old.owner, Relation.SAVE, passes_mode=True)
-        # A move that may overwrite succeeds only what it overwrites.
-        command = replace(command, succeeds=old.id, overwrite=command.overwrite and replaced is not None)
+        command = replace(command, succeeds=old.id)
     readers = decide_readers(command.principal, (), command.destination, command.readers, source, predecessor)
     if command.succeeds is None:
         changes = _with_marker(command, inode)

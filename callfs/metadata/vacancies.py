@@ -30,6 +30,8 @@ class Vacancy(msgspec.Struct, frozen=True, array_like=True):
     :param is_deleted: whether the file was deleted, and not renamed.
     :param successor_id: the file that has filled the vacancy. No other file can fill it afterward.
     :param filled_at: when that file arrived, if deleting the renamed file would complete a save. Otherwise 0.
+    :param is_withheld: whether that file would have inherited more if it had not been private. Some editors open
+        their file only once it is in place.
     """
 
     at: int
@@ -40,6 +42,7 @@ class Vacancy(msgspec.Struct, frozen=True, array_like=True):
     is_deleted: bool
     successor_id: str | None = None
     filled_at: int = 0
+    is_withheld: bool = False
 
 
 VACANCIES = RecordKind("vacancy", Vacancy)

@@ -2,10 +2,12 @@
 
 from itertools import count, product
 
+from msgspec import UNSET
 from msgspec.structs import replace
 from twisted.internet.defer import gatherResults
 
 from callfs.errors import FileAlreadyExists, PermissionDenied, PreconditionFailed
+from callfs.fs.history_items import ItemReader
 from callfs.jobs.maintenance.vacancies import delete_expired_vacancies
 from callfs.metadata.commands import AttributeChanges, SetDirectory
 from callfs.metadata.decisions.namespace.grants import SetAccess
@@ -63,7 +65,7 @@ STRANGERS = (
 )
 
 
-class SaveContract(StoreTests):
+class SaveSteps(StoreTests):
     _numbers = count()
 
     async def team(self, sharing=Sharing.EXPLICIT, path="/team", keep=10**6):
@@ -71,7 +73,7 @@ class SaveContract(StoreTests):
         await self.apply_all(
             make.make_directory(path, principal=ADMIN, mode=0o700),
             SetAccess(at=make.tick(), principal=ADMIN, path=path, grants=grants),
-            SetDirectory(at=make.tick(), principal=ADMIN, path=path, sharing=sharing),
+            SetDirectory(at=make.tick(), principal=ADMIN, path=path, sharing=sharing or UNSET),
             set_history(make, path, keep=keep, overwrites=True),
         )
 
@@ -94,6 +96,8 @@ class SaveContract(StoreTests):
             return make.move(path, f"{self.directory}/{argument}", principal=principal, **options)
         if verb == "chmod":
             return make.change(path, principal, mode=int(argument, 8))
+        if verb == "open":
+            return replace(make.change(path, principal, mode=0o644), readers=Intent.KEEP, save_began=make.now)
         if verb == "rm":
             return make.remove(path, principal=principal, is_save=True)
         return {"upload": make.put, "delete": make.remove}[verb](path, principal=principal)
@@ -125,6 +129,8 @@ class SaveContract(StoreTests):
         assert await self.store.verify() == []
         await check_indexes(self.store)
 
+
+class SaveContract(SaveSteps):
     async def test_a_save_keeps_the_readers_owner_link_and_versions(self):
         await self.team()
         for script, (mode, saver) in product(SAVES, ((0o600, ALICE), (0o600, ADMIN), (0o755, BOB))):
@@ -182,6 +188,54 @@ class SaveContract(StoreTests):
             await self.play(f"put t; chmod t 600; {script}", BOB)
             assert await self.inheritance() == ("bob", False, False), script
             assert is_private((await self.existing(self.doc)).mode)
+
+    async def test_an_editor_opens_its_file_once_it_is_in_place(self):
+        for sharing, owner in ((Sharing.MODES, "bob"), (Sharing.EXPLICIT, "alice")):
+            await self.team(sharing)
+            for script in (
+                "mv t doc; open doc",
+                "rm doc; mv t doc; open doc",
+                "mv doc doc~; mv t doc; open doc; rm doc~",
+            ):
+                await self.document(0o644)
+                await self.play(f"put t; put t; chmod t 600; {script}", BOB)
+                assert await self.inheritance() == (owner, True, True), script
+        await self.document(0o644)
+        await self.play("put t; chmod t 600; mv t doc; wait 60; open doc", BOB)
+        assert await self.inheritance() == ("bob", False, False)
+        await self.check_store()
+
+    async def test_an_administrator_hands_no_private_file_to_another_user(self):
+        await self.team()
+        for script, owner in (("rm doc; put t; chmod t 600", ADMIN.user), ("as bob; put t; chmod t 600", "bob")):
+            await self.document(0o600)
+            await self.play(f"{script}; as admin; mv t doc", ADMIN)
+            assert await self.inheritance() == (owner, False, False)
+
+    async def test_a_reused_name_passes_no_link_between_documents(self):
+        await self.team()
+        for script in (
+            "mv doc a.bak; wait 600; put t; mv t a.bak; put t; mv t doc",
+            "mv doc a; wait 600; put doc; wait 600; mv a x; rm x; mv doc x; rm x; put a; put doc",
+        ):
+            await self.document(0o644)
+            await self.play(script)
+            assert await self.inheritance() == ("alice", False, False), script
+
+    async def test_a_document_with_a_backup_suffix_stays_private(self):
+        await self.team()
+        await self.document(0o600)
+        await self.play("mv doc db.bak; put db.part; rm db.bak; mv db.part db.bak")
+        assert is_private((await self.existing(f"{self.directory}/db.bak")).mode)
+
+    async def test_drafts_are_never_more_readable_than_their_document(self):
+        await self.team()
+        await self.document(0o600)
+        await self.play("put t; put t; mv t doc")
+        await self.apply(self.make.remove(self.doc, principal=ADMIN, permanent=True))
+        for principal, readable in ((ALICE, 2), (BOB, 0)):
+            items = [each async for _, each in ItemReader(self.store, principal, self.make.now).scan("/team", True)]
+            assert sum(bool(each and each.access.level) for each in items) == readable
 
     async def test_a_link_to_the_renamed_file_stays_with_it(self):
         await self.team()

@@ -92,14 +92,24 @@ class SessionState:
     files: set[File] = field(default_factory=set)
 
     async def set_attributes(
-        self, path: str, changes: AttributeChanges, old_mode: int | None, conditions: Preconditions
+        self,
+        path: str,
+        changes: AttributeChanges,
+        old_mode: int | None,
+        conditions: Preconditions,
+        may_open: bool = False,
     ) -> Inode:
-        """Set attributes of a stored entry. Under explicit sharing, its readers stay the same."""
+        """Set attributes of a stored entry. Under explicit sharing, it keeps its readers unless ``may_open``."""
         request = MoveRequest(
-            source=path, destination=path, attributes=changes, preconditions=conditions, readers=Intent.LOCAL
+            source=path,
+            destination=path,
+            attributes=changes,
+            preconditions=conditions,
+            readers=Intent.KEEP if may_open else Intent.LOCAL,
+            is_save=changes.mode is not None,
         )
         inode = (await move(self.context, self.principal, request)).inode
-        if changes.mode is not None:
+        if changes.mode is not None and not may_open:
             log_mode_change(self.principal.user, path, old_mode, changes.mode, inode.mode)
         return inode
 
@@ -116,6 +126,7 @@ class File:
     :ivar is_dirty: whether the file has unpublished changes.
     :ivar is_removed: whether the session has removed or replaced the file. It is then never published.
     :ivar is_exclusive: whether publishing must not replace a file that another client has created meanwhile.
+    :ivar inherits_privacy: whether the file is new, and takes a name that a private file has left.
     :ivar opened_at: when the file was opened, which is when an upload begins.
     :ivar error: the error that made the file unusable.
     """
@@ -126,7 +137,7 @@ class File:
         self.inode = None if base is None else base.inode
         self.mode = FILE_MODE if self.inode is None else self.inode.mode
         self.next_mode: int | None = None
-        self.is_dirty = self.is_removed = self.is_exclusive = False
+        self.is_dirty = self.is_removed = self.is_exclusive = self.inherits_privacy = False
         self.opened_at = state.context.now()
         self.error: Exception | None = None
         self.readers = self.writers = 0

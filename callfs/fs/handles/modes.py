@@ -48,16 +48,16 @@ class CreationModes:
         """The private modes that were requested for the latest new directories."""
         self._files: dict[str, Created] = {}
 
-    def note_file(self, file: File, is_guarded: bool) -> None:
-        """Record that a file is being created."""
-        self._files[file.path] = Created(file, is_guarded)
+    def note_file(self, path: str, file: File, is_guarded: bool) -> None:
+        """Record that a file is being created at a path, or has been put in place there."""
+        self._files[path] = Created(file, is_guarded)
         if len(self._files) > _MAX_FILES:
             del self._files[next(iter(self._files))]
 
     def created(self, path: str, inode: Inode | None) -> Created | None:
         """Return the record of the file at a path, if it is still the one that the session has created."""
         created = self._files.get(path)
-        if created is None or created.file.path != path or created.file.is_removed:
+        if created is None or created.file.is_removed:
             return None
         own = created.file.inode
         if own is None or inode is None:

@@ -243,7 +243,8 @@ class HandleTable:
             file.is_exclusive = OpenMode.EXCLUSIVE in mode or OpenMode.TRUNCATE not in mode
             inherited = await inherited_mode(state.context, state.principal, path, file.parent_id)
             file.mode = self._modes.of_file(path, permissions) if inherited is None else inherited
-            self._modes.note_file(file, is_guarded=inherited is None and is_private(file.mode))
+            file.inherits_privacy = inherited is not None and is_private(inherited)
+            self._modes.note_file(path, file, is_guarded=inherited is None and is_private(file.mode))
             await self._modes.protect_copied_directories(self._session, path)
         await file.check_writable()
         if is_new or OpenMode.TRUNCATE in mode:
@@ -322,6 +323,9 @@ class HandleTable:
     async def _set_pending_mode(self, file: File, mode: int, chain: Sequence[Inode]) -> bool:
         """Set the mode of a file with unpublished changes. Return false if the stored file is to get it instead."""
         file.next_mode = None
+        if file.inode is None and file.inherits_privacy and not (is_private(mode) or is_explicit(chain)):
+            file.next_mode = mode
+            return True
         if file.inode is None or file.is_removed:
             file.mode = mode if self._reopens(file.path, None, mode) else copied_mode(chain, file.mode, mode)
             log_mode_change(self.state.principal.user, file.path, None, mode, file.mode)
@@ -341,7 +345,7 @@ class HandleTable:
         created = self._modes.created(path, stored)
         if mode is None or is_private(mode) or created is None or not created.is_guarded:
             return False
-        self._modes.note_file(created.file, is_guarded=False)
+        self._modes.note_file(path, created.file, is_guarded=False)
         return True
 
     async def _set_stored_attributes(
@@ -350,12 +354,11 @@ class HandleTable:
         stored = chain[-1] if chain and chain[-1].path == path else None
         # Another client may have put a different file at the path of a handle.
         etags = None if file is None or file.inode is None else (file.inode.etag or "",)
-        if stored is not None and is_explicit(chain) and self._reopens(path, stored, changes.mode):
-            unchanged = Preconditions(if_match=etags or (stored.etag or "",))
-            inode = await self._session.set_attributes(path, changes, unchanged)
-        else:
-            old_mode = None if stored is None else stored.mode
-            inode = await self.state.set_attributes(path, changes, old_mode, Preconditions(if_match=etags))
+        may_open = stored is not None and is_explicit(chain) and self._reopens(path, stored, changes.mode)
+        if may_open and stored is not None:
+            etags = etags or (stored.etag or "",)
+        old_mode = None if stored is None else stored.mode
+        inode = await self.state.set_attributes(path, changes, old_mode, Preconditions(if_match=etags), may_open)
         for each in self._files_within(path):
             if each.path == path:
                 each.update(inode)
@@ -412,7 +415,6 @@ class HandleTable:
         await self._move(source, destination, overwrite)
         self._forget(destination)
         self._modes.forget(source)
-        self._modes.forget_file(source)
         for file in list(self._files_within(source)):
             file.path = destination + file.path[len(source) :]
             if file.path == destination:
@@ -430,8 +432,12 @@ class HandleTable:
             )
         created = self._modes.created(source, inode)
         opened_at = None if created is None else created.file.opened_at
-        await session.move(
+        moved = await session.move(
             MoveRequest(
                 source=source, destination=destination, overwrite=overwrite, is_save=True, opened_at=opened_at
             )
         )
+        self._modes.forget_file(source)
+        self._modes.forget_file(destination)
+        if created is not None and moved.was_closed:  # the editor may yet give it the mode of the shared file
+            self._modes.note_file(destination, created.file, created.is_guarded)

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.trial.unittest import TestCase
+
 from callfs.fs.copies.copy_tree import mode_of_copy
+from callfs.metadata.sqlite.facts import SqliteFacts
 from callfs.metadata.system_attributes import of_content
 from callfs.model import LinkTerms, Principal
 from tests.support.engine import ALICE, BOB, read_all
@@ -65,6 +68,18 @@ class TestReplacing(WebdavCase):
                 assert await self.content(f"{directory}/doc") == b"new"
                 assert token is None or await self.linked_content(token) == b"new"
                 assert set(modes) == {0o640}, directory
+
+    async def test_only_a_save_reads_a_vacancy(self):
+        keys, records = [], SqliteFacts.records
+        TestCase.patch(
+            self, SqliteFacts, "records", lambda *arguments: keys.append(arguments[1]) or records(*arguments)
+        )
+        await self.put("/plain")
+        await self.put("/plain")
+        assert await self.status("PUT", "/plain", b"new") == 204
+        assert keys == []
+        assert await self.status("PUT", "/saved", b"new") == 201
+        assert [key.partition("/")[0] for key in keys] == ["vacancy"]
 
     async def test_kept_backup(self) -> None:
         """A backup keeps the old content and mode, and a lock that its rename ended does not return."""

@@ -39,7 +39,7 @@ from callfs.metadata.history.policy import SECOND, rule_of
 from callfs.metadata.history.traces import TRACES, Cause, add_trace
 from callfs.metadata.records import truncated
 from callfs.model import Inode
-from callfs.permissions import OTHERS_MAY_READ
+from callfs.permissions import OTHERS_MAY_READ, PRIVATE_FILE_MODE
 
 _MAX_CHECKED_PATHS = 3
 """The number of the oldest and of the newest paths that one move checks for history. The others are kept."""
@@ -50,7 +50,9 @@ def trace_departure(facts: Facts, at: int, user: str, chain: Sequence[Inode]) ->
     if facts.rules < 4 or not (keep := max(rule_of(chain, at).keep, rule_of(chain[:-1], at).keep)):
         return ()
     retained = retained_at(chain, Kind.DELETED, at, user, at + keep * SECOND)
-    return add_trace(Cause.MOVED, at, with_inherited_gaps(chain[-1], chain[:-1]), retained)
+    return add_trace(
+        Cause.MOVED, at, with_inherited_gaps(chain[-1], chain[:-1]), retained, keeps_acl=facts.rules >= 5
+    )
 
 
 def track_move(
@@ -154,8 +156,19 @@ def join_document(
     stay = old.earlier_stay if was_renamed and old.earlier_stay else stay_of(predecessor)
     # The paths of drafts come first, so that they never displace those of the document.
     former = newest_paths(each for each in (*lineage_of(successor).paths, *old.paths) if each != successor.path)
+    drafts = (
+        _fate_of_drafts(successor, ancestors) if facts.rules >= 5 and document_id(successor) != document else ()
+    )
     successor = with_lineage(successor, Lineage(Stay(at, stay.document_since), None, former, document))
-    return successor, [*record_fate(document, successor, ancestors)]
+    return successor, [*drafts, *record_fate(document, successor, ancestors)]
+
+
+def _fate_of_drafts(file: Inode, ancestors: Sequence[Inode]) -> Sequence[Effect]:
+    """Return the effects that keep a file's own versions private once it can no longer lead to their document."""
+    own = lineage_of(file)
+    if not own.paths and own.document_id is None and file.ctime <= stay_of(file).since:
+        return ()
+    return record_fate(document_id(file), replace(file, mode=PRIVATE_FILE_MODE), ancestors)
 
 
 def as_backup(predecessor: Inode, successor: Inode, at: int) -> Inode:

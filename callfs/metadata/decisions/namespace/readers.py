@@ -90,21 +90,24 @@ def _overwritten(principal: Principal, path: str, file: Predecessor, must_close:
 def _inherited(principal: Principal, source: Readers, predecessor: Predecessor, explicit: bool) -> Readers:
     is_save = predecessor.relation is Relation.SAVE
     is_same_document = is_save or (predecessor.relation is Relation.UPLOAD and explicit)
-    is_narrower = is_private(source.mode) and not is_private(predecessor.mode)
+    is_narrower = is_private(source.mode) and not (
+        is_private(predecessor.mode) and source.owner in (principal.user, predecessor.owner)
+    )
     mode, owner = source.mode, source.owner
-    # Otherwise a writer could become the owner of another user's file by moving it over their own.
-    if owns(principal, source.owner):
-        if predecessor.passes_mode or (is_save and source.mode == FILE_MODE):
-            mode = predecessor.mode
-        # A private file has no other reader than its owner, so it can be handed over only to that same reader.
-        needs_owner = is_private(predecessor.mode) or (is_same_document and not is_narrower)
-        if needs_owner and (owns(principal, predecessor.owner) or (explicit and is_same_document)):
-            owner = predecessor.owner
+    if owns(principal, source.owner) and (predecessor.passes_mode or (is_save and mode == FILE_MODE)):
+        mode = predecessor.mode
     if is_private(source.mode) or is_private(predecessor.mode):
         mode = closed(mode)
-    # Versions are as private as their file, so joining them would take them away from their owner.
-    hides_versions = explicit and is_narrower and owner != predecessor.owner
-    return Readers(mode, owner, is_save and not is_narrower, is_same_document and not hides_versions)
+    if principal.is_admin or principal.is_limited_admin:
+        passes_owner = is_same_document or is_private(predecessor.mode)
+    else:
+        # A writer must not become the owner of another user's file by moving it over their own.
+        passes_owner = explicit and is_same_document and predecessor.owner != principal.user
+    if passes_owner and not is_narrower:  # a new owner could read the private source
+        owner = predecessor.owner
+    # An owner can hide a file with its versions, so those of another owner stay in the trash.
+    keeps_versions = not explicit or owner == predecessor.owner
+    return Readers(mode, owner, is_save and not is_narrower, is_same_document and keeps_versions)
 
 
 def copied_mode(chain: Sequence[Inode], current: int, requested: int) -> int:

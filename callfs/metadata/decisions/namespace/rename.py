@@ -45,6 +45,7 @@ from callfs.metadata.decisions.history.tracking import trace_departure, track_mo
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
 from callfs.metadata.decisions.namespace.readers import copied_mode
 from callfs.metadata.decisions.namespace.replacing import leave_name, succession_of_move
+from callfs.metadata.decisions.namespace.saves import open_for_save
 from callfs.metadata.decisions.namespace.succession import Succession, moved_links, succeed, succeed_renamed
 from callfs.metadata.decisions.placement.goals import moved_goals
 from callfs.metadata.decisions.tree import changes, lock_records
@@ -91,17 +92,7 @@ def move(command: Move, facts: Facts) -> Decision:
         command = _with_copied_mode(command, access)
     _check_attributes(command, access, facts)
     if command.destination == command.source:
-        check_preconditions(inode, command.preconditions)
-        _check_locks(command, (*ancestors, inode), facts, command.source, renames=False)
-        changed = _updated_inode(command, inode, inode.parent_id)
-        entries = ForeignEntries(facts)
-        was_foreign = changed.owner != inode.owner and entries.is_foreign(inode, ancestors[-1])
-        if changed.owner != inode.owner:
-            entries.recount(changed)
-            entries.change(ancestors, was_foreign, entries.is_foreign(changed, ancestors[-1]))
-        appends = _record(command, facts, ChangeKind.ATTRIBUTES, (inode, ancestors), (changed, ancestors))
-        privacy = track_privacy(facts, inode, changed, ancestors)
-        return Decision(Moved(changed), (ChangeInode(changed), *entries.effects(), *appends, *privacy))
+        return _set_attributes(command, inode, ancestors, facts)
     if inode.is_directory and paths.is_within(command.destination, inode.path):
         raise BadRequest("a directory can't be moved into itself")
     lookup = resolve_path(facts, command.destination, command.principal)
@@ -132,6 +123,24 @@ def move(command: Move, facts: Facts) -> Decision:
     privacy = track_privacy(facts, inode, moved, lookup.ancestors)
     result = _result(command, moved, lookup.inode, succession, facts)
     return Decision(result, (*charges, *effects, *tracking, *departure, *privacy, *vacancy))
+
+
+def _set_attributes(command: Move, inode: Inode, ancestors: Sequence[Inode], facts: Facts) -> Decision:
+    check_preconditions(inode, command.preconditions)
+    _check_locks(command, (*ancestors, inode), facts, command.source, renames=False)
+    changed = _updated_inode(command, inode, inode.parent_id)
+    saving: Sequence[Effect] = ()
+    is_opened = is_private(inode.mode) and not is_private(changed.mode)
+    privacy = track_privacy(facts, inode, changed, ancestors)
+    if command.save_began is not None and is_opened and not inode.is_directory:
+        changed, saving = open_for_save(facts, command.at, command.principal, (*ancestors, changed))
+    entries = ForeignEntries(facts)
+    was_foreign = changed.owner != inode.owner and entries.is_foreign(inode, ancestors[-1])
+    if changed.owner != inode.owner:
+        entries.recount(changed)
+        entries.change(ancestors, was_foreign, entries.is_foreign(changed, ancestors[-1]))
+    appends = _record(command, facts, ChangeKind.ATTRIBUTES, (inode, ancestors), (changed, ancestors))
+    return Decision(Moved(changed), (ChangeInode(changed), *entries.effects(), *appends, *privacy, *saving))
 
 
 def _with_copied_mode(command: Move, access: Access) -> Move:

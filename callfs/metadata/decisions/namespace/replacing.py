@@ -10,7 +10,7 @@ from callfs.metadata.commands import Move
 from callfs.metadata.decisions.effects import Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.namespace.readers import Predecessor, Readers, Relation, decide_readers
-from callfs.metadata.decisions.namespace.saves import Arrival, fill_vacancy, is_young, vacancy_at, vacate
+from callfs.metadata.decisions.namespace.saves import Arrival, fill_vacancy, is_young, vacancy_at, vacate, withhold
 from callfs.metadata.decisions.namespace.succession import Succession, with_readers
 from callfs.metadata.decisions.tree.lookup import PathLookup
 from callfs.model import Inode, Level
@@ -24,11 +24,8 @@ def succession_of_move(command: Move, inode: Inode, lookup: PathLookup, facts: F
     source = Readers(inode.mode if requested.mode is None else requested.mode, requested.owner or inode.owner)
     if lookup.inode is not None:
         return _over_existing(command, inode, source, lookup)
-    began, may_fill = (
-        command.save_began,
-        not (inode.is_directory or lookup.missing or is_backup_of(path, inode.path)),
-    )
-    if began is not None and may_fill:
+    is_own_backup = path.startswith(inode.path) and is_backup_of(path, inode.path)
+    if (began := command.save_began) is not None and not (inode.is_directory or lookup.missing or is_own_backup):
         arrival = Arrival(with_readers(inode, source), path, min(began, inode.created_at), command.readers)
         if (succession := fill_vacancy(facts, command.at, principal, lookup.ancestors, arrival)) is not None:
             return succession
@@ -47,7 +44,10 @@ def _over_existing(command: Move, inode: Inode, source: Readers, lookup: PathLoo
         readers = readers._replace(owner=requested.owner)
     if predecessor is None or predecessor.relation is not Relation.SAVE:
         return Succession(readers)
-    return Succession(readers, (), replaced.id, replaced, None, is_young(inode, command.at))
+    effects: Sequence[Effect] = ()
+    if command.save_began is not None and not readers.gets_links:
+        effects = withhold(command.at, command.principal.user, replaced, inode)
+    return Succession(readers, effects, replaced.id, replaced, None, is_young(inode, command.at))
 
 
 def _as_predecessor(command: Move, inode: Inode, source: Readers, lookup: PathLookup) -> Predecessor | None:
@@ -72,8 +72,11 @@ def leave_name(
     file, old_name, new_name = access.inode, paths.name(command.source), paths.name(command.destination)
     if command.save_began is None or not (vacancy := vacate(command.at, access, is_deleted=False)):
         return False, ()
-    is_extended = old_name in new_name or becomes_backup(command.source, command.destination)
-    if succession.predecessor_id is not None and succession.is_young and not is_extended:
+    is_backup = becomes_backup(command.source, command.destination)
+    is_temporary = succession.predecessor_id is not None and succession.is_young and old_name not in new_name
+    if is_temporary and is_backup and succession.readers.gets_links:
+        return False, vacancy
+    if is_temporary and not is_backup:
         # The name of a temporary file passes nothing on, because the next save may be that of another document.
         # A rotation differs in that the same name has supplied the predecessor.
         own = vacancy_at(facts, command.principal.user, file.parent_id, old_name)

@@ -22,14 +22,14 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.metadata.backup_names import becomes_backup, is_temporary_name, stem
+from callfs.metadata.backup_names import becomes_backup, is_backup_of, is_temporary_name, stem
 from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.decisions.effects import ChangeInode, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import is_superseded
 from callfs.metadata.decisions.history.tracking import as_backup, join_document
 from callfs.metadata.decisions.namespace.readers import Predecessor, Readers, Relation, decide_readers
-from callfs.metadata.decisions.namespace.succession import Succession, moved_links, with_readers
+from callfs.metadata.decisions.namespace.succession import Succession, moved_links, succeed, with_readers
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.feed import ChangeKind
@@ -88,6 +88,13 @@ def vacate(at: int, access: Access, is_deleted: bool) -> Sequence[Effect]:
     return VACANCIES.put(name, Vacancy(at, file.id, file.content_id, file.mode, file.owner, is_deleted))
 
 
+def withhold(at: int, user: str, replaced: Inode, successor: Inode) -> Sequence[Effect]:
+    """Return the effects that let a private file inherit from the one that it replaces, if it is opened soon."""
+    vacancy = Vacancy(at, replaced.id, replaced.content_id, replaced.mode, replaced.owner, True, successor.id)
+    name = vacancy_name(replaced.parent_id, paths.name(replaced.path), user)
+    return VACANCIES.put(name, replace(vacancy, is_withheld=True))
+
+
 def is_young(file: Inode, at: int) -> bool:
     """Return whether a file is new enough to be an editor's temporary file. A recent save does not make it so."""
     return at < min(file.created_at, stay_of(file).document_since) + SAVE_TIME
@@ -137,10 +144,14 @@ def fill_vacancy(
             facts.lock(old.path)
         relation, effects = _relation(facts, principal.user, ancestors[-1].id, arrival, vacated)
     is_pending = may_inherit and vacated.is_aside and relation is Relation.NAMESAKE
-    effects.append(record.replace(replace(vacancy, successor_id=file.id, filled_at=at if is_pending else 0)))
-    passes_mode = is_moved and may_inherit and vacated.is_backup
-    predecessor = Predecessor(vacated.mode, vacancy.owner, relation, passes_mode)
+    predecessor = Predecessor(vacated.mode, vacancy.owner, relation, is_moved and may_inherit and vacated.is_backup)
+    is_secret = arrival.intent is Intent.PRIVATE or (is_moved and is_private(file.mode))
+    if is_secret and relation is not Relation.SAVE and file.owner != vacancy.owner:
+        predecessor = Predecessor(vacated.mode, file.owner, Relation.NAMESAKE)  # the old owner must not read it
     readers = decide_readers(principal, ancestors, path, arrival.intent, source, predecessor)
+    is_withheld = relation is Relation.SAVE and not readers.gets_links
+    filled = replace(vacancy, successor_id=file.id, filled_at=at if is_pending else 0, is_withheld=is_withheld)
+    effects.append(record.replace(filled))
     return Succession(readers, effects, vacancy.inode_id, old, vacancy.at, is_young(file, at))
 
 
@@ -154,6 +165,8 @@ def _is_prompt(vacancy: Vacancy, arrival: Arrival, at: int) -> bool:
 
 def _may_inherit(principal: Principal, ancestors: Sequence[Inode], arrival: Arrival, vacated: Vacated) -> bool:
     """Return whether the principal could have overwritten the old file. Their key may be another one by now."""
+    if arrival.file.path != arrival.path and is_backup_of(arrival.path, arrival.file.path):
+        return False  # a file that takes the name of its previous backup has its own owner and links
     former = replace(arrival.file, path=arrival.path, mode=vacated.mode, owner=vacated.record.value.owner)
     may_write = Access.along(principal, (*ancestors, former)).level_at(former.path) >= Level.WRITE
     return may_write and versioning_of(ancestors) is None
@@ -165,7 +178,7 @@ def _may_succeed(principal: Principal, arrival: Arrival, vacated: Vacated, at: i
     if may_inherit and vacated.is_backup and old is not None:
         has_same_stem = paths.name(old.path).startswith(stem(arrival.path))
         if has_same_stem or is_temporary_name(paths.name(file.path)):
-            return True
+            return owns(principal, file.owner) or not is_private(vacated.mode)
     is_gone = old is None or not paths.is_reachable(old.path)
     return owns(principal, file.owner) and (is_gone or is_young(file, at))
 
@@ -189,6 +202,9 @@ def _relation(
         is_own_version = vacancy.is_deleted and document_id(old) == document_id(arrival.file)
         return Relation.SAVE if is_own_version else Relation.NAMESAKE, []
     if vacancy.is_deleted:
+        was_aside = lineage_of(old).set_aside_from is not None and vacancy.at <= stay_of(old).since + REFILL_TIME
+        if was_aside and not is_young(arrival.file, vacancy.at):
+            return Relation.NAMESAKE, []  # one document after another is being set aside under this name
         return after_deletion if retained.at == vacancy.at else Relation.NAMESAKE, []
     # Only a deletion over WebDAV or SFTP leaves this record. Others are final.
     deletion = vacancy_at(facts, user, directory_id, paths.name(retained.path))
@@ -208,6 +224,30 @@ def _was_set_aside(file: Inode, record: Stored[Vacancy], user: str, directory_id
 def _is_unchanged(file: Inode, vacancy: Vacancy) -> bool:
     is_as_private = is_private(file.mode) == is_private(vacancy.mode)
     return is_as_private and (file.content_id, file.owner) == (vacancy.content_id, vacancy.owner)
+
+
+def open_for_save(
+    facts: Facts, at: int, principal: Principal, chain: Sequence[Inode]
+) -> tuple[Inode, list[Effect]]:
+    """Return a file that an editor is opening to other users, with the inheritance that was withheld from it."""
+    file = chain[-1]
+    record = vacancy_at(facts, principal.user, file.parent_id, paths.name(file.path))
+    if record is None or not record.value.is_withheld or record.value.successor_id != file.id:
+        return file, []
+    vacancy, old = record.value, facts.inode(record.value.inode_id)
+    if at > vacancy.at + REFILL_TIME or is_private(vacancy.mode):
+        return file, []
+    if old is not None:
+        is_item = paths.is_hidden(old.path) and paths.depth(old.path) == ITEM_DEPTH
+        is_backup = old.parent_id == file.parent_id and stay_of(old).since == vacancy.at
+        if not (_is_unchanged(old, vacancy) and (is_item or is_backup)):
+            return file, []
+        facts.lock(old.path)
+    predecessor = Predecessor(file.mode, vacancy.owner, Relation.SAVE)
+    readers = decide_readers(principal, chain[:-1], file.path, None, Readers(file.mode, file.owner), predecessor)
+    may_join = lineage_of(file).document_id is None and is_young(file, at)
+    succession = Succession(readers, (record.delete(),), vacancy.inode_id, old, vacancy.at, may_join)
+    return succeed(facts, at, principal.user, succession, chain)
 
 
 def delete_for_save(facts: Facts, at: int, access: Access, entries: ForeignEntries) -> tuple[Inode, list[Effect]]:

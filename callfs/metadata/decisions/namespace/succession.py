@@ -15,7 +15,7 @@ from callfs.metadata.decisions.history.retention import deleted_as_version, reta
 from callfs.metadata.decisions.history.tracking import as_backup, join_document, keep_as_backup, track_save
 from callfs.metadata.decisions.namespace.readers import Readers
 from callfs.metadata.decisions.placement.goals import chain_of
-from callfs.metadata.history.items import Kind, retained_of
+from callfs.metadata.history.items import retained_of
 from callfs.metadata.quotas import charged_to, charged_user
 from callfs.model import Inode, Level, Link, Principal
 from callfs.permissions import Access
@@ -78,7 +78,7 @@ def _join_deleted(
 ) -> tuple[Inode, list[Effect]]:
     retained = retained_of(item)
     former = msgspec.structs.replace(item, path=paths.join(ancestors[-1].path, paths.name(retained.path)))
-    now = retained_at((*ancestors, former), Kind.DELETED, retained.at, retained.user, retained.expires_at)
+    now = retained_at((*ancestors, former), retained.kind, retained.at, retained.user, retained.expires_at)
     if now != retained or retained.expires_at <= at:
         return successor, []  # an item is judged by its former ancestors too, and those have changed
     was_renamed = former.path != successor.path

@@ -1,0 +1,67 @@
+"""Intents and editors' saves in a cluster with nodes of format 4, and while its last node is upgraded."""
+
+from itertools import product
+
+from twisted.trial.unittest import TestCase
+
+from callfs.errors import PermissionDenied, ServiceUnavailable
+from callfs.metadata.commands import SetDirectory
+from callfs.metadata.features import Feature
+from callfs.metadata.vacancies import VACANCIES
+from callfs.sharing import Intent, Sharing
+from tests.contract.metadata_keys import filesystem_over
+from tests.contract.metadata_saves import ALICE, BOB, SaveSteps
+from tests.metadata.raft.binding import SingleLogBinding
+from tests.support.commands import ADMIN
+
+SAVES = (
+    ("mv doc doc~", "put doc; rm doc~"),
+    ("put a.tmp; mv doc ~b.tmp", "mv a.tmp doc; rm ~b.tmp"),
+    ("put t", "mv t doc"),
+)
+
+
+class TestFormat4(SingleLogBinding, SaveSteps, TestCase):
+    version = Feature.FORMAT_4
+
+    async def test_the_policy_waits_for_the_last_node(self):
+        policies = filesystem_over(self).policies
+        command = SetDirectory(at=1, principal=ADMIN, path="/", sharing=Sharing.EXPLICIT)
+        await self.refused(command, ServiceUnavailable)
+        assert (await policies.read(ADMIN, "/")).sharing is None
+        self._log.upgrade()
+        await self.apply(command)
+        assert (await policies.read(ADMIN, "/")).sharing.value == "explicit"
+
+    async def test_saves_follow_the_older_rules(self):
+        await self.team(None)
+        for halves, saver in product(SAVES, (ALICE, ADMIN)):
+            await self.document(0o600)
+            assert await self.play(";".join(halves), saver)
+            assert await self.inheritance() == ("alice", True, True), halves
+        assert await VACANCIES.read_page(self.store) == []
+
+    async def test_the_upgrade_ends_during_a_save(self):
+        for before, after in SAVES:
+            self._log = None
+            self.store = await self.open_store()
+            await self.team(None)
+            await self.document(0o600)
+            await self.play(before)
+            self._log.upgrade()
+            assert await self.play(after)
+            assert await self.inheritance() == ("alice", True, True), before
+
+    async def test_an_intent_is_never_dropped(self):
+        await self.team(None)
+        await self.document(0o644)
+        make, options = self.make, {"principal": ALICE, "readers": Intent.PRIVATE}
+        await self.refused(make.put(self.doc, principal=BOB, readers=Intent.PRIVATE), PermissionDenied)
+        await self.apply(make.put("/team/a", principal=ALICE))
+        results = await self.apply_all(
+            make.put(self.doc, **options),
+            make.put("/team/new", **options),
+            make.move("/team/a", "/team/b", **options),
+            make.make_directory("/team/d", **options),
+        )
+        assert [each.inode.mode for each in results] == [0o600, 0o600, 0o600, 0o700]
