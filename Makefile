@@ -52,7 +52,7 @@ compile-tests: $(VENV)/.test-installed
 
 OTHER_PYTHONS ?= 3.12 3.13 3.14
 
-test-full: servers $(VENV)/.dev-installed check ## all transports, stores and seeds, lowest dependencies, other Pythons
+test-full: programs $(VENV)/.dev-installed check ## all transports, stores and seeds, lowest dependencies, other Pythons
 	@etc/dev/require awscli:aws
 	@etc/dev/require-minio $(VENV)
 	$(PYTEST) -n $(WORKERS) --tier full --durations 20
@@ -112,8 +112,18 @@ servers:
 	@etc/dev/require postgresql:initdb pgbouncer redis-server $(NGINX) caddy chromium npm \
 	  curl ngtcp2-client:gtlsclient litmus cadaver rclone restic s3cmd rsync sqlite3 jq openssl $(ISAL) \
 	  exfatprogs:mkfs.exfat exfat-fuse:mount.exfat-fuse xfsprogs:mkfs.xfs btrfs-progs:mkfs.btrfs e2fsprogs:mkfs.ext4 iproute2:ip \
-	  openssh-client:sftp sshfs tini zsh fish man-db:man pebble systemd:systemd-analyze
+	  openssh-client:sftp sshfs davfs2:mount.davfs vim tini zsh fish man-db:man pebble systemd:systemd-analyze
 	@etc/dev/require-promtool
+
+.PHONY: programs traces
+
+# The editors and copy tools that only the full tier runs.
+programs: servers
+	@etc/dev/require emacs-nox:emacs libreoffice-writer-nogui:soffice perl logrotate lftp libglib2.0-bin:gio \
+	  gvfs-backends:/usr/libexec/gvfsd-sftp dbus:dbus-run-session
+
+traces: programs $(VENV)/.dev-installed ## record the requests of real programs for the workday model; needs root: [ONLY=vim]
+	$(BIN)/python -m tests.programs $(ONLY)
 
 bench: $(VENV)/.dev-installed ## run the benchmarks, which print ratios; installs nginx, wrk and sshd if missing
 	@etc/dev/require $(NGINX) $(ISAL) ngtcp2-client:gtlsclient wrk nghttp2-client:h2load rclone \
