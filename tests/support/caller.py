@@ -27,19 +27,22 @@ class Caller(Client):
     :param user: ``None`` for a caller without credentials.
     :param key: an API key other than the user's key in the daemon's configuration.
     :ivar ssh_key: the private key with which the session signs in, or ``None`` to use the API key as the password.
+    :ivar ssh_software: the SSH implementation that the session announces, or ``None`` for paramiko.
     """
 
     def __init__(self, daemon, user, key=None):
         key = key or (user and daemon.keys[user])
         super().__init__(daemon.address, key, tls=daemon.trust(), version=daemon.http_version)
         self.daemon, self.user = daemon, user
-        self.ssh_key = self._session = None
+        self.ssh_key = self.ssh_software = self._session = None
 
     @property
     def sftp(self):
         if self._session is None:
             credential = self.ssh_key or self.key or ""
-            self._session = Sftp.connect(sftp_address(self.daemon), self.user or "alice", credential)
+            self._session = Sftp.connect(
+                sftp_address(self.daemon), self.user or "alice", credential, self.ssh_software
+            )
         return self._session
 
     def try_sftp(self, action):

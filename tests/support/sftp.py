@@ -21,11 +21,13 @@ def sftp_address(daemon):
     return host, int(port)
 
 
-def start_transport(address, **options):
+def start_transport(address, software=None, **options):
     """Return an SSH connection that has exchanged keys but has not signed in."""
     connection = socket.create_connection(address, timeout=30)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     transport = paramiko.Transport(connection, **options)
+    if software is not None:
+        transport.local_version = f"SSH-2.0-{software}"
     try:
         transport.start_client(timeout=30)
     except BaseException:
@@ -38,9 +40,9 @@ class Sftp(paramiko.SFTPClient):
     """A session that owns its connection."""
 
     @classmethod
-    def connect(cls, address, user, credential):
+    def connect(cls, address, user, credential, software=None):
         """:param credential: an API key, or a private key of paramiko."""
-        transport = start_transport(address)
+        transport = start_transport(address, software)
         try:
             (transport.auth_password if isinstance(credential, str) else transport.auth_publickey)(user, credential)
             client = cls.from_transport(transport)

@@ -19,6 +19,7 @@ from contextlib import suppress
 
 from tests.model.workday.office import ADMIN
 from tests.model.workday.oracle import WRITE
+from tests.model.workday.player import SCRATCH
 
 NAME = re.compile(r"n\d+x(?:\.txt)?")
 CONTENT = re.compile(rb"content (\d+)")
@@ -169,7 +170,7 @@ def history(office, user=ADMIN):
         else:
             entries = office.items(user, f"/v1/history{item['path']}?version={item['version']}")
             pending += [{**entry, "version": item["version"]} for entry in entries]
-    return files
+    return [file for file in files if file["size"] not in map(len, SCRATCH.values())]
 
 
 def check_history(office, users):

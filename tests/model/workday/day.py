@@ -2,10 +2,28 @@
 
 from __future__ import annotations
 
-from tests.model.workday import checks, publishing, recovery, second_site, sessions, sharing, work
+from tests.model.workday import (
+    checks,
+    members,
+    programs,
+    publishing,
+    recovery,
+    second_site,
+    sessions,
+    sharing,
+    work,
+)
 from tests.model.workday.office import NotPossible
 
-STEPS = {**work.STEPS, **sessions.STEPS, **sharing.STEPS, **recovery.STEPS, **publishing.STEPS}
+STEPS = {
+    **work.STEPS,
+    **programs.STEPS,
+    **sessions.STEPS,
+    **sharing.STEPS,
+    **members.STEPS,
+    **recovery.STEPS,
+    **publishing.STEPS,
+}
 """The steps, with their weights."""
 
 MORNING = (work.make_directory, work.create, work.create)

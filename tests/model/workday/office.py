@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import signal
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import count
 
 from click.testing import CliRunner
 
 from callfs.cli import main
+from tests.model.workday.clock import SkippedTime
 from tests.model.workday.oracle import WRITE, Oracle
 from tests.support.caller import Caller, register_ssh_key
 from tests.support.s3_api import RawS3
@@ -17,6 +18,8 @@ from tests.support.waiting import eventually
 
 ADMIN = "carol"
 KEEP_ALL = frozenset({"deleted", "overwritten"})
+ESTABLISHED_SECONDS = 900
+"""An age at which the server no longer takes a file for a temporary one."""
 
 
 class Office:
@@ -24,10 +27,12 @@ class Office:
     A team of two with a share and their homes, a colleague who may join them, and a stranger.
 
     :param is_current: whether to follow today's guide. Otherwise the set-up is that of version 0.3.0.
+    :param sharing: the policy with which the share and the homes start.
     """
 
-    def __init__(self, daemon, seed, random, folder, is_current):
+    def __init__(self, daemon, seed, random, folder, is_current, sharing):
         self.daemon, self.random, self.folder, self.is_current = daemon, random, folder, is_current
+        self.sharing = sharing
         self.events = []
         self.users = [f"{name}{seed}" for name in ("ann", "ben", "cat", "eve")]
         self.group = f"team{seed}"
@@ -40,6 +45,7 @@ class Office:
         """The expected state of each area when it was last listed."""
         self._s3_keys = {ADMIN: ADMIN}
         self._numbers = count()
+        self._skipped = SkippedTime(daemon.folder)
 
     def open(self):
         ann, ben, cat, eve = self.users
@@ -67,6 +73,10 @@ class Office:
         self.share = self.oracle.add_area(path, {"team": WRITE}, keeps)
         self.homes = {user: self.oracle.add_area(f"/home/{user}", {user: WRITE}, KEEP_ALL) for user in (ann, ben)}
         self.areas = [self.share, *self.homes.values()]
+        if self.sharing == "explicit":
+            for area in self.areas:
+                self.http(ADMIN, "PATCH", f"/v1/policy{area.path}", {"sharing": "explicit"})
+            self.oracle.explicit = set(self.areas)
 
     def close(self):
         if self.following is not None:
@@ -74,12 +84,20 @@ class Office:
         for client in self.clients.values():
             client.close()
 
+    def manager_of(self, area):
+        return next((user for user, home in self.homes.items() if home is area), ADMIN)
+
     def new_name(self, suffix=""):
         """Return a name that no entry has had. ``checks.NAME`` finds such names in a response."""
         return f"n{next(self._numbers)}x{suffix}"
 
     def now(self):
-        return datetime.now(UTC).isoformat()
+        return (datetime.now(UTC) + timedelta(seconds=self._skipped.seconds)).isoformat()
+
+    def skip(self, seconds):
+        """Let time pass on the server."""
+        self.events.append(f"{seconds} seconds pass")
+        self._skipped.add(seconds)
 
     def cli(self, user, *arguments, input=None, check=True):
         """Run a command in this process, and return click's result."""
@@ -103,9 +121,9 @@ class Office:
         answer = self.clients[user].request(method, target, data, headers)
         return self._record(f"{user or 'guest'}: {method} {target} {shown} {headers or ''}", answer, check)
 
-    def dav(self, user, method, path, body=None, to=None):
+    def dav(self, user, method, path, body=None, to=None, check=True):
         headers = None if to is None else {"Destination": f"/dav{to}"}
-        return self.http(user, method, f"/dav{path}", body, headers)
+        return self.http(user, method, f"/dav{path}", body, headers, check)
 
     def s3(self, user, method, target, body=None, headers=None, check=True):
         answer = self.s3_client(user)(method, target, body, headers)

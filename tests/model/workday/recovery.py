@@ -101,7 +101,7 @@ def take_a_version_home(office):
 
 def delete_permanently(office):
     file, _ = office.pick_file()
-    manager = next((user for user, home in office.homes.items() if home is file.area), ADMIN)
+    manager = office.manager_of(file.area)
     office.cli(manager, "rm", "--permanent", file.path)
     office.oracle.delete(file, permanently=True)
 
@@ -142,10 +142,10 @@ def roll_back(office):
         lambda entry: entry.content is None and entry in moment.entries and oracle.is_tracked(entry)
     )
     renames = office.random.random() < 0.5
-    return _roll_back(office, office.pick([user, ADMIN]), directory, moment, renames)
+    return roll_back_to(office, office.pick([user, ADMIN]), directory, moment, renames)
 
 
-def _roll_back(office, user, directory, moment, renames):
+def roll_back_to(office, user, directory, moment, renames):
     oracle, area, former = office.oracle, directory.area, moment.entries[directory][0]
     command = ["rollback", directory.path, "--to", moment.time, *["--renames"] * renames]
     then = {
@@ -238,7 +238,7 @@ def suffer_ransomware(office):
     if not office.is_current and sum(each.size for each in oracle.contents.values() if not each.is_live) > quota:
         oracle.accept_purge(user, {item["size"] for item in checks.history(office)})
     checks.check_history(office, [])
-    return _roll_back(office, user, directory, oracle.moments[-1], renames=False)
+    return roll_back_to(office, user, directory, oracle.moments[-1], renames=False)
 
 
 def restore_beyond_the_quota(office):

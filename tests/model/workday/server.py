@@ -1,9 +1,9 @@
 """
 The daemon of the workday model: ``python -m tests.model.workday.server -c CONFIG``.
 
-It is the ordinary server with two changes of timing. Accounts are not cached, so a change to one needs no wait. The
+It is the ordinary server with other timing. Accounts are not cached, so a change to one needs no wait. The
 charge job and the early purge run only on ``SIGUSR1``, so that a seed decides when. The server then creates the
-file ``purged``.
+file ``purged``. A test can skip time.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ from pathlib import Path
 from unittest import mock
 
 from callfs.cli.server import run_server
+from callfs.daemon.process import CLOCK
 from callfs.jobs.charges import ChargeJob
 from callfs.jobs.purge.early_purge import EarlyPurge
+from tests.model.workday.clock import SkippedTime
 
 TIMING = {
     "callfs.fs.users.TRUST_SECONDS": 0.0,
@@ -43,6 +45,7 @@ def main():
     EarlyPurge.startService = start_on_demand
     for name, value in TIMING.items():
         mock.patch(name, value).start()
+    SkippedTime(config.parent).apply_to(CLOCK)
     sys.exit(run_server(config))
 
 

@@ -103,7 +103,7 @@ def change_a_grant_during_a_write(office):
     oracle = office.oracle
     file = office.pick(entry for entry in oracle.tree.values() if entry.content and not entry.private_to)
     area = file.area
-    manager = next((user for user, home in office.homes.items() if home is area), ADMIN)
+    manager = office.manager_of(area)
     user = office.pick(user for user in office.users if oracle.level(user, area) < WRITE)
     office.cli(manager, "grant", area.path, user, "write")
     oracle.grants[area][user] = WRITE

@@ -21,6 +21,9 @@ def toggle_private(office):
     else:
         mode = 0o755 if entry.content is None else 0o644
         office.sftp(entry.owner, "chmod", entry.path, mode if entry.is_private else mode & 0o700)
+        if entry.area in oracle.explicit:
+            checks.check_tree(office, everywhere=True)
+            return None
     entry.is_private = not entry.is_private
     oracle.note("obstacle")
     return {each: oracle.readers(each) for each in oracle.below(entry)}
@@ -152,7 +155,7 @@ def take_a_colleagues_file_home(office):
     oracle = office.oracle
     user, home = office.pick(office.homes.items())
     writer = office.pick(oracle.writers(office.share) - oracle.readers(home))
-    if user not in oracle.writers(office.share):
+    if user not in oracle.writers(office.share) or office.share in oracle.explicit:
         raise NotPossible
     before = office.get(writer, "/v1/me/usage").json()["bytes"]
     file = oracle.add(office.share, office.new_name(".txt"))

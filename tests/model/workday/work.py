@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import os
 import shutil
-from functools import partial
 
 from tests.model.workday import checks
-from tests.model.workday.office import NotPossible
+from tests.model.workday.office import ESTABLISHED_SECONDS, NotPossible
 from tests.model.workday.oracle import Content, Entry
 from tests.support.caller import write_file
 from tests.support.copies import finished
@@ -98,40 +97,6 @@ def sync_down_and_up(office):
     return {new: oracle.readers(directory)}
 
 
-def _mount(office, user):
-    """Return the functions with which a WebDAV or SFTP mount writes, renames and deletes a file."""
-    if office.pick(["dav", "sftp"]) == "sftp":
-        return (
-            partial(_put_by_sftp, office, user),
-            partial(office.sftp, user, "posix_rename"),
-            partial(office.sftp, user, "remove"),
-        )
-    return (
-        partial(office.dav, user, "PUT"),
-        lambda source, destination: office.dav(user, "MOVE", source, to=destination),
-        partial(office.dav, user, "DELETE"),
-    )
-
-
-def save_in_an_editor(office):
-    file, user = office.pick_file()
-    path, directory, data = file.path, file.parent.path, office.oracle.write(file, user).data
-    put, rename, delete = _mount(office, user)
-    match office.pick(["Word", "Vim", "gedit"]):
-        case "Word":
-            put(f"{directory}/~WRD0000.tmp", data)
-            rename(path, f"{directory}/~WRL0001.tmp")
-            rename(f"{directory}/~WRD0000.tmp", path)
-            delete(f"{directory}/~WRL0001.tmp")
-        case "Vim":
-            rename(path, f"{path}~")
-            put(path, data)
-            delete(f"{path}~")
-        case "gedit":
-            put(f"{directory}/.goutputstream-A1B2C3", data)
-            rename(f"{directory}/.goutputstream-A1B2C3", path)
-
-
 def _copy_on_a_mount(session, source, destination):
     """Copy a file as ``cp`` does through ``sshfs``."""
     with session.opened(source, "rb") as file:
@@ -195,22 +160,38 @@ def copy_into_the_share(office):
     output = office.cli(user, "cp", *options, source.path, new.path).output
     checks.check_tree(office)
     assert not (options and new.is_private), "rule 10: --share was ignored"
+    if office.share in oracle.explicit:
+        assert new.is_private == bool(source.private_to), "sentences 1 and 2: the copy has the wrong readers"
     assert not new.is_private or "private" in output, "rule 5: nobody can read the copy, and cp does not say so"
     upload(office, user, new)
+
+
+def send_move(office, user, source, path, check=True):
+    """Move an entry through any front end, and return whether that succeeded."""
+    match office.pick(["cli", "rest", "dav", "sftp"]):
+        case "cli":
+            return office.cli(user, "mv", source, path, check=check).exit_code == 0
+        case "rest":
+            answer = office.http(user, "PATCH", f"/v1/files{source}", {"destination": path}, check=check)
+        case "dav":
+            answer = office.dav(user, "MOVE", source, to=path, check=check)
+        case "sftp":
+            answer = office.sftp(user, office.pick(["rename", "posix_rename"]), source, path, check=check)
+    return answer.status < 300
 
 
 def move(office, user, entry, parent, name):
     source = entry.path
     office.oracle.move(entry, parent, name)
-    match office.pick(["cli", "rest", "dav", "sftp"]):
-        case "cli":
-            office.cli(user, "mv", source, entry.path)
-        case "rest":
-            office.http(user, "PATCH", f"/v1/files{source}", {"destination": entry.path})
-        case "dav":
-            office.dav(user, "MOVE", source, to=entry.path)
-        case "sftp":
-            office.sftp(user, office.pick(["rename", "posix_rename"]), source, entry.path)
+    send_move(office, user, source, entry.path)
+
+
+def may_need_manage(office, user, entry, target):
+    """Return whether a move could take another user's entry out of their reach, under explicit sharing."""
+    if entry.area not in office.oracle.explicit or office.manager_of(entry.area) == user:
+        return False
+    leaves = target.area is not entry.area or bool(target.private_to)
+    return leaves and any(each.owner != user for each in office.oracle.below(entry))
 
 
 def rename(office):
@@ -224,6 +205,7 @@ def rename_and_reuse_the_name(office):
     move(office, user, file, file.parent, office.new_name(".txt"))
     office.oracle.note("obstacle")
     upload(office, user, office.oracle.add(file.parent, name))
+    office.skip(ESTABLISHED_SECONDS)  # deleting the renamed file any sooner could complete a save
 
 
 def move_over_another_file(office):
@@ -234,6 +216,8 @@ def move_over_another_file(office):
         for each in oracle.below(file.area)
         if each.content is not None and each is not file and user in oracle.writers(each)
     )
+    if may_need_manage(office, user, file, other.parent):
+        raise NotPossible
     if other.is_private and file.owner != user:
         raise NotPossible  # the file would have to become private, which only its owner may decide
     source, is_kept = file.path, "overwritten" in oracle.keeps[file.area]
@@ -249,6 +233,9 @@ def move_over_another_file(office):
             office.dav(user, "MOVE", source, to=file.path)
         case "sftp":
             office.sftp(user, "posix_rename", source, file.path)
+    must_be_private = file.is_private or other.is_private
+    checks.check_tree(office)
+    assert file.is_private == must_be_private, "sentence 2: a replacement is private exactly if either file was"
     return {file: None}
 
 
@@ -260,7 +247,7 @@ def move_elsewhere(office):
         each for each in directories if entry not in each.chain and f"{each.path}/{entry.name}" not in oracle.tree
     )
     moved = oracle.below(entry)
-    if any(user not in oracle.readers(each) for each in moved):
+    if any(user not in oracle.readers(each) for each in moved) or may_need_manage(office, user, entry, target):
         raise NotPossible
     move(office, user, entry, target, entry.name)
     for content in oracle.contents.values():
@@ -323,7 +310,6 @@ STEPS = {
     overwrite: 4,
     edit_a_download: 2,
     sync_down_and_up: 1,
-    save_in_an_editor: 4,
     copy: 2,
     copy_into_the_share: 1,
     rename: 3,

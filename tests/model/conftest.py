@@ -1,0 +1,51 @@
+"""The daemons of the workday model."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from tests.acceptance.conftest import ROOMY_LIMITS
+from tests.support.daemon import Daemon
+from tests.support.engine import FAST_FOLDER
+from tests.support.s3_api import s3_settings
+from tests.support.sftp import sftp_settings
+
+
+@pytest.fixture(scope="module")
+def daemons(commands_in_this_process):
+    """A daemon for each set-up. Every seed has its own users and directories there."""
+    with TemporaryDirectory(prefix="callfs-workday-", dir=FAST_FOLDER) as folder:
+        started = {}
+
+        def daemon_for(is_current):
+            if is_current not in started:
+                settings = {
+                    "auth": {"stored_users": True, **({"restrict_new_users": True} if is_current else {})},
+                    "metadata_store": {"initial_keep": "7d"},
+                    "limits": {**ROOMY_LIMITS, **({"protect_fresh_history": True} if is_current else {})},
+                    "log": {"level": "warn"},
+                    **sftp_settings(),
+                }
+                (own := Path(folder, str(len(started)))).mkdir()
+                launcher = (sys.executable, "-m", "tests.model.workday.server")
+                started[is_current] = Daemon(own, s3_settings(settings), launcher=launcher)
+                started[is_current].start()
+            return started[is_current]
+
+        yield daemon_for
+        for daemon in started.values():
+            daemon.close()
+
+
+@pytest.fixture(scope="module")
+def commands_in_this_process():
+    """Keep commands from taking over this process's signals, and from finding this machine's configuration."""
+    with pytest.MonkeyPatch.context() as patch:
+        for module in ("files.change", "files.transfer", "syncing.command"):
+            patch.setattr(f"callfs.cli.{module}.exit_on_signals", lambda _: None)
+        patch.setattr("callfs.cli.accounts.target.find_file", lambda *_: None)
+        yield

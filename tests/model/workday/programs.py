@@ -1,0 +1,143 @@
+"""The step that replays a real program. See :mod:`tests.model.workday.work` for what a step returns."""
+
+from __future__ import annotations
+
+from tests.model.workday import checks, publishing, recovery
+from tests.model.workday.office import ESTABLISHED_SECONDS, NotPossible
+from tests.model.workday.oracle import Content, Entry
+from tests.model.workday.player import SCRATCH
+from tests.model.workday.replay import Replay, is_closed, sets_mode
+from tests.programs.catalog import DOCUMENT, Effect, effect_of
+from tests.programs.trace import distinct_traces
+
+TRACES = distinct_traces()
+
+_SPARE_SECONDS = 25
+"""The delay that can be added to any trace, such that it still refills the document's name within a minute."""
+
+
+class _Disturbances:
+    """
+    The things that happen between a program's requests.
+
+    :ivar has_slept: whether the document's name was vacant for so long that only its privacy passes.
+    """
+
+    def __init__(self, replay, colleague_can_write):
+        self._replay, self._office = replay, replay.office
+        self._colleague_can_write = colleague_can_write
+        self._spare_seconds = _SPARE_SECONDS
+        self.has_slept = False
+
+    def __call__(self, request):
+        replay, random = self._replay, self._office.random
+        if random.random() < 0.15:
+            seconds = random.randint(0, self._spare_seconds)
+            self._spare_seconds -= seconds
+            self._office.skip(seconds)
+        if replay.is_vacant and request.verb == "wait" and not replay.leftovers and random.random() < 0.3:
+            self._office.skip(random.choice([90, 3600]))
+            self.has_slept = True
+        if replay.is_vacant and self._colleague_can_write and random.random() < 0.2:
+            self._use_the_vacant_name()
+
+    def _use_the_vacant_name(self):
+        """Let the colleague create and delete a file at the document's name. It must inherit nothing."""
+        office, colleague, path = self._office, self._replay.colleague, self._replay.path
+        office.dav(colleague, "PUT", path, SCRATCH["other"])
+        answer = office.clients[colleague].head(path)
+        assert answer["x-callfs-owner"] == colleague, "sentence 1: a colleague's new file has another owner"
+        assert not is_closed(answer["x-callfs-mode"]), "sentence 1: a colleague's new file is private"
+        assert self._replay.linked_content() != SCRATCH["other"], "sentence 3: the link serves a colleague's file"
+        office.dav(colleague, "DELETE", path)
+
+
+def _choose_names(office, requests, effect):
+    """Return new names for a trace's other files. A backup that stays keeps its name, which marks it as one."""
+    if effect is Effect.ROTATE:
+        return {f"{DOCUMENT}.1": office.new_name(".txt")}
+    if office.random.random() < 0.5:
+        return {}
+    temporary = {each.paths[0] for each in requests if each.paths} - {".", DOCUMENT}
+    return {name: f"{office.random.getrandbits(40):x}" for name in sorted(temporary)}
+
+
+def _check_modes_are_modeled(office, file, user, requests):
+    """Skip a ``chmod`` of an area, and one with which a home's manager would hide another user's entry."""
+    changes = [request for request in requests if sets_mode(request)]
+    if file.parent is file.area and any(request.paths == (".",) for request in changes):
+        raise NotPossible
+    if changes and office.manager_of(file.area) == user and any(each.owner != user for each in file.chain[1:]):
+        raise NotPossible
+
+
+def run_a_program(office):
+    oracle = office.oracle
+    file, user = office.pick_file()
+    program, transport = office.pick(TRACES)
+    requests, effect = TRACES[program, transport][file.is_private], effect_of(program)
+    directory, is_explicit = file.parent, file.area in oracle.explicit
+    if not is_explicit:
+        _check_modes_are_modeled(office, file, user, requests)
+    office.events.append(f"# {program} on {transport}")
+    office.skip(office.pick([0, ESTABLISHED_SECONDS]))
+    colleague = office.pick(oracle.writers(directory) - {user} or set(office.users) - {user})
+    contents = {"old": file.content.data, "new": oracle.next_content().data}
+    replay = Replay(office, file.path, user, colleague, contents, is_explicit, oracle.keeps[file.area])
+    disturbances = _Disturbances(replay, colleague in oracle.writers(directory))
+    replay.play(requests, _choose_names(office, requests, effect), disturbances)
+    if disturbances.has_slept:
+        effect = None
+        oracle.note("obstacle")  # the old file may have been renamed, and another file now has its name
+    replay.check_result(effect)
+    if any(request.options.get("data") == "old" for request in requests):
+        _note_deleted_copy(oracle, file, user)
+    saved = file if replay.is_refused else _note_result(office, replay, file, effect)
+    for entry in (saved, directory):
+        if entry is not file.area and entry.is_private != replay.is_private[entry.path]:
+            entry.is_private = not entry.is_private
+            oracle.note("obstacle")
+    checks.check_tree(office)
+    oracle.learn_names()
+    checks.check_history(office, [user, colleague])
+    expected = {entry: oracle.readers(entry) for entry in oracle.below(directory)}
+    if oracle.is_tracked(directory) and office.random.random() < 0.4:
+        publishing.check_visitors(office, after_recovery=False)
+        expected |= recovery.roll_back_to(office, user, directory, oracle.moments[-1], effect is Effect.ROTATE)
+    return expected
+
+
+def _note_deleted_copy(oracle, file, user):
+    """Tell the oracle about a backup that the program has written itself."""
+    copy = Entry(file.parent, f"{file.name}~", owner=user, is_private=file.is_private)
+    copy.content = Content(file.content.size, copy, {user})
+    file.content.copies.append(copy.content)
+    oracle.retire(copy, is_kept=True)
+
+
+def _note_result(office, replay, file, effect):
+    """Delete a backup that the program has left, and tell the oracle. Return the file at the document's name."""
+    oracle, name, saved = office.oracle, file.name, file
+    has_trash = "deleted" in oracle.keeps[file.area]
+    if effect is Effect.ROTATE:
+        (rotated,) = replay.leftovers
+        oracle.move(file, file.parent, rotated.rpartition("/")[2])
+        oracle.note("obstacle")
+        office.skip(ESTABLISHED_SECONDS)  # deleting the rotated file any sooner would complete a save
+    else:
+        for path in replay.leftovers:
+            office.dav(replay.user, "DELETE", path)
+        if replay.linked_content() is None:
+            office.links = [link for link in office.links if link[0] is not file]
+        if not replay.keeps_versions(effect):
+            oracle.delete(file)
+        # Depending on the trace, the old file is left under a temporary name, or its history ends with it.
+        file.is_tracked &= has_trash and effect is not None
+    if not replay.keeps_versions(effect):
+        saved = oracle.add(file.parent, name)
+        saved.is_private = file.is_private
+    oracle.write(saved, replay.user)
+    return saved
+
+
+STEPS = {run_a_program: 7}
