@@ -162,6 +162,16 @@ def test_enabling_raises_the_schema_version(start_daemon, small_files, saved):
     assert schema_version(node) > before
 
 
+def test_a_sharing_policy_raises_the_schema_version_further(start_daemon, small_files, saved):
+    node = start_daemon(small_files)
+    enable(saved, node)
+    encrypted = schema_version(node)
+    assert node.client("carol").request("PATCH", "/v1/policy/", b'{"sharing": "explicit"}').status == 200
+    enable(saved, node)
+    assert node.restart().client().request("GET", "/v1/policy/").json()["sharing"] == "explicit"
+    assert schema_version(node) > encrypted
+
+
 @pytest.fixture
 def bucket():
     s3 = shared_server()

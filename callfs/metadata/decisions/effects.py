@@ -253,6 +253,10 @@ class MarkEncrypted(msgspec.Struct, frozen=True):
     """Raise the store's schema version, so that versions that would mistake ciphertext for damage refuse it."""
 
 
+class MarkFormat5(msgspec.Struct, frozen=True):
+    """Raise the store's schema version further, so that versions that would ignore a sharing policy refuse it."""
+
+
 class SetStoreId(msgspec.Struct, frozen=True):
     """Set the store's ID and clear the active import."""
 
@@ -290,6 +294,7 @@ Effect = (
     | AddCondemned
     | MarkImport
     | MarkEncrypted
+    | MarkFormat5
     | SetStoreId
     | SetRecord
     | DropRecords

@@ -23,6 +23,7 @@ from callfs.metadata.decisions.effects import (
     Decision,
     Effect,
     MarkEncrypted,
+    MarkFormat5,
     MarkImport,
     PutInstance,
     QueueReplication,
@@ -50,6 +51,7 @@ from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, pre
 from callfs.metadata.storage.encryption import encryption_of
 from callfs.metadata.storage.layout import INDEX_PREFIX
 from callfs.model import ROOT_INODE_ID, ROOT_USER
+from callfs.sharing import own_sharing
 
 
 def begin_import(command: BeginImport, facts: Facts) -> Decision:
@@ -92,6 +94,8 @@ def _effects(record: Record) -> Iterator[Effect]:
             yield ReplaceRoot(inode) if inode.id == ROOT_INODE_ID else AddInode(inode, record.content)
             if inode.id == ROOT_INODE_ID and encryption_of(inode).fingerprints:
                 yield MarkEncrypted()
+            if own_sharing(inode) is not None:
+                yield MarkFormat5()
             yield from (index(inode, subject) for subject in settings_of(inode).grants)
         case LinkRecord():
             link = record.link

@@ -24,6 +24,7 @@ from callfs.metadata.decisions.effects import (
     DropContent,
     Effect,
     MarkEncrypted,
+    MarkFormat5,
     MarkImport,
     MoveTree,
     PutInstance,
@@ -44,7 +45,7 @@ from callfs.metadata.decisions.effects import (
 from callfs.metadata.postgres import feed
 from callfs.metadata.postgres.connection import adapt_sql
 from callfs.metadata.postgres.directories import directory_statements
-from callfs.metadata.postgres.migrations import ENCRYPTED_MARK
+from callfs.metadata.postgres.migrations import ENCRYPTED_MARK, FORMAT_5_MARK
 from callfs.metadata.postgres.statements import Statement
 from callfs.metadata.records import DropRecords, SetRecord
 from callfs.metadata.sql import statements as sql
@@ -91,7 +92,7 @@ _REPLACE_ONLY_COPY = """UPDATE callfs_blobs SET blob_id = %s, size = %s, sha256 
 _ADD_CONTENT = "INSERT INTO callfs_contents (blob_id, data) VALUES (%s, %s)"
 _REPLACE_CONTENT = "UPDATE callfs_contents SET blob_id = %s, data = %s WHERE blob_id = %s"
 _DROP_CONTENT = "DELETE FROM callfs_contents WHERE blob_id = %s"
-_MARK_ENCRYPTED = "INSERT INTO callfs_migrations (number) VALUES (%s) ON CONFLICT DO NOTHING"
+_ADD_MARK = "INSERT INTO callfs_migrations (number) VALUES (%s) ON CONFLICT DO NOTHING"
 _LOCK_INODE = "SELECT 1 FROM callfs_tree WHERE id = %s AND generation = %s FOR UPDATE"
 _PUT_INSTANCE = """INSERT INTO callfs_instances (id, root_id, api_endpoint, last_seen_at) VALUES (%s, %s, %s, %s)
     ON CONFLICT (id) DO UPDATE SET root_id = excluded.root_id, api_endpoint = excluded.api_endpoint,
@@ -341,7 +342,8 @@ _EFFECTS: Mapping[type, Callable[[Any], Iterator[Statement]]] = MappingProxyType
         DropContent: lambda effect: iter([Statement(_DROP_CONTENT, (effect.blob_id,))]),
         AddCondemned: _add_condemned,
         MarkImport: lambda effect: iter([Statement(adapt_sql(sql.MARK_IMPORT), (effect.import_id,))]),
-        MarkEncrypted: lambda _: iter([Statement(_MARK_ENCRYPTED, (ENCRYPTED_MARK,))]),
+        MarkEncrypted: lambda _: iter([Statement(_ADD_MARK, (ENCRYPTED_MARK,))]),
+        MarkFormat5: lambda _: iter([Statement(_ADD_MARK, (FORMAT_5_MARK,))]),
         SetStoreId: _take_identity,
     }
 )

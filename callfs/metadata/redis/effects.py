@@ -33,6 +33,7 @@ from callfs.metadata.decisions.effects import (
     DropContent,
     Effect,
     MarkEncrypted,
+    MarkFormat5,
     MarkImport,
     MoveTree,
     PutInstance,
@@ -52,6 +53,7 @@ from callfs.metadata.decisions.effects import (
 from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, key_range
 from callfs.metadata.redis.records import (
     ENCRYPTED_FORMAT,
+    LATEST_FORMAT,
     blob_record,
     decode_reply,
     encode_placement,
@@ -215,6 +217,7 @@ _ENCODERS: Mapping[type[Effect], Callable[[Any], ScriptArgs]] = MappingProxyType
         AddCondemned: _add_condemned,
         MarkImport: lambda effect: ("mark_import", effect.import_id),
         MarkEncrypted: lambda _: ("set_format", ENCRYPTED_FORMAT),
+        MarkFormat5: lambda _: ("set_format", LATEST_FORMAT),
         SetStoreId: lambda effect: ("take_identity", effect.store_id),
         DropRecords: lambda effect: ("drop_records", effect.start, effect.end),
         Append: lambda effect: ("append", effect.value),

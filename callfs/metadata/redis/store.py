@@ -26,7 +26,7 @@ from callfs.metadata.reads import StoreReads
 from callfs.metadata.redis.apply import CommandExecutor
 from callfs.metadata.redis.lua import OPEN
 from callfs.metadata.redis.queries import RedisQueries
-from callfs.metadata.redis.records import ENCRYPTED_FORMAT, decode_reply, inode_record
+from callfs.metadata.redis.records import LATEST_FORMAT, decode_reply, inode_record
 from callfs.metadata.redis.server_settings import (
     LOST_DATA_ADVICE,
     check_server,
@@ -284,10 +284,10 @@ async def open_store(
 
 
 def _check_format(stored_format: bytes, needs_upgrade: bool) -> None:
-    if not stored_format.isdigit() or int(stored_format) > ENCRYPTED_FORMAT:
+    if not stored_format.isdigit() or int(stored_format) > LATEST_FORMAT:
         raise StoreUnusable(
             f"the metadata in Redis has format {stored_format.decode()!r}, but this version supports up to "
-            f"{ENCRYPTED_FORMAT}: use the version of CallFS that wrote it"
+            f"{LATEST_FORMAT}: use the version of CallFS that wrote it"
         )
     if needs_upgrade:
         raise StoreUnusable(

@@ -18,6 +18,7 @@ from callfs.metadata.decisions.effects import (
     DropContent,
     Effect,
     MarkEncrypted,
+    MarkFormat5,
     MarkImport,
     MoveTree,
     PutInstance,
@@ -304,8 +305,9 @@ def _mark_import(cache: TransactionCache, effect: MarkImport) -> None:
     cache.connection.execute(sql.MARK_IMPORT, (effect.import_id,))
 
 
-def _mark_encrypted(cache: TransactionCache, _effect: MarkEncrypted) -> None:
-    cache.connection.execute(f"PRAGMA user_version = {statements.ENCRYPTED_SCHEMA}")
+def _raise_schema(cache: TransactionCache, version: int) -> None:
+    if cache.connection.execute("PRAGMA user_version").fetchall()[0][0] < version:
+        cache.connection.execute(f"PRAGMA user_version = {version}")
 
 
 def _set_store_id(cache: TransactionCache, effect: SetStoreId) -> None:
@@ -358,7 +360,8 @@ EFFECTS: Mapping[type[Effect], Callable[[TransactionCache, Any], None]] = Mappin
         DropContent: _drop_content,
         AddCondemned: _add_condemned,
         MarkImport: _mark_import,
-        MarkEncrypted: _mark_encrypted,
+        MarkEncrypted: lambda cache, _: _raise_schema(cache, statements.ENCRYPTED_SCHEMA),
+        MarkFormat5: lambda cache, _: _raise_schema(cache, statements.FORMAT_5_SCHEMA),
         SetStoreId: _set_store_id,
         SetRecord: _set_record,
         DropRecords: _drop_records,

@@ -218,7 +218,10 @@ function effects.drop_content()
 end
 
 function effects.set_format()
-  redis.call('HSET', STORE, 'format', take())
+  local format = take()
+  if tonumber(format) > tonumber(redis.call('HGET', STORE, 'format')) then
+    redis.call('HSET', STORE, 'format', format)
+  end
 end
 
 function effects.queue()
