@@ -11,19 +11,20 @@ from callfs.metadata.buckets.versions import SetVersioning
 from callfs.metadata.commands import SetDirectory
 from callfs.metadata.decisions.namespace.grants import SHARED, SetAccess
 from callfs.metadata.decisions.namespace.retained_access import RevokeRetained, Withdraw
+from callfs.metadata.quotas import charged_user
 from callfs.model import Level, Principal
 from callfs.publishing import AccessBlock
 from callfs.sharing import Sharing
 from tests.contract.history_model import check_indexes, restore, set_history
-from tests.contract.metadata_base import StoreTests
 from tests.contract.metadata_keys import filesystem_over
+from tests.contract.metadata_saves import BOB, SaveSteps
 from tests.support.commands import ADMIN
 
 ANN, BEN = (Principal(name, is_restricted=True, groups=("team",)) for name in ("ann", "ben"))
 GUEST = Principal("guest", is_restricted=True)
 
 
-class MemberContract(StoreTests):
+class MemberContract(SaveSteps):
     def granting(self, path, subject, level, principal=ADMIN, **fields):
         return SetAccess(at=self.make.tick(), principal=principal, path=path, grants={subject: level}, **fields)
 
@@ -122,3 +123,17 @@ class MemberContract(StoreTests):
         item = await self.trashed("/team/f")
         await self.refused(restore(self.make, item, principal=BEN, destination="/team/bens/f"), Conflict)
         await self.apply(restore(self.make, item, principal=BEN, destination="/team/g"))
+
+    async def test_restoring_a_draft_keeps_the_owner_of_its_document(self):
+        async def restoring_first_draft(script):
+            await self.document(0o644)
+            await self.play(f"{script}; mv t doc; put u; mv u doc", BOB)
+            draft = (await filesystem_over(self).history.list(BOB, self.doc)).items[-1]
+            assert draft.inode.owner == "bob"
+            return restore(self.make, await self.existing(draft.hidden_path), self.doc, BOB, overwrite=True)
+
+        await self.team()
+        restored = (await self.apply(await restoring_first_draft("put t; put t"))).inode
+        assert (restored.owner, charged_user(restored)) == ("alice", "bob")
+        await self.refused(await restoring_first_draft("put t; chmod t 600; put t; chmod t 644"), Conflict)
+        await self.check_store()

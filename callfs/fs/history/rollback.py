@@ -54,7 +54,12 @@ from callfs.fs.listing import list_page
 from callfs.fs.namespace import restore
 from callfs.metadata.buckets.versioning import VERSIONS, versioning_of
 from callfs.metadata.decisions.history.protection import check_not_versioned
-from callfs.metadata.decisions.namespace.restore import NEEDS_SINGLE_FILES, check_private_ancestors, file_to_succeed
+from callfs.metadata.decisions.namespace.restore import (
+    NEEDS_SINGLE_FILES,
+    check_private_ancestors,
+    file_to_succeed,
+    with_owner_of_document,
+)
 from callfs.metadata.history.items import HISTORY_PATH, ITEM_DEPTH, Kind, index_name
 from callfs.metadata.history.lineage import was_in_place
 from callfs.metadata.history.periods import NEVER, end_of_period, was_changed_since, was_in_history
@@ -520,6 +525,8 @@ class Rollback:
                 if has_left:
                     check_stays_private(item, planned)
                 check_private_ancestors(item.path, item.place, planned)
+            if live and item.place.file and item.place.file[-1].id == live.id != item.retained.file_id:
+                with_owner_of_document(metadata.rules, item.inode, item.place.file)  # only for its refusal
             return not (is_directory and await has_versions_below(metadata, item.path))
         if has_left:
             check_stays_private(item, await metadata.get_chain(item.path))

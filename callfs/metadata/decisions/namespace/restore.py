@@ -50,6 +50,7 @@ from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
 from callfs.metadata.system_attributes import INHERITED_STORAGE, LINEAGE, LOCKED, RETAINED, with_attribute
 from callfs.model import FIRM_ID, NO_PRECONDITIONS, Inode, Level
 from callfs.permissions import OTHERS_MAY_READ, Access
+from callfs.sharing import is_explicit, is_private
 
 NEEDS_COPY = "needs_copy"
 NEEDS_SINGLE_FILES = "needs_single_files"
@@ -102,6 +103,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
     if file is not None and facts.rules >= 4 and file.id != retained.file_id:
         # One inode must not get the content of another that existed at the same time. A rollback needs both.
         move = replace(move, succeeds=file.id)
+        inode = with_owner_of_document(facts.rules, inode, lookup.chain)
     elif file is not None:
         check_locks(facts, lookup.chain, destination, command.at, command.principal, NO_PRECONDITIONS)
         check_move_fits(move, inode, file, hidden[:-1], lookup.ancestors)
@@ -281,6 +283,23 @@ def file_to_succeed(rules: int, access: ItemAccess, retained: Retained, existing
     # The links of an unrelated file must not serve this content. An editor's save passes them to a successor.
     is_predecessor = retained.kind is Kind.OVERWRITTEN and source.id == retained.file_id
     return file if file.id == retained.file_id or (is_predecessor and file.owner == source.owner) else None
+
+
+def with_owner_of_document(rules: int, version: Inode, chain: Sequence[Inode]) -> Inode:
+    """
+    Return a version as the successor of the file at the end of a chain. Under explicit sharing, the owner stays.
+
+    :raises callfs.errors.Conflict: the version is private to another user.
+    """
+    file = chain[-1]
+    if rules < 5 or version.owner == file.owner or not is_explicit(chain):
+        return version
+    if is_private(version.mode):
+        raise Conflict(
+            f"{file.path} belongs to {file.owner}, and this version is private to {version.owner}; "
+            "give a destination"
+        )
+    return charged_to(replace(version, owner=file.owner), charged_user(version))
 
 
 def _with_content(file: Inode, source: Inode, retained: Retained, at: int) -> Inode:
