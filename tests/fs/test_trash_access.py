@@ -137,7 +137,7 @@ class TestWaysIn(TeamCase):
         assert (named(restored.reopened), named(restored.lost)) == (set(), self.all)
 
     async def test_an_acl_does_not_return(self):
-        for name, steps in {"a": "remove", "b": "put", "c": "tree", "g": "remove tree"}.items():
+        for name, steps in {"a": "remove", "b": "put", "c": "tree", "g": "remove tree", "h": "move"}.items():
             await self.put(path := f"/team/{name}/f")
             await self.filesystem.publishing.set_acl(ADMIN, path, True, None)
             before = await self.moment()

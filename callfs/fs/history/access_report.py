@@ -111,8 +111,9 @@ class AccessReport:
             then = list(chain)
             if not relative and RETAINED in (inode.headers or ()):  # earlier content has an ID of its own
                 then[-1] = replace(inode, id=entry.retained.file_id)
-            if not all(was_in_place(each, entry.retained.at) for each in chain[1:-1]):
-                # A later move or restore of an ancestor has voided the seal, so assume that it was valid.
+            is_trace = inode.blob is None
+            if is_trace or not all(was_in_place(each, entry.retained.at) for each in chain[1:-1]):
+                # The sealed attributes have changed since, so assume that the seal was valid.
                 then[-1] = with_attribute(then[-1], PUBLIC, seal_of(then))
             if has_public_acl(then):
                 found.append(
