@@ -11,8 +11,9 @@ import msgspec
 from callfs.fs import access, namespace, read, write_locks
 from callfs.fs.actions import actions_in
 from callfs.fs.context import FileContext
-from callfs.fs.copies.copy_file import copy_content, copy_file, must_be_private_below
-from callfs.fs.copies.copy_tree import Copy
+from callfs.fs.copies import live
+from callfs.fs.copies.copy_file import CopyReaders, copy_content, copy_file, must_be_private_below
+from callfs.fs.copies.copy_tree import CopyOptions
 from callfs.fs.history_items import Item
 from callfs.fs.listing import Listing, list_page, open_listing
 from callfs.fs.recent import RecentFiles, recent_files
@@ -145,14 +146,20 @@ class Session(msgspec.Struct, frozen=True):
         """See :func:`callfs.fs.copies.copy_file.must_be_private_below`."""
         return must_be_private_below(self._context, top, source, path, version_of)
 
-    def copy(self, request: Replacement, shallow: bool = False) -> Operation[None]:
+    def copy(
+        self, request: Replacement, shallow: bool = False, readers: Intent | None = None
+    ) -> Operation[Written]:
         """
         Copy a file, or a directory and its contents. The copy is as private as the source and as what it replaces.
 
         :param shallow: whether to copy a directory without its contents.
+        :param readers: the request's intent, by default ``source``.
         :raises callfs.errors.PermissionDenied: the principal cannot read all of the directory. Nothing was copied.
         """
-        return Copy(self._context, self.principal, request).run(shallow)
+        source = live.LiveEntry(
+            self._context, request.source, CopyReaders.of(request.source.path, readers or Intent.SOURCE)
+        )
+        return live.copy(source, self.principal, request, CopyOptions(shallow=shallow, is_save=True))
 
     def create_directory(
         self,

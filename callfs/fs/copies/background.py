@@ -22,7 +22,8 @@ from callfs import paths
 from callfs.errors import CallFSError, Conflict, NotADirectory, NotFound, PermissionDenied
 from callfs.fs.access import access_to, checked
 from callfs.fs.context import FileContext
-from callfs.fs.copies.selection import Progress, Report, Selected, Selection
+from callfs.fs.copies.progress import Progress
+from callfs.fs.copies.selection import Report, Selected, Selection, Settings
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored, key_range, prefix_range
 from callfs.model import Level, Principal
@@ -84,7 +85,7 @@ class BackgroundCopies:
         self._tasks = TaskGroup()
 
     async def start(
-        self, principal: Principal, directory: str, entries: Sequence[Selected], share: bool, report: Report
+        self, principal: Principal, directory: str, entries: Sequence[Selected], settings: Settings, report: Report
     ) -> BackgroundCopy:
         """
         Start to copy entries into an existing directory. Raises the errors of :func:`callfs.fs.access.checked`.
@@ -104,8 +105,8 @@ class BackgroundCopies:
         while not await self._register(principal, copy):
             pass  # another start has succeeded, which can happen only MAX_RUNNING times at once
         run = _Run(context, user, copy)
-        selection = Selection(context, principal, target.id, share, progress, run.save, report)
-        work = self._tasks.run(_copy_all(selection, entries))
+        selection = Selection(context, principal, target.id, settings, progress, run.save, report)
+        work = self._tasks.run(selection.copy(entries))
         # Canceling only the wait makes the background tasks log an unexpected error.
         context.background.run(run.follow(work)).addErrback(Failure.trap, CancelledError).cancel()
         return copy
@@ -169,11 +170,6 @@ def _may_remove(principal: Principal, copy: BackgroundCopy) -> bool:
 def _check_key(principal: Principal) -> None:
     if principal.level < Level.APPEND:
         raise PermissionDenied(f"this key allows only {principal.level.label}, and copies need append")
-
-
-async def _copy_all(selection: Selection, entries: Sequence[Selected]) -> None:
-    for entry in entries:
-        await selection.copy(entry)
 
 
 class _Run:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import aclosing, closing
 from functools import partial
 
+import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
@@ -23,11 +24,43 @@ from callfs.metadata.storage.layout import location_of
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.metadata.system_attributes import of_content
 from callfs.model import FILE_MODE, BlobRef, Inode, Principal
-from callfs.permissions import OTHERS_MAY_READ, PRIVATE_FILE_MODE, is_copy_private
+from callfs.permissions import is_copy_private
+from callfs.sharing import Intent, closed, intent_of_copy, is_private
 from callfs.storage.content.read import require_blob
 from callfs.storage.discard import discard
 from callfs.storage.marks import log_corrupt
 from callfs.storage.placement.rules import backend_type
+
+
+class CopyReaders(msgspec.Struct, frozen=True):
+    """
+    What a request says about the readers of its copies.
+
+    :param requested: the request's intent. Without one, leaving a home or a share counts under both policies.
+    :param top: the topmost entry whose privacy counts, among the source and its ancestors.
+    """
+
+    requested: Intent | None
+    top: str = paths.ROOT
+
+    @classmethod
+    def of(cls, source: str, requested: Intent | None, share: bool = False) -> CopyReaders:
+        """Interpret a request. With ``share`` or ``keep``, the source's ancestors do not count, as in a move."""
+        if share or requested is Intent.KEEP:
+            return cls(requested, source)
+        return cls(requested)
+
+    async def intent(self, context: FileContext, source: Inode, path: str) -> Intent:
+        """Return the intent for the command that copies an entry to a path."""
+        if self.requested is Intent.PRIVATE or is_private(source.mode):
+            return Intent.PRIVATE
+        chain = await context.metadata.get_chain(source.path)
+        if (chain[-1].id, chain[-1].mode) != (source.id, source.mode):
+            return Intent.PRIVATE  # the ancestors that it had when it was looked up can no longer be checked
+        intent = intent_of_copy(chain[paths.depth(self.top) :], path)
+        if intent is Intent.SOURCE and self.requested is None:
+            return Intent.PRIVATE
+        return intent
 
 
 async def copy_file(
@@ -36,23 +69,54 @@ async def copy_file(
     """
     Copy a file's content and its stored headers.
 
-    The copy has the content that the source had at one point in time, and must match the source's digest. If other
-    users cannot read the source, because of its mode or an ancestor's, they cannot read a new copy.
+    The copy has the content that the source had at one point in time, and must match the source's digest.
+    Without an intent, a replaced file keeps its readers, and a new one is private if the source is or if it leaves
+    a private directory.
 
     :param spec: the options of the write. Those that describe the content are taken from the source.
-    :param share: see :func:`callfs.permissions.is_copy_private`.
+    :param share: see :meth:`CopyReaders.of`.
     """
+    readers = CopyReaders.of(source, spec.readers, share)
+    if spec.readers is not None:
+        return await copy_with_intent(context, principal, source, path, spec, readers)
+
+    async def spec_for(inode: Inode) -> WriteSpec:
+        mode = inode.mode & FILE_MODE
+        if await readers.intent(context, inode, path) is Intent.PRIVATE:
+            mode = closed(mode)
+        return _with_mode(with_content_of(inode, spec), mode)
+
+    return await _copy(context, principal, source, path, spec_for)
+
+
+async def copy_with_intent(
+    context: FileContext, principal: Principal, source: str, path: str, spec: WriteSpec, readers: CopyReaders
+) -> Written:
+    """Like :func:`copy_file`, but a new file gets the source's whole mode, and the command decides the readers."""
+
+    async def spec_for(inode: Inode) -> WriteSpec:
+        intent = await readers.intent(context, inode, path)
+        return _with_mode(replace(with_content_of(inode, spec), readers=intent), inode.mode)
+
+    return await _copy(context, principal, source, path, spec_for)
+
+
+async def _copy(
+    context: FileContext,
+    principal: Principal,
+    source: str,
+    path: str,
+    spec_for: Callable[[Inode], Awaitable[WriteSpec]],
+) -> Written:
     inode = await stat(context, principal, source)
     if _may_copy_natively(context, inode):  # saves opening the content
-        write = Write(Publisher(context, principal, path, await _spec_of_copy(context, inode, path, spec, share)))
+        write = Write(Publisher(context, principal, path, await spec_for(inode)))
         if (written := await write.adopt(partial(_copy_natively, context, inode))) is not None:
             context.metrics.file_operation("read", backend_type(inode))
             return written
     opened = await open_file(context, principal, source)
     with closing(opened.reader):
-        write = Write(
-            Publisher(context, principal, path, await _spec_of_copy(context, opened.inode, path, spec, share))
-        )
+        write = Write(Publisher(context, principal, path, await spec_for(opened.inode)))
         return await copy_content(write, opened, opened.inode.size)
 
 
@@ -93,35 +157,27 @@ async def _copy_natively(context: FileContext, inode: Inode, locations: Collecti
     return None
 
 
-async def _spec_of_copy(context: FileContext, source: Inode, path: str, spec: WriteSpec, share: bool) -> WriteSpec:
-    is_exposing = source.mode & OTHERS_MAY_READ and await must_be_private(context, source, path, share)
-    mode = source.mode & (PRIVATE_FILE_MODE if is_exposing else FILE_MODE)
+def with_content_of(source: Inode, spec: WriteSpec) -> WriteSpec:
+    """Add the options that describe a file's content to the specification of its copy."""
     return replace(
         spec,
         size=source.size,
         digests=(ExpectedDigest("sha256", require_blob(source).sha256),),
         content_type=source.content_type,
         headers=of_content(source.headers),
-        mode=None if mode == FILE_MODE else mode,
         content_id=source.content_id,
     )
 
 
-async def must_be_private(context: FileContext, source: Inode, path: str, share: bool = False) -> bool:
-    """
-    Apply :func:`callfs.permissions.is_copy_private` to the current ancestors of a source.
-
-    If the source has moved or its mode has changed since it was looked up, return true.
-    """
-    chain = await context.metadata.get_chain(source.path)
-    return (chain[-1].id, chain[-1].mode) != (source.id, source.mode) or is_copy_private(chain, path, share)
+def _with_mode(spec: WriteSpec, mode: int) -> WriteSpec:
+    return replace(spec, mode=None if mode == FILE_MODE else mode)
 
 
 async def must_be_private_below(
     context: FileContext, top: str, source: Inode, path: str, version_of: str | None
 ) -> bool:
     """
-    Like :func:`must_be_private`, but ignore the directory ``top`` and its ancestors.
+    Apply :func:`callfs.permissions.is_copy_private` to the current ancestors of a source below ``top``.
 
     :param version_of: the path of the file, if the source was selected as one of its versions. It may be deleted.
     """

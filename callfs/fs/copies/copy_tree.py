@@ -1,187 +1,324 @@
-"""Server-side copies of files and whole directories, which replace their destination."""
+"""
+The tree copier, which creates a new file or directory from a live or retained one.
+
+Every copy has the mode of its original. If it would otherwise gain readers, only the topmost copy is closed, so
+that one change of mode can share the whole tree later.
+"""
 
 from __future__ import annotations
 
+import dataclasses
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 
 from callfs import paths
 from callfs.errors import (
     CallFSError,
     Conflict,
+    ContentLost,
     FileNotFound,
+    InsufficientShards,
     InvalidPath,
+    PeerUnavailable,
     PermissionDenied,
-    PreconditionFailed,
 )
 from callfs.fs import namespace
 from callfs.fs.access import check_may_change_new
 from callfs.fs.context import FileContext
-from callfs.fs.copies.copy_file import copy_file, must_be_private
+from callfs.fs.copies.progress import Progress
 from callfs.fs.copies.unfinished import CopyDirectory, UnfinishedCopies
-from callfs.fs.tree_reader import TreeReader
-from callfs.fs.types import MoveRequest, OpenFile, Replacement
+from callfs.fs.types import MoveRequest
 from callfs.fs.write.spec import WriteSpec
-from callfs.metadata.commands import AttributeChanges
+from callfs.fs.write.vacated import as_save
+from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.decisions.history.protection import check_not_versioned
+from callfs.metadata.decisions.namespace.readers import Predecessor, Readers, Relation, decide_readers
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
-from callfs.model import DIRECTORY_MODE, Inode, Preconditions, Principal
-from callfs.permissions import OTHERS_MAY_READ, owns
-from callfs.sharing import OWNER_BITS
+from callfs.model import NO_PRECONDITIONS, Inode, Preconditions, Principal
+from callfs.runtime.deferreds import gather_all
+from callfs.sharing import Intent, is_private
+
+_ERRORS_OF_ONE_ENTRY = (
+    PermissionDenied,
+    FileNotFound,
+    InvalidPath,
+    PeerUnavailable,
+    ContentLost,
+    InsufficientShards,
+)
 
 
-async def mode_of_copy(context: FileContext, source: Inode, path: str, share: bool = False) -> int:
-    """Return the source's mode, made private if a copy at ``path`` would otherwise gain readers."""
-    is_exposing = source.mode & OTHERS_MAY_READ and await must_be_private(context, source, path, share)
-    return source.mode & OWNER_BITS if is_exposing else source.mode
+class Original(Protocol):
+    """An entry to copy. ``is_covered`` says that the copy of one of its ancestors is private."""
+
+    @property
+    def inode(self) -> Inode:
+        """The entry as it was when it was found."""
+
+    @property
+    def path(self) -> str:
+        """The path by which the user knows the entry."""
+
+    def descendants(self, principal: Principal) -> AsyncIterator[Original]:
+        """Yield everything in a directory, parents first."""
+
+    async def may_read(self, principal: Principal) -> bool:
+        """Return whether the principal may copy the entry."""
+
+    async def intent(self, path: str, is_covered: bool) -> Intent:
+        """Return the intent for the command that creates a copy at a path."""
+
+    async def write(self, principal: Principal, path: str, spec: WriteSpec, is_covered: bool) -> Written:
+        """Copy a file, with its mode and its intent."""
+
+    async def is_deleted(self) -> bool:
+        """Return whether a user has deleted the entry since it was found, so that a copy is complete without it."""
 
 
-class Copy:
+@dataclass(frozen=True, kw_only=True)
+class CopyOptions:
     """
-    One copy; see :meth:`callfs.fs.session.Session.copy`.
+    The variants of a copy.
 
-    A directory is copied under a temporary name next to the destination, and is renamed into place atomically once
-    complete. A partial copy is therefore never visible, and an existing destination is removed only at that point.
-    Until then, other users cannot access the copy.
+    :param shallow: whether to copy a directory without its contents.
+    :param is_save: whether the copy of a single file can be part of an editor's save.
+    :param skips: whether to skip a descendant that cannot be copied. Otherwise its error stops the copy.
+    :param jobs: the number of files that are copied concurrently.
+    :param progress: receives the results.
+    :param save: stores the progress, or raises.
+    """
 
-    :param share: see :func:`callfs.permissions.is_copy_private`.
+    shallow: bool = False
+    is_save: bool = False
+    skips: bool = False
+    jobs: int = 1
+    progress: Progress = field(default_factory=Progress)
+    save: Callable[[], Awaitable[None]] | None = None
+
+
+class _Directory(NamedTuple):
+    """
+    The copy of a directory.
+
+    :param covers: whether it is private or inside a private copy, once it is published.
+    """
+
+    path: str
+    id: str
+    covers: bool
+
+
+async def check_readable(principal: Principal, original: Original) -> None:
+    """Raise :class:`callfs.errors.PermissionDenied` unless the principal may copy an entry."""
+    if not await original.may_read(principal):
+        raise PermissionDenied(f"{principal.user} is not allowed to read {original.path}")
+
+
+class TreeCopier:
+    """
+    One copy.
+
+    :param conditions: the client's lock tokens, and the directory that must contain the copy.
     """
 
     def __init__(
-        self, context: FileContext, principal: Principal, request: Replacement, share: bool = False
+        self,
+        context: FileContext,
+        principal: Principal,
+        top: Original,
+        destination: str,
+        conditions: Preconditions,
+        options: CopyOptions,
     ) -> None:
         self._context = context
         self._principal = principal
-        self._request = request
-        self._share = share
-        self._tokens = Preconditions(lock_tokens=request.of_source.lock_tokens)
-        self._in_place = replace(self._tokens, inside=request.of_destination.inside)
+        self._top = top
+        self._destination = destination
+        self._conditions = conditions
+        self._tokens = Preconditions(lock_tokens=conditions.lock_tokens)
+        self._options = options
+        self._is_staged = False
+        self._directories: dict[str, _Directory] = {}
+        """The copies of directories, by the path of the original. A skipped directory is missing."""
+        self._private: list[str] = []
+        """The final paths of the topmost private copies."""
 
-    async def run(self, shallow: bool) -> None:
-        request = self._request
-        source, replaced = request.source, request.replaced
-        check_preconditions(source, request.of_source)
-        mode = await self._mode()
-        # Only a staged copy can be checked against a condition on the source before it is published.
-        if source.is_directory or request.of_source.if_match is not None or (replaced and replaced.is_directory):
-            await self._stage(mode, shallow)
-        elif replaced is None:
-            await self._copy_file(source, request.destination, mode, self._in_place)
-        else:
-            await self._overwrite(replaced, mode)
-
-    async def _mode(self) -> int:
-        return await mode_of_copy(self._context, self._request.source, self._request.destination, self._share)
-
-    async def _overwrite(self, target: Inode, mode: int) -> None:
-        """Write the source's content to a file, which keeps its placement, links and locks."""
-        source, of_target = self._request.source, self._request.of_destination
-        of_target = replace(of_target, if_match=of_target.if_match or ("*",))
-        if closes := target.mode & OTHERS_MAY_READ and not mode & OTHERS_MAY_READ:
-            if not owns(self._principal, target.owner):
-                raise PermissionDenied(f"{target.path} belongs to another user, so it can't get private content")
-            await self._set(target.path, AttributeChanges(mode=target.mode & OWNER_BITS), of_target.if_match)
+    async def in_place(self) -> Written:
+        """Copy to a free path. Each entry is visible at once, and stays if the copy fails."""
+        is_directory = self._top.inode.is_directory
+        if is_directory:
+            await self._save()  # after a crash, the progress must name the partial copy
+        copy = await self._create(self._principal, self._top, self._destination, self._conditions, False)
         try:
-            written = await copy_file(
-                self._context, self._principal, source.path, target.path, WriteSpec(preconditions=of_target)
-            )
+            if is_directory:
+                await self._copy_contents()
         except CallFSError as error:
-            # The mode is not restored, because another write of private content may rely on it by now.
-            if closes:
-                error.message += f"; {target.path} was made private for the copy, and stays private"
+            error.message += f"; the copy at {self._destination} is incomplete"
             raise
-        # A write keeps the properties that the source lacks.
-        stale = (_properties(written.inode) or {}).keys() - (source.headers or {}).keys()
-        with suppress(PreconditionFailed, FileNotFound):  # the file has been replaced again
-            changes = AttributeChanges(headers=dict.fromkeys(stale, "") or None)
-            await self._set(target.path, changes, (written.inode.etag or "",))
+        finally:
+            self._report_private()
+        return Written(copy, created=True)
 
-    async def _stage(self, mode: int, shallow: bool) -> None:
-        context, principal, request = self._context, self._principal, self._request
-        replaced, parent = request.replaced, paths.parent(request.destination)
-        await check_may_change_new(context, principal, request.destination)
+    async def staged(self, publication: MoveRequest, of_source: Preconditions = NO_PRECONDITIONS) -> Written:
+        """
+        Copy into a private directory next to the destination, and move the result into place once it is complete.
+
+        :param publication: says what that move may replace. Its source is filled in. If it has an intent, a file
+            gets the current one of its original.
+        :param of_source: the conditions that the copied content of a file must meet.
+        """
+        context, principal, destination = self._context, self._principal, self._destination
+        self._is_staged = True
+        await check_may_change_new(context, principal, destination)
         problem = "only single files can be copied into it, without a condition on the source"
-        check_not_versioned(await context.metadata.get_chain(request.destination), problem)
-        async with UnfinishedCopies(context).temporary_directory(principal, parent, self._in_place) as staging:
+        check_not_versioned(await context.metadata.get_chain(destination), problem)
+        unfinished = UnfinishedCopies(context)
+        async with unfinished.temporary_directory(
+            principal, paths.parent(destination), self._conditions
+        ) as staging:
             try:
-                staged = await self._fill(staging, mode, shallow)
+                if self._top.inode.is_directory:
+                    publication = await self._stage_directory(staging, publication)
+                else:
+                    publication = await self._stage_file(staging, publication, of_source)
             except Conflict:
                 await staging.check()
                 raise
+            except PermissionDenied as error:
+                error.message += "; nothing was copied"
+                raise
             await staging.check()
-            mode &= await self._mode()  # the source may have become private meanwhile
-            publication = MoveRequest(
-                source=staged,
-                destination=request.destination,
-                overwrite_tree=replaced is not None,
-                attributes=AttributeChanges(mode=mode),
-                preconditions=self._tokens,
-                is_save=True,
-                destination_if_match=request.of_destination.if_match,
-                destination_inside=request.of_destination.inside,
-            )
-            await namespace.move(context, principal, publication)
+            moved = await namespace.move(context, principal, publication)
+        if is_private(moved.inode.mode):
+            self._private = [destination]
+        self._report_private()
+        return Written(moved.inode, created=True, was_closed=moved.was_closed)
 
-    async def _fill(self, staging: CopyDirectory, mode: int, shallow: bool) -> str:
-        """Copy the source into the temporary directory, and return the path to rename."""
-        source, inside = self._request.source, replace(self._tokens, inside=staging.inode_id)
-        if source.is_directory:
-            await self._set(staging.path, AttributeChanges(headers=_properties(source)))
-            if not shallow:
-                await self._copy_contents(source.path, staging.path, inside)
-            return staging.path
-        staged = paths.join(staging.path, paths.name(source.path))
-        # The copy has the entity tag of the content that was read.
-        check_preconditions(await self._copy_file(source, staged, mode, inside), self._request.of_source)
-        return staged
+    async def _stage_file(
+        self, staging: CopyDirectory, publication: MoveRequest, of_source: Preconditions
+    ) -> MoveRequest:
+        path = paths.join(staging.path, paths.name(self._top.path))
+        inside = replace(self._tokens, inside=staging.inode_id)
+        copy = await self._create(self._principal, self._top, path, inside, False)
+        check_preconditions(copy, of_source)  # the copy has the entity tag of the content that was read
+        if publication.readers is None:
+            return dataclasses.replace(publication, source=path)
+        readers = await self._top.intent(self._destination, False)  # the source may have become private meanwhile
+        return dataclasses.replace(publication, source=path, readers=readers)
 
-    async def _copy_contents(self, source: str, staged: str, conditions: Preconditions) -> None:
-        tree = TreeReader(self._context, self._principal, source)
-        async for entry in tree:
-            if isinstance(entry, OpenFile):
-                entry.reader.close()  # the backend may be able to copy the content without reading it
-            inode = entry.inode if isinstance(entry, OpenFile) else entry
-            relative = inode.path.removeprefix(source)
-            if tree.unreadable:
-                break
-            if paths.is_too_long(self._request.destination + relative):
-                raise InvalidPath(f"the copy would contain a path longer than {paths.MAX_PATH_BYTES} bytes")
-            if relative:
-                await self._copy_entry(inode, staged + relative, conditions)
-        if tree.unreadable:
-            raise PermissionDenied(
-                f"{source} contains a file or directory that you may not read; nothing was copied"
-            )
+    async def _stage_directory(self, staging: CopyDirectory, publication: MoveRequest) -> MoveRequest:
+        path = self._destination
+        mode = await self._decide_mode(path, await self._top.intent(path, False), self._top.inode.mode)
+        self._directories[self._top.path] = _Directory(staging.path, staging.inode_id, is_private(mode))
+        await self._copy_properties(self._principal, self._top, staging.path)
+        await self._copy_contents()
+        # The source may have become private meanwhile.
+        mode = await self._decide_mode(path, await self._top.intent(path, False), mode)
+        return dataclasses.replace(publication, source=staging.path, attributes=AttributeChanges(mode=mode))
 
-    async def _copy_entry(self, source: Inode, path: str, conditions: Preconditions) -> None:
-        if source.is_directory:
-            await namespace.create_directory(self._context, self._principal, path, conditions)
-            mode = None if source.mode == DIRECTORY_MODE else source.mode
-            await self._set(path, AttributeChanges(mode=mode, headers=_properties(source)))
+    async def _decide_mode(self, path: str, intent: Intent, mode: int) -> int:
+        """Return the mode that a staged directory must have when it is published."""
+        principal = self._principal
+        chain, predecessor = await self._context.metadata.get_chain(path), None
+        if chain[-1].path == path:
+            chain, predecessor = chain[:-1], Predecessor(chain[-1].mode, chain[-1].owner, Relation.NAMESAKE)
+        return decide_readers(principal, chain, path, intent, Readers(mode, principal.user), predecessor).mode
+
+    async def _copy_contents(self) -> None:
+        if self._options.shallow:
             return
+        files: list[Original] = []
+        async for original in self._top.descendants(self._principal):
+            if original.inode.is_directory:
+                await self._copy_descendant(original)
+                continue
+            files.append(original)
+            if len(files) == self._options.jobs:
+                await self._copy_files(files)
+                files = []
+        await self._copy_files(files)
+        if self._options.progress.skipped:
+            await self._save()  # a copy with gaps must not appear before they are on record
+
+    async def _copy_files(self, files: list[Original]) -> None:
+        await gather_all([Deferred.fromCoroutine(self._copy_descendant(each)) for each in files])
+
+    async def _copy_descendant(self, original: Original) -> None:
+        parent = self._directories.get(paths.parent(original.path))
+        if parent is None:
+            return
+        principal = await self._context.users.current(self._principal)
+        path = paths.join(parent.path, paths.name(original.path))
         try:
-            await self._copy_file(source, path, source.mode, conditions)
-        except FileNotFound:
-            raise Conflict(f"{source.path} was moved or deleted during the copy; try again") from None
+            await check_readable(principal, original)
+            if paths.is_too_long(path) or paths.is_too_long(self._final_path(original)):
+                raise InvalidPath(f"the path of the copy would be longer than {paths.MAX_PATH_BYTES} bytes")
+            # If a private parent were moved meanwhile, the write would otherwise recreate it as a public one.
+            await self._create(principal, original, path, replace(self._tokens, inside=parent.id), parent.covers)
+        except _ERRORS_OF_ONE_ENTRY as error:
+            if self._options.skips:
+                self._options.progress.skip(original.path, error)
+            elif not isinstance(error, FileNotFound):
+                raise
+            elif not await original.is_deleted():
+                raise Conflict(f"{original.path} was moved or removed during the copy; try again") from None
 
-    async def _copy_file(self, source: Inode, path: str, mode: int, conditions: Preconditions) -> Inode:
-        spec = WriteSpec(create_only=True, preconditions=conditions)
-        written = await copy_file(self._context, self._principal, source.path, path, spec, self._share)
-        if written.inode.mode != mode and source.etag is not None:
-            # The mode belongs to the content that the source had when it was looked up. With only ``append``, the
-            # copy keeps its initial mode, which is at least as private.
-            with suppress(PreconditionFailed, PermissionDenied):
-                await self._set(path, AttributeChanges(mode=mode), (source.etag,))
-        return written.inode
+    async def _create(
+        self, principal: Principal, original: Original, path: str, conditions: Preconditions, is_covered: bool
+    ) -> Inode:
+        """Create the copy of a file, or of a directory without its contents."""
+        if original.inode.is_directory:
+            copy = await self._create_directory(principal, original, path, conditions, is_covered)
+            self._directories[original.path] = _Directory(path, copy.id, is_covered or is_private(copy.mode))
+        else:
+            spec = WriteSpec(create_only=True, preconditions=conditions)
+            if self._options.is_save and path == self._destination:
+                spec = await as_save(self._context, principal, path, spec)
+            copy = (await original.write(principal, path, spec, is_covered)).inode
+            self._options.progress.add_file(copy)
+        if is_private(copy.mode) and not is_covered:
+            self._private.append(self._final_path(original))
+        return copy
 
-    async def _set(self, path: str, changes: AttributeChanges, if_match: tuple[str, ...] | None = None) -> None:
-        if changes.any():
-            conditions = replace(self._tokens, if_match=if_match)
-            await namespace.set_attributes(self._context, self._principal, path, changes, conditions)
+    async def _create_directory(
+        self, principal: Principal, original: Original, path: str, conditions: Preconditions, is_covered: bool
+    ) -> Inode:
+        context, mode, is_new = self._context, original.inode.mode, replace(conditions, if_none_match=("*",))
+        intent = await original.intent(path, is_covered)
+        if self._is_staged:
+            # Nobody sees the default mode, and the oldest nodes cannot create a directory with another.
+            copy = (await namespace.create_directory(context, principal, path, is_new)).inode
+            if (mode := await self._decide_mode(path, intent, mode)) != copy.mode:
+                copy = await namespace.set_attributes(
+                    context, principal, path, AttributeChanges(mode=mode), self._tokens
+                )
+        else:
+            copy = (
+                await namespace.create_directory(context, principal, path, is_new, mode=mode, readers=intent)
+            ).inode
+        with suppress(PermissionDenied):  # the level ``append`` cannot set properties
+            await self._copy_properties(principal, original, path)
+        return copy
 
+    async def _copy_properties(self, principal: Principal, original: Original, path: str) -> None:
+        stored = original.inode.headers or {}
+        if properties := {name: stored[name] for name in property_names(stored)}:
+            changes = AttributeChanges(headers=properties)
+            await namespace.set_attributes(self._context, principal, path, changes, self._tokens)
 
-def _properties(source: Inode) -> dict[str, str] | None:
-    stored = source.headers or {}
-    return {name: stored[name] for name in property_names(stored)} or None
+    def _final_path(self, original: Original) -> str:
+        return self._destination + original.path.removeprefix(self._top.path)
+
+    def _report_private(self) -> None:
+        for path in self._private:
+            self._options.progress.add_private(path)
+
+    async def _save(self) -> None:
+        if self._options.save is not None:
+            await self._options.save()

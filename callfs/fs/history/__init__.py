@@ -6,6 +6,7 @@ The history of deleted and overwritten content; see :mod:`callfs.metadata.histor
 - ``service``: lists, downloads, restores and purges items
 - ``cursors``: encrypts positions in the history
 - ``restoring``: the restores that take several commands
+- ``copying``: copies an item out of the history
 - ``recreating``: recreates a deleted directory in a bucket with S3 versions
 - ``withdrawing``: makes a deleted upload private
 - ``ways_in``: lists and revokes the grants and links of deleted entries

@@ -4,25 +4,21 @@ Restores an item on request. That is usually one command, but three cases take s
 - A directory is merged with the stand-in that an earlier restore has created at its path.
 - A directory returns to a bucket with S3 versions file by file, so that each file becomes a version.
 - An item that the principal may not destroy is copied to a destination where they could destroy it.
-  The copy is always a new inode, because an existing one would keep its readers and links.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing, closing, suppress
+from collections.abc import Sequence
 
 from callfs import paths
-from callfs.errors import CallFSError, Conflict, FileAlreadyExists, FileNotFound, PermissionDenied
+from callfs.errors import CallFSError, Conflict, FileAlreadyExists
 from callfs.fs import namespace
 from callfs.fs.context import FileContext
+from callfs.fs.history.copying import RetainedEntry, copy_item, entries_of, restorable
 from callfs.fs.history.recreating import check_recreatable, recreate
 from callfs.fs.history_items import FoundItem, ItemReader
-from callfs.fs.read import open_with_retry, stat
+from callfs.fs.read import stat
 from callfs.fs.types import MoveRequest
-from callfs.fs.write.pipeline import Write
-from callfs.fs.write.publisher import Publisher
-from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.commands import Restored
 from callfs.metadata.decisions.namespace.restore import (
@@ -32,12 +28,9 @@ from callfs.metadata.decisions.namespace.restore import (
     lost_private_ancestor,
 )
 from callfs.metadata.history.lineage import lineage_of
-from callfs.metadata.history.policy import SECOND
-from callfs.metadata.interfaces import StoredFile
-from callfs.metadata.system_attributes import ARRIVED, IMPLICIT, LINEAGE, of_content
-from callfs.model import DIRECTORY_MODE, NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
-from callfs.permissions import OTHERS_MAY_READ, Access
-from callfs.storage.content.read import require_blob
+from callfs.metadata.system_attributes import ARRIVED, IMPLICIT, LINEAGE
+from callfs.model import DIRECTORY_MODE, NO_PRECONDITIONS, Inode, Level, Principal
+from callfs.permissions import Access
 
 _PAGE_SIZE = 500
 
@@ -67,7 +60,8 @@ class Restoring:
             return await self._apply(item, destination, overwrite)
         except Conflict as conflict:
             if NEEDS_COPY in conflict.details:
-                return await self._copy(item, destination or item.path, overwrite)
+                source = RetainedEntry(self._context, self._reader, item)
+                return await copy_item(source, self._principal, destination or item.path, overwrite)
             if NEEDS_SINGLE_FILES not in conflict.details:
                 raise
         return await self._restore_files(item, overwrite)
@@ -126,25 +120,8 @@ class Restoring:
         request = MoveRequest(source=source, destination=destination)
         return (await namespace.move(self._context, self._principal, request)).inode
 
-    async def _entries(self, item: FoundItem) -> AsyncGenerator[FoundItem, None]:
-        """Yield an item and everything in it, parents first, if the principal may read all of that."""
-        yield _readable(item, item.path)
-        after = ""
-        while item.inode.is_directory and (
-            page := await self._context.metadata.walk_below(item.inode.id, after, _PAGE_SIZE)
-        ):
-            for inode in page:
-                relative = inode.path.removeprefix(paths.ELLIPSIS)
-                entry = await self._reader.at_hidden_path(item.hidden_path + relative)
-                yield _readable(entry, item.path).at(item.path + relative)
-            after = page[-1].path
-
-    async def _check_readable(self, item: FoundItem) -> None:
-        async for _ in self._entries(item):
-            pass
-
     async def _restore_files(self, item: FoundItem, overwrite: bool) -> Restored:
-        async for entry in self._entries(item):
+        async for entry in entries_of(self._context, self._reader, item):
             await self._check_fits(entry, overwrite)
         await self._restore_children(item, overwrite)
         return Restored(await stat(self._context, self._principal, item.path), item.retained.is_partial)
@@ -170,7 +147,7 @@ class Restoring:
         while page := await self._context.metadata.list_children(directory.inode.id, after, _PAGE_SIZE):
             for inode in page:
                 after = paths.name(inode.path)
-                entry = _readable(await self._reader.at_hidden_path(inode.path), directory.path)
+                entry = restorable(await self._reader.at_hidden_path(inode.path), directory.path)
                 entry = entry.at(paths.join(directory.path, after))
                 try:
                     await self._apply(entry, None, overwrite and not inode.is_directory)
@@ -180,88 +157,11 @@ class Restoring:
                         raise
                     await self._restore_children(entry, overwrite)
 
-    async def _copy(self, item: FoundItem, destination: str, overwrite: bool) -> Restored:
-        await self._check_readable(item)
-        live = await self._context.metadata.get_chain(destination)
-        if not overwrite or live[-1].path != destination:
-            top = await self._copy_entry(item, destination)
-        elif versioning_of(live) is None:
-            top = await self._context.background.run(self._replace(item, destination))
-        else:  # nothing can be moved there, and a write would keep the file's readers and links
-            raise FileAlreadyExists(
-                f"a copy from the history cannot replace {destination} in a versioned bucket; delete it first",
-                existing_path=destination,
-            )
-        copies = {item.inode.id: top.id}
-        async for entry in self._entries(item):
-            if relative := entry.path[len(item.path) :]:
-                # If the parent were moved meanwhile, the write would otherwise recreate it as a public one.
-                copy = await self._copy_entry(entry, destination + relative, copies[entry.place.slot[-2].id])
-                if copy.is_directory:
-                    copies[entry.inode.id] = copy.id
-        return Restored(top, item.retained.is_partial and top.is_directory)
-
-    async def _replace(self, item: FoundItem, destination: str) -> Inode:
-        """Move the copy of a file, or of a directory without its entries, over an entry, which is retained."""
-        context, keep = self._context, max(1, (item.retained.expires_at - item.retained.at) // SECOND)
-        temporary = paths.join(paths.parent(destination), f"restoring-{context.new_inode_id()}")
-        await self._copy_entry(item, temporary)
-        request = MoveRequest(source=temporary, destination=destination, overwrite=True, min_keep=keep)
-        try:
-            return (await namespace.move(context, self._principal, request)).inode
-        except CallFSError:
-            with suppress(CallFSError):
-                await namespace.remove(
-                    context, self._principal, temporary, False, False, NO_PRECONDITIONS, is_scratch=True
-                )
-            raise
-
-    async def _copy_entry(self, entry: FoundItem, path: str, inside: str | None = None) -> Inode:
-        """Create the copy of a file or directory at a free path."""
-        if not entry.inode.is_directory:
-            return await self._copy_file(entry, path, inside)
-        is_new = Preconditions(if_none_match=("*",), inside=inside)
-        return (
-            await namespace.create_directory(self._context, self._principal, path, is_new, mode=entry.inode.mode)
-        ).inode
-
-    async def _copy_file(self, file: FoundItem, path: str, inside: str | None) -> Inode:
-        async def find() -> StoredFile:
-            if (found := await self._reader.at_hidden_path(file.hidden_path)) is None:
-                raise FileNotFound(f"this version of {file.path} has left the history")
-            return StoredFile(found.inode)
-
-        opened = await open_with_retry(self._context, find)
-        inode, current = opened.inode, (file.place.file or file.place.slot)[-1]
-        spec = WriteSpec(
-            create_only=True,
-            preconditions=Preconditions(inside=inside),
-            size=inode.size,
-            digests=(ExpectedDigest("sha256", require_blob(inode).sha256),),
-            content_type=inode.content_type,
-            headers=of_content(inode.headers),
-            mode=inode.mode if current.mode & OTHERS_MAY_READ else current.mode,
-            mtime=inode.mtime,
-        )
-        with closing(opened.reader):
-            async with aclosing(opened.chunks()) as body:
-                return (
-                    await Write(Publisher(self._context, self._principal, path, spec)).store(
-                        Source(body, inode.size)
-                    )
-                ).inode
-
 
 def _is_stand_in(directory: Inode) -> bool:
     """Return whether a directory was created as the parent of a restored entry, and has no settings to lose."""
     is_plain = directory.mode == DIRECTORY_MODE and (directory.headers or {}).keys() <= {IMPLICIT, LINEAGE, ARRIVED}
     return is_plain and lineage_of(directory).is_stand_in
-
-
-def _readable(entry: FoundItem | None, top: str) -> FoundItem:
-    if entry is None or entry.access is None or entry.access.level < Level.WRITE:
-        raise PermissionDenied(f"this version of {top} is or contains a private entry; nothing was restored")
-    return entry
 
 
 def _in_the_way(path: str) -> FileAlreadyExists:

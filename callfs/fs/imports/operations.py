@@ -8,6 +8,8 @@ from typing import Annotated
 
 import msgspec
 
+from callfs.sharing import Sharing
+
 MAX_OPERATIONS = 4096
 """The maximum number of paths or operations in a request."""
 MAX_REQUEST_BYTES = 32 * 1024 * 1024
@@ -39,6 +41,7 @@ class Existing(msgspec.Struct, frozen=True, array_like=True):
     :param headers: the stored headers of a file's content or a directory's marker. Only a node of an older version
         sends ``None``.
     :param is_implicit: whether it is a directory that S3 clients see only as a prefix of other keys.
+    :param sharing: the sharing policy that a directory sets itself.
     """
 
     id: str
@@ -52,6 +55,7 @@ class Existing(msgspec.Struct, frozen=True, array_like=True):
     content_type: str | None = None
     headers: dict[str, str] | None = None
     is_implicit: bool = False
+    sharing: Sharing | None = None
 
     @property
     def version(self) -> str:

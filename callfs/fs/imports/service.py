@@ -41,9 +41,8 @@ from callfs.metadata.features import Feature, require
 from callfs.metadata.system_attributes import IMPORTED, of_content
 from callfs.metadata.user_attributes import with_changes
 from callfs.model import NO_PRECONDITIONS, ROOT_USER, Inode, Preconditions, Principal
-from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.deferreds import gather_all
-from callfs.sharing import OWNER_BITS
+from callfs.sharing import Intent, is_private, own_sharing
 from callfs.storage.content.copy_blob import iter_chunks
 from callfs.telemetry import tracing
 
@@ -197,10 +196,7 @@ class Imports:
             source = operation.origin
             return {IMPORTED: MOVED if source is None else origin_mark(source, bytes(sha256), operation.version)}
 
-        if replaces is not None and operation.mode is not None and not operation.mode & OTHERS_MAY_READ:
-            old = await read.stat(context, _ADMINISTRATOR, path, False)
-            if old.mode & OTHERS_MAY_READ:
-                await self._update(Update(path, replaces, mode=old.mode & OWNER_BITS))
+        must_close = replaces is not None and operation.mode is not None and is_private(operation.mode)
         spec = WriteSpec(
             create_only=not replaces,
             preconditions=Preconditions(if_match=(replaces,) if replaces else None, inside=operation.inside),
@@ -210,6 +206,7 @@ class Imports:
             headers=(of_content(operation.headers) or {}) | mark(),
             mode=operation.mode,
             mtime=operation.mtime,
+            readers=Intent.PRIVATE if must_close else None,
         )
         if operation.clone is not None:
             return await context.background.run(self._publish_clone(principal, path, spec, operation.clone))
@@ -243,5 +240,7 @@ def _describe(inode: Inode) -> Existing:
     headers = dict(of_content(inode.headers) or {})
     mark, entry = headers.pop(IMPORTED, None), (inode.id, inode.mode, inode.owner, inode.mtime)
     if inode.blob is None:
-        return Existing(*entry, mark=mark, headers=headers, is_implicit=is_implicit(inode))
+        return Existing(
+            *entry, mark=mark, headers=headers, is_implicit=is_implicit(inode), sharing=own_sharing(inode)
+        )
     return Existing(*entry, inode.etag, inode.size, inode.blob.sha256, mark, inode.content_type, headers)

@@ -15,6 +15,7 @@ from callfs.fs.links.shared import ListedLink, link_id
 from callfs.grants import GROUP, MAX_GRANTS_PER_DIRECTORY, USER, parse_level
 from callfs.model import ROOT_USER, Inode, InodeType, Level, LinkKind, Principal
 from callfs.permissions import is_copy_private
+from callfs.sharing import intent_of_copy
 from callfs.web.bodies import JsonBody
 from callfs.web.messages import Request
 from callfs.web.query import Parameter
@@ -99,6 +100,8 @@ class Access(Struct, omit_defaults=True):
     :param others_level: the level of unrestricted users without a grant.
     :param links: the working links of all users that lead to the path, or null with links=false.
     :param copy_is_private: the answer to copy_to, or null without it.
+    :param copy_intent: with copy_to, what the intent source means for that copy: keep, private, or source if it
+        leaves a home or a share, so that the sharing policy at its destination decides.
     :param public_below: the descendants that have their own grant to anyone, if any. Absent with links=false.
     :param may_share: present if you lack manage, but own this private directory and may grant members up to write.
     """
@@ -118,6 +121,7 @@ class Access(Struct, omit_defaults=True):
     copy_is_private: bool | None
     public_below: Sequence[str] = ()
     may_share: bool = False
+    copy_intent: str | None = None
 
 
 class _SharedDirectory(Struct):
@@ -159,6 +163,8 @@ class GrantResource:
         found = await self._grants.explain(request.principal, request.path, _USER.of(request))
         copy = _COPY_TO.of(request)
         access = _describe(found, None if copy is None else is_copy_private(found.chain, paths.canonical(copy)))
+        if copy is not None:
+            access.copy_intent = intent_of_copy(found.chain, paths.canonical(copy)).value
         return await self._completed(request.principal, found, access) if _LINKS.of(request) else access
 
     @route(router, "/v1/grants/{path}", methods=("PATCH",), headers={})

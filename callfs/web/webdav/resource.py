@@ -169,6 +169,7 @@ class WebdavResource:
             return _foreign_destination_response()
         conditions = await self._resolver.check_conditions(request, source, replaced)
         replacement = Replacement(source, destination, replaced, conditions.target, conditions.destination)
+        status = 201 if replaced is None else 204
         if is_move:
             session = self._filesystem.session(request.principal)
             confined = await write_options.confine(request, session, destination, conditions.destination)
@@ -183,10 +184,10 @@ class WebdavResource:
                 destination_inside=confined.inside,
             )
             await session.move(move)
-        else:
-            write_options.WEBDAV_COPY.parse(request.headers)
-            await self._filesystem.session(request.principal).copy(replacement, shallow=depth == "0")
-        return Response(status=201 if replaced is None else 204)
+            return Response(status=status)
+        spec = write_options.WEBDAV_COPY.parse(request.headers)
+        written = await self._filesystem.session(request.principal).copy(replacement, depth == "0", spec.readers)
+        return Response(status=status, headers=readers_header(spec.outcome(written)))
 
     @route(router, PATTERN, methods=("PROPPATCH",))
     async def proppatch(self, request: Request) -> Response:

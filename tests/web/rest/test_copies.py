@@ -137,13 +137,37 @@ class TestCopies(RouteCase):
             assert await self.tree(f"/to/{share}") == {"/a": 0o644, "/sub": 0o700, "/sub/b": 0o644, "/z": 0o600}
             await self.patch(closed, {"mode": "0755"})
 
-    async def test_a_refused_replacement_reports_that_the_target_stays_private(self):
-        await self.patch("/from", {"mode": "0700"})
+    async def test_the_topmost_private_copies_are_reported(self):
+        for path in ("/from/box/sub/b", "/from/box/sub", "/from/file"):
+            await self.patch(path, {"mode": "0700"})
         await self.put("/to/file")
-        self.store.steps.fail("PutFile", QuotaExceeded("it is used up"))
-        (problem,) = (await self.copy({"source": "/from/file", "overwrite": True}))["problems"]
-        assert problem["message"] == "it is used up; /to/file was made private for the copy, and stays private"
-        assert await self.tree() == {"/file": 0o600}
+        copy = await self.copy("/from/box", {"source": "/from/file", "overwrite": True}, jobs=4)
+        assert copy["private"] == [{"path": "/to/box/sub", "closed": False}, {"path": "/to/file", "closed": True}]
+        assert (copy["private_count"], copy["files"]) == (2, 3)
+
+    async def test_stop_on_error(self):
+        await self.put("/from/box/private", principal=BOB, mode=0o600)
+        for in_place, left in ((False, []), (True, ["/box", "/box/a"])):
+            copy = await self.copy("/from/box", "/from/file", stop_on_error=True, in_place=in_place)
+            assert ([each["status"] for each in copy["problems"]], list(await self.tree())) == ([403], left)
+
+    async def test_only_a_moved_file_stops_a_copy_that_misses_it(self):
+        await self.held("/from/box", stop_on_error=True)
+        await self.patch("/from/box/sub/b", {"name": "c"})
+        self.store.steps.release("CreateFile")
+        assert ((await self.result())["state"], await self.tree()) == ("failed", {})
+        await self.held("/from/box", stop_on_error=True)
+        await self.send("DELETE", "/v1/files/from/box/sub/c")
+        self.store.steps.release("CreateFile")
+        assert ((await self.result())["state"], list(await self.tree("/to/box"))) == ("done", ["/a", "/sub"])
+
+    async def test_a_private_part_of_the_copy_that_moves_is_not_created_again(self):
+        await self.send("DELETE", "/v1/files/from/box/a")
+        await self.patch("/from/box/sub", {"mode": "0700"})
+        await self.held("/from/box", in_place=True)
+        await self.patch("/to/box/sub", {"name": "moved"})
+        self.store.steps.release("CreateFile")
+        assert ((await self.result())["state"], await self.tree("/to/box")) == ("failed", {"/moved": 0o700})
 
     async def test_each_entry_is_logged(self):
         events = []
@@ -263,6 +287,7 @@ class TestCopies(RouteCase):
             (400, [], {}),
             (400, ["relative"], {}),
             (400, ["/"], {}),
+            (400, ["/from/box"], {"jobs": 0}),
             (400, [{"source": "/from/file", "name": "../x"}], {}),
             (400, ["/from/box"], {"directory": "/from/file"}),
             (404, ["/from/file"], {"directory": "/missing"}),

@@ -6,10 +6,11 @@ from typing import Any
 
 from twisted.trial.unittest import TestCase
 
-from callfs.fs.copies.copy_tree import mode_of_copy
+from callfs.fs.copies.copy_file import CopyReaders
 from callfs.metadata.sqlite.facts import SqliteFacts
 from callfs.metadata.system_attributes import of_content
 from callfs.model import LinkTerms, Principal
+from callfs.sharing import Intent
 from tests.support.engine import ALICE, BOB, read_all
 from tests.web.webdav.case import LOCK, WebdavCase
 
@@ -226,13 +227,22 @@ class TestReplacing(WebdavCase):
         assert await self.status("PUT", "/doc", b"new") == 201
         assert (await self.inode("/doc")).owner == "alice"
 
+    async def test_a_copy_succeeds_a_deleted_private_file(self):
+        await self.put("/draft")
+        await self.put("/doc", mode=0o600)
+        assert await self.status("DELETE", "/doc") == 204
+        answer = await self.send(
+            "COPY", "/dav/draft", b"", {"Destination": "/dav/doc", "X-CallFS-Readers": "source"}
+        )
+        assert ((await self.inode("/doc")).mode, answer.headers["X-CallFS-Readers"]) == (0o600, "private")
+
     async def test_source_that_has_moved(self):
         """Its former ancestors can no longer be checked, so the copy is private."""
         source = (await self.put("/private/doc")).inode
         await self.patch("/private", {"mode": "0700", "name": "renamed"})
-        assert await mode_of_copy(self.filesystem.context, source, "/copy") == 0o600
+        assert await CopyReaders(Intent.SOURCE).intent(self.filesystem.context, source, "/copy") is Intent.PRIVATE
 
     async def test_source_that_has_become_private(self):
         source = (await self.put("/doc")).inode
         await self.patch("/doc", {"mode": "0600"})
-        assert await mode_of_copy(self.filesystem.context, source, "/copy") == 0o600
+        assert await CopyReaders(Intent.SOURCE).intent(self.filesystem.context, source, "/copy") is Intent.PRIVATE

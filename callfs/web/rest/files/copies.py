@@ -13,12 +13,12 @@ from twisted.logger import Logger, LogLevel
 from callfs import paths
 from callfs.errors import BadRequest, CallFSError
 from callfs.fs.copies.background import BackgroundCopy, State
-from callfs.fs.copies.selection import Selected
+from callfs.fs.copies.selection import Selected, Settings
 from callfs.fs.filesystem import Filesystem
 from callfs.telemetry.audit import AuditDetails, RequestSummary, log_request
 from callfs.web import write_options
 from callfs.web.bodies import JsonBody
-from callfs.web.errors import status_of
+from callfs.web.errors import STATUS, status_of
 from callfs.web.messages import Request
 from callfs.web.routing import Operation, route
 from callfs.web.schemas import Count
@@ -42,6 +42,10 @@ class CopyOrder(JsonBody, frozen=True):
     """
     :param directory: the absolute path of the existing directory that is to contain the copies.
     :param share: give the copies the readers of that directory, unless a source's own mode is private.
+    :param in_place: copy directories as a client would. Each entry appears at once, and stays if the copy fails. A
+        directory that only leads to a grant is copied with the entries that the caller sees.
+    :param stop_on_error: end the copy at the first entry that cannot be copied, instead of skipping it.
+    :param jobs: the number of a directory's files to copy concurrently.
     """
 
     max_bytes = 1024 * 1024
@@ -49,12 +53,25 @@ class CopyOrder(JsonBody, frozen=True):
     directory: str
     entries: Annotated[list[_Source], Meta(min_length=1)]
     share: bool = False
+    in_place: bool = False
+    stop_on_error: bool = False
+    jobs: Annotated[int, Meta(ge=1, le=16)] = 1
+
+
+class _PrivateCopy(Struct):
+    """:param closed: it has replaced a file that was not private."""
+
+    path: str
+    closed: bool
 
 
 class _Problem(Struct):
+    """:param status: the HTTP status that belongs to the code."""
+
     path: str
     code: str
     message: str
+    status: int
 
 
 class Copy(Struct):
@@ -68,6 +85,8 @@ class Copy(Struct):
     :param files: the number of files that have been written, including those in directories.
     :param skipped: the number of entries at any depth that were not copied.
     :param problems: the first of those entries, with the reasons.
+    :param private_count: the number of private copies, without those inside another one.
+    :param private: the first of those copies.
     :param current: the last destination that a running or interrupted copy is known to have started.
     """
 
@@ -81,6 +100,8 @@ class Copy(Struct):
     bytes: Count
     skipped: Count
     problems: list[_Problem]
+    private_count: Count
+    private: list[_PrivateCopy]
     current: str | UnsetType = UNSET
 
 
@@ -100,19 +121,25 @@ class CopyResource:
         self._copies = filesystem.copies
 
     @route(router, "/v1/copies", methods=("POST",), status=202)
-    @Operation("startCopy", "files", errors=(403, 404, 409))
+    @Operation("startCopy", "files", errors=(403, 404, 409), headers=write_options.BACKGROUND_COPY.honors)
     async def start(self, request: Request, body: CopyOrder) -> Copy:
         """
         Start to copy files and directories into a directory.
 
         The copy continues without the client. An entry that cannot be copied is skipped and named in the result.
         """
-        write_options.BACKGROUND_COPY.parse(request.headers)
+        settings = Settings(
+            readers=write_options.BACKGROUND_COPY.parse(request.headers).readers,
+            share=body.share,
+            in_place=body.in_place,
+            stops=body.stop_on_error,
+            jobs=body.jobs,
+        )
         directory = request.audit.destination = _absolute(body.directory)
         entries = [_selected(each, directory) for each in body.entries]
         request.audit.source = posixpath.commonpath([each.source for each in entries])
         report = partial(_log_entry, request)
-        return _described(await self._copies.start(request.principal, directory, entries, body.share, report))
+        return _described(await self._copies.start(request.principal, directory, entries, settings, report))
 
     @route(router, "/v1/copies")
     @Operation("listCopies", "files")
@@ -176,6 +203,10 @@ def _described(copy: BackgroundCopy) -> Copy:
         files=progress.files,
         bytes=progress.bytes,
         skipped=progress.skipped,
-        problems=[_Problem(*each) for each in progress.problems],
+        problems=[
+            _Problem(path, code, message, STATUS.get(code, 500)) for path, code, message in progress.problems
+        ],
+        private_count=progress.private_count,
+        private=[_PrivateCopy(*each) for each in progress.private],
         current=progress.current if copy.state in ("running", "interrupted") else UNSET,
     )

@@ -1,0 +1,120 @@
+"""Copies an item out of the history. The copy is always a new inode: an existing one would keep its readers."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import closing
+
+import msgspec
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.errors import FileAlreadyExists, FileNotFound, PermissionDenied
+from callfs.fs.context import FileContext
+from callfs.fs.copies.copy_file import copy_content, with_content_of
+from callfs.fs.copies.copy_tree import CopyOptions, TreeCopier
+from callfs.fs.history_items import FoundItem, ItemReader
+from callfs.fs.read import open_with_retry
+from callfs.fs.types import MoveRequest
+from callfs.fs.write.pipeline import Write
+from callfs.fs.write.publisher import Publisher
+from callfs.fs.write.spec import WriteSpec
+from callfs.metadata.buckets.versioning import versioning_of
+from callfs.metadata.commands import Restored, Written
+from callfs.metadata.history.policy import SECOND
+from callfs.metadata.interfaces import StoredFile
+from callfs.model import NO_PRECONDITIONS, Inode, Level, Principal
+from callfs.sharing import Intent, is_private
+
+_PAGE_SIZE = 500
+
+
+class RetainedEntry(msgspec.Struct, frozen=True):
+    """A :class:`callfs.fs.copies.copy_tree.Original` in the history. The reader has determined the access to it."""
+
+    context: FileContext
+    reader: ItemReader
+    item: FoundItem
+
+    @property
+    def inode(self) -> Inode:
+        return self.item.inode
+
+    @property
+    def path(self) -> str:
+        return self.item.path
+
+    async def descendants(self, principal: Principal) -> AsyncIterator[RetainedEntry]:
+        async for entry in entries_of(self.context, self.reader, self.item):
+            if entry.path != self.path:
+                yield replace(self, item=entry)
+
+    async def may_read(self, principal: Principal) -> bool:
+        return _may_restore(self.item)
+
+    async def intent(self, path: str, is_covered: bool) -> Intent:
+        return Intent.PRIVATE if is_private(self._mode(self.inode)) else Intent.KEEP
+
+    async def write(self, principal: Principal, path: str, spec: WriteSpec, is_covered: bool) -> Written:
+        opened = await open_with_retry(self.context, self._find)
+        with closing(opened.reader):
+            inode = opened.inode
+            spec = replace(with_content_of(inode, spec), mode=self._mode(inode), mtime=inode.mtime, content_id=None)
+            return await copy_content(Write(Publisher(self.context, principal, path, spec)), opened, inode.size)
+
+    async def is_deleted(self) -> bool:
+        return False  # a restore that lacks a purged entry is incomplete
+
+    async def _find(self) -> StoredFile:
+        if (found := await self.reader.at_hidden_path(self.item.hidden_path)) is None:
+            raise FileNotFound(f"this version of {self.path} has left the history")
+        return StoredFile(found.inode)
+
+    def _mode(self, inode: Inode) -> int:
+        """Return the mode of the copy. A version is never more readable than its file is now."""
+        current = (self.item.place.file or self.item.place.slot)[-1]
+        return current.mode if is_private(current.mode) else inode.mode
+
+
+async def copy_item(source: RetainedEntry, principal: Principal, destination: str, overwrite: bool) -> Restored:
+    """Copy an item, if the principal may read all of it. An entry that it replaces is retained at least as long."""
+    context, retained = source.context, source.item.retained
+    async for _ in entries_of(context, source.reader, source.item):
+        pass  # this raises before anything is copied
+    copier = TreeCopier(context, principal, source, destination, NO_PRECONDITIONS, CopyOptions())
+    live = await context.metadata.get_chain(destination)
+    if not overwrite or live[-1].path != destination:
+        top = await copier.in_place()
+    elif versioning_of(live) is None:
+        keep = max(1, (retained.expires_at - retained.at) // SECOND)
+        publication = MoveRequest(source=source.path, destination=destination, overwrite=True, min_keep=keep)
+        top = await context.background.run(copier.staged(publication))
+    else:  # nothing can be moved there, and a write would keep the file's readers and links
+        raise FileAlreadyExists(
+            f"a copy from the history cannot replace {destination} in a versioned bucket; delete it first",
+            existing_path=destination,
+        )
+    return Restored(top.inode, retained.is_partial and top.inode.is_directory)
+
+
+async def entries_of(context: FileContext, reader: ItemReader, item: FoundItem) -> AsyncIterator[FoundItem]:
+    """Yield an item and everything in it, parents first. Raises the error of :func:`restorable`."""
+    yield restorable(item, item.path)
+    after = ""
+    while item.inode.is_directory and (page := await context.metadata.walk_below(item.inode.id, after, _PAGE_SIZE)):
+        for inode in page:
+            relative = inode.path.removeprefix(paths.ELLIPSIS)
+            entry = await reader.at_hidden_path(item.hidden_path + relative)
+            yield restorable(entry, item.path).at(item.path + relative)
+        after = page[-1].path
+
+
+def restorable(entry: FoundItem | None, top: str) -> FoundItem:
+    """Return an entry of the item at ``top``, or raise :class:`callfs.errors.PermissionDenied`."""
+    if entry is None or not _may_restore(entry):
+        raise PermissionDenied(f"this version of {top} is or contains a private entry; nothing was restored")
+    return entry
+
+
+def _may_restore(entry: FoundItem) -> bool:
+    return entry.access is not None and entry.access.level >= Level.WRITE
