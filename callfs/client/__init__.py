@@ -13,8 +13,12 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 ``client.py``            :class:`Client`, which combines the methods of the modules below
 ``servers.py``           The logins that ``callfs login`` saves, and :func:`connect`
 ``base.py``              Sends requests, retries them and decodes the responses
-``files.py``             The methods that list, read, copy, move, change and delete files
+``files.py``             The methods that list, read, move, change and delete files
 ``writes.py``            The methods that upload content
+``copies.py``            The methods that copy a file
+``tree_copies.py``       Has the server copy a directory
+``readers.py``           The intents that say who should read a result
+``older_servers.py``     The fallback for servers that ignore intents
 ``links.py``             The methods for share links
 ``values.py``            Return values, such as :class:`Entry`, :class:`Stored` and :class:`Link`
 ``changes.py``           The change feed: :class:`Change`, :class:`ChangePage`, :class:`Watch` and its methods

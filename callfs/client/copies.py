@@ -1,4 +1,4 @@
-"""The client's method that copies a file from another server."""
+"""The client's methods that copy a file, on its server or from another one."""
 
 from __future__ import annotations
 
@@ -7,17 +7,77 @@ import os
 from collections.abc import Iterator, Mapping
 from functools import partial
 
-from callfs.client import resumed_uploads
+from callfs.client import older_servers, resumed_uploads
 from callfs.client.arguments import ServerPath, path_text
+from callfs.client.base import path_target
 from callfs.client.bodies import CHUNK_BYTES, Body, Progress, content_type_of
+from callfs.client.connections import Request
 from callfs.client.errors import CallFSError, ConnectionFailed, ContentChanged, FileNotFound, PreconditionFailed
-from callfs.client.files import FileMethods, private_headers
-from callfs.client.values import Entry, Stored
+from callfs.client.files import FileMethods, parse_stored, private_headers
+from callfs.client.readers import KEEP, PRIVATE, SOURCE, check_intent
+from callfs.client.values import READERS_HEADER, Entry, Stored
 from callfs.client.writes import WriteMethods, write_conditions
 
 
 class CopyMethods(WriteMethods):
-    """The methods of :class:`~callfs.client.Client` for copies between servers."""
+    """The methods of :class:`~callfs.client.Client` for copies."""
+
+    def copy(
+        self,
+        source: ServerPath,
+        path: ServerPath,
+        *,
+        overwrite: bool = False,
+        if_private: ServerPath | None = None,
+        share: bool = False,
+        readers: str | None = None,
+    ) -> Stored:
+        """
+        Copy a file on the server. A new copy is private if its source is, or if it leaves a private directory.
+
+        :param if_private: as for :meth:`write`.
+        :param share: whether only the source's own mode counts. Servers up to 0.3.0 make the copy private anyway.
+        :param readers: ``source`` to copy as ``callfs cp`` does, ``keep`` as ``cp --share`` does, or ``private``.
+            A private copy then also closes the file that it replaces, which otherwise keeps its readers.
+        """
+        check_intent(readers, SOURCE, KEEP, PRIVATE)
+        original, path, share = path_text(source), path_text(path), share or readers == KEEP
+        query = {"copy_from": original} | ({"share": "true"} if share else {})
+
+        def send(path: str, headers: Mapping[str, str]) -> Stored:
+            method, headers = "PUT" if overwrite else "POST", {**headers, **private_headers(if_private)}
+            request = Request(method=method, target=path_target(path, query), headers=headers, repeatable=overwrite)
+            return parse_stored(self._execute(request))
+
+        if readers is None:
+            return send(path, {})
+        if self._accepts_intents(path):
+            return self._with_readers(send(path, {READERS_HEADER: readers}), readers)
+        existing = older_servers.find(self, path) if overwrite else None
+        if existing is not None or readers == PRIVATE:  # otherwise, an older server's own rule is the same
+            entry = self.stat(original)
+            if entry.is_private or (not share and self._is_copy_private(entry, path)):
+                return older_servers.copy_private(self, path, existing, send)
+        if readers == PRIVATE:  # the server's own copy would be readable at first
+            self.copy_from(
+                self, original, path, overwrite=overwrite, private=True, if_private=if_private, keep_mtime=False
+            )
+            return Stored(path, self.stat(path).etag or "", existing is None, PRIVATE)
+        stored = self._with_readers(send(path, {}), readers)
+        return older_servers.ensure_shared(self, original, stored) if share else stored
+
+    def _is_copy_private(self, source: Entry, target: str | None) -> bool:
+        """
+        Return whether a source is private or its copy leaves a private directory, if no server can decide that.
+
+        :param target: the path of the copy, or ``None`` if it leaves the server.
+        """
+        directory = source.path.rstrip("/")
+        while not source.is_private and (directory := directory.rpartition("/")[0]):
+            if target is not None and target.startswith(f"{directory}/"):
+                break
+            source = self.stat(directory)
+        return source.is_private
 
     def copy_from(
         self,
@@ -73,7 +133,7 @@ class CopyMethods(WriteMethods):
             conditions = write_conditions(overwrite, None)
             if entry.is_private if private is None else private:
                 token = hashlib.sha256(os.fsencode(f"{server.url}{source}:{path}")).hexdigest()[:16]
-                stored = self._write_private(path, conditions, send, token, if_private)
+                stored = self._store(path, conditions, send, PRIVATE, token, if_private)
             else:
                 stored = send(path, conditions)
         if entry.headers and entry.size >= resumed_uploads.MIN_RESUMABLE_BYTES:  # such an upload ignores them

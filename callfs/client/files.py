@@ -1,4 +1,4 @@
-"""The client's methods that list, read, copy, move, change and delete files."""
+"""The client's methods that list, read, move, change and delete files."""
 
 from __future__ import annotations
 
@@ -13,20 +13,21 @@ from urllib.parse import quote, unquote
 
 from callfs.client import local_files
 from callfs.client.arguments import ServerPath, mode_text, path_text, time_text
-from callfs.client.base import FILES, BaseClient, json_request, path_target
+from callfs.client.base import FILES, json_request, path_target
 from callfs.client.bodies import Progress
 from callfs.client.connections import Request, Response
 from callfs.client.downloads import Download, Fetch
 from callfs.client.errors import ApiError, FileNotFound, NotADirectory
 from callfs.client.history import HISTORY, Retention, parse_retention
-from callfs.client.values import Entry, Stored, from_headers, from_listing
+from callfs.client.readers import ReaderMethods
+from callfs.client.values import READERS_HEADER, Entry, Stored, from_headers, from_listing
 
 MAX_DEPTH = 1000
 SEARCH = "/v1/search"
 CREATE_MODE = "X-CallFS-Create-Mode"
 
 
-class FileMethods(BaseClient):
+class FileMethods(ReaderMethods):
     """The methods of :class:`~callfs.client.Client` for files and directories, except uploads."""
 
     def stat(self, path: ServerPath, *, version: str | None = None) -> Entry:
@@ -206,7 +207,7 @@ class FileMethods(BaseClient):
         :param private: whether to make a new directory private.
         :param if_private: as for :meth:`write`.
         """
-        is_atomic = private and self._sets_initial_attributes
+        is_atomic = private and (self._sets_initial_attributes or self._accepts_intents(path_text(path)))
         headers = private_headers(if_private) | ({CREATE_MODE: "0700"} if is_atomic else {})
         request = Request(
             method="POST", target=path_target(path).rstrip("/") + "/", headers=headers, repeatable=True
@@ -215,27 +216,6 @@ class FileMethods(BaseClient):
         if is_created and private and not is_atomic:
             self.change(path, mode=0o700)
         return is_created
-
-    def copy(
-        self,
-        source: ServerPath,
-        path: ServerPath,
-        *,
-        overwrite: bool = False,
-        if_private: ServerPath | None = None,
-        share: bool = False,
-    ) -> Stored:
-        """
-        Copy a file on the server. A new copy is private if its source is, or if it leaves a private directory.
-
-        :param if_private: as for :meth:`write`.
-        :param share: whether only the source's own mode counts. Servers up to 0.3.0 make the copy private anyway.
-        """
-        target = path_target(path, {"copy_from": path_text(source)} | ({"share": "true"} if share else {}))
-        method, headers = "PUT" if overwrite else "POST", private_headers(if_private)
-        return parse_stored(
-            self._execute(Request(method=method, target=target, headers=headers, repeatable=overwrite))
-        )
 
     def move(self, source: ServerPath, path: ServerPath, *, overwrite: bool = False) -> None:
         """Move or rename a file or a directory tree, creating any missing parent directories."""
@@ -306,7 +286,9 @@ class FileMethods(BaseClient):
 def parse_stored(response: Response) -> Stored:
     """Return the result of a write from its response."""
     path = unquote(response.headers["Location"]).partition(FILES)[2]
-    return Stored(path, response.headers["ETag"], response.status == HTTPStatus.CREATED)
+    return Stored(
+        path, response.headers["ETag"], response.status == HTTPStatus.CREATED, response.headers.get(READERS_HEADER)
+    )
 
 
 def _version_target(path: ServerPath, version: str | None) -> str:

@@ -8,11 +8,13 @@ no secret, and cannot apply a path to the wrong server. Listings are not cached.
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import stat
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import partial
 from glob import escape, has_magic
 from typing import Any
 
@@ -33,10 +35,14 @@ from callfs.client.errors import (
     RangeNotSatisfiable,
 )
 from callfs.client.fsspec_files import CompressingWriter, Reader, Writer
+from callfs.client.readers import DIRECTORY, EXPLICIT, KEEP, LOCAL, PRIVATE, SOURCE, directory_of
 from callfs.client.servers import DEFAULT_NAME, NAME, Server, find_login
+from callfs.client.tree_copies import TreeCopy
 from callfs.client.values import Entry
 
 Info = dict[str, Any]
+
+_log = logging.getLogger("callfs.client")
 
 _GENERIC_OPTIONS = {"anon", "asynchronous", "listings_expiry_time", "loop", "max_paths", "use_listings_cache"}
 """Options that libraries pass to any file system, and that mean nothing here. pandas retries with ``anon``."""
@@ -226,7 +232,42 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **options: Any
     ) -> None:
         """Copy files or trees."""
+        is_whole_tree = recursive and maxdepth is None and options.keys() <= {"on_error"}
+        if (
+            is_whole_tree
+            and isinstance(path1, str)
+            and isinstance(path2, str)
+            and self._copy_on_server(path1, path2)
+        ):
+            return
         super().copy(*self._pair_up(path1, path2, self.isdir, recursive, maxdepth), recursive, maxdepth, **options)
+
+    def _copy_on_server(self, path1: str, path2: str) -> bool:
+        """Have the server copy a directory to a new path. Return false if it must be copied file by file."""
+        (origin, source), (client, target) = self._locate(path1), self._locate(path2)
+        if origin is not client or not self.isdir(path1):
+            return False
+        if not path1.endswith("/") and (path2.endswith("/") or self.isdir(path2)):
+            target = f"{target.rstrip('/')}/{source.rpartition('/')[2]}"
+        if target.startswith(f"{source.rstrip('/')}/") or client.exists(target):
+            return False
+        intent, copy = client._copy_intent(source, target), TreeCopy(client, source, target)
+        start = partial(copy.start, SOURCE, stop_on_error=True, jobs=1)
+        try:
+            is_started = start()
+        except FileNotFound:
+            client.mkdir(directory_of(target))
+            is_started = start()
+        if not is_started:
+            return False
+        result = copy.wait()
+        if result.problems:
+            raise result.problems[0][1]
+        if result.private:
+            _report(client, result.private[0], is_private=True, more=result.private_count - 1)
+        if intent == SOURCE and target not in result.private:
+            _report(client, target, is_private=False)
+        return True
 
     def get(
         self,
@@ -245,16 +286,31 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Copy a file. Within one server, the content does not pass through this machine."""
         (origin, source), (client, target) = self._locate(path1), self._locate(path2)
         entry = origin.stat(source)
-        private = _is_copy_private(origin, entry, target if origin is client else None)
+        intent = client._copy_intent(source, target) if origin is client else None
+        if intent is None:
+            intent = PRIVATE if origin._is_copy_private(entry, target if origin is client else None) else KEEP
         if entry.is_directory:
-            if not self.isdir(path2):
-                self.mkdir(path2, private=private)
-        elif origin is client:
-            if private:
-                _restrict_existing(client, target)
-            client.copy(source, target, overwrite=True)
+            self._copy_directory(path2, intent)
+            return
+        if origin is client:
+            is_private = client.copy(source, target, overwrite=True, readers=SOURCE).readers != DIRECTORY
         else:
-            client.copy_from(origin, source, target, private=private)
+            is_private = intent == PRIVATE
+            client.copy_from(origin, source, target, private=is_private)
+        if intent != KEEP:
+            _report(client, target, is_private)
+
+    def _copy_directory(self, path: str, intent: str) -> None:
+        """Create the copy of a directory without its contents, unless it exists."""
+        if self.isdir(path):
+            return
+        if intent == KEEP:
+            self.mkdir(path)
+            return
+        client, remote = self._locate(path)
+        is_private = intent == PRIVATE or client._sharing(directory_of(remote)) != EXPLICIT
+        self.mkdir(path, private=is_private)
+        _report(client, remote, is_private)
 
     def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Rename files or trees on their server. A pattern matches directories only if ``recursive`` is set."""
@@ -330,22 +386,26 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> None:
         """Upload a file. See :meth:`callfs.client.Client.upload`."""
         options = self._defaults | options
-        is_private = not os.stat(lpath).st_mode & stat.S_IROTH
+        is_closed = not os.stat(lpath).st_mode & stat.S_IROTH and "private" not in options
         if os.path.isdir(lpath):
-            if not self.isdir(rpath):
-                self.mkdir(rpath, private=options.get("private", is_private))
+            if is_closed:
+                self._copy_directory(rpath, LOCAL)
+            elif not self.isdir(rpath):
+                self.mkdir(rpath, private=options.get("private", False))
             return
-        if is_private and "private" not in options and not self.exists(rpath):
-            options["private"] = True
+        readers = LOCAL if is_closed and not self.exists(rpath) else None
         if self._intrans:
-            super().put_file(lpath, rpath, callback, mode, **options)
+            super().put_file(lpath, rpath, callback, mode, readers=readers, **options)
             return
         client, remote = self._locate(rpath)
         callback.set_size(os.path.getsize(lpath))
+        options = _write_options(options)
         with _writing(remote, mode) as overwrite:
-            client.upload(
-                lpath, remote, overwrite=overwrite, progress=callback.relative_update, **_write_options(options)
+            stored = client.upload(
+                lpath, remote, overwrite=overwrite, readers=readers, progress=callback.relative_update, **options
             )
+        if readers == LOCAL:
+            _report(client, remote, stored.readers != DIRECTORY)
 
     def get_file(
         self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **_: Any
@@ -356,7 +416,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             return
         client, remote = self._locate(rpath)
         entry = client.stat(remote)
-        private = _is_copy_private(client, entry, None)
+        private = client._is_copy_private(entry, None)
         if entry.is_directory:
             os.makedirs(lpath, 0o700 if private else 0o777, exist_ok=True)
         else:
@@ -394,11 +454,14 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             )
         if mode == "xb" and client.exists(remote):
             raise FileAlreadyExists(f"{remote} already exists")
+        readers = options.pop("readers", None)
         options = _write_options(self._defaults | options)
 
         def publish(content: Content) -> None:
             with _writing(remote, "create" if mode == "xb" else "overwrite") as overwrite:
-                client.write(remote, content, overwrite=overwrite, **options)
+                stored = client.write(remote, content, overwrite=overwrite, readers=readers, **options)
+            if readers == LOCAL:
+                _report(client, remote, stored.readers != DIRECTORY)
 
         return Writer(path, publish, autocommit)
 
@@ -408,25 +471,25 @@ def _raise_unless_missing(error: OSError) -> None:
         raise error
 
 
-def _is_copy_private(client: Client, source: Entry, target: str | None) -> bool:
+def _report(client: Client, path: str, is_private: bool, more: int = 0) -> None:
     """
-    Return whether a copy must be private, because its source is or because it leaves a private directory.
+    Log who can read a copy whose source others could not read, unless its directory has no other readers.
 
-    :param target: the path of the copy, or ``None`` if it leaves the server.
+    This is not a Python warning, which a program's filters could turn into an error after a successful write.
+
+    :param more: the number of further private copies.
     """
-    directory = source.path.rstrip("/")
-    while not source.is_private and (directory := directory.rpartition("/")[0]):
-        if target is not None and target.startswith(f"{directory}/"):
-            break
-        source = client.stat(directory)
-    return source.is_private
-
-
-def _restrict_existing(client: Client, path: str) -> None:
-    """Make a file private before private content replaces it, because it keeps its mode."""
-    with suppress(FileNotFound):
-        if not (existing := client.stat(path)).is_directory and not existing.is_private:
-            client.change(path, mode=0o600, if_match=existing.etag)
+    readers = ", ".join(client._other_readers(directory_of(path)))
+    if readers and is_private:
+        _log.warning("%s is private, so %s cannot read it; 'callfs chmod o+r' shares it", path, readers)
+        if more:
+            _log.warning("further private copies in the same tree: %d", more)
+    elif readers:
+        _log.warning(
+            "%s has the readers of its directory, so %s can read it; 'callfs chmod o-r' makes it private",
+            path,
+            readers,
+        )
 
 
 def _outermost(paths: list[str]) -> list[str]:

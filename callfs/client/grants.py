@@ -94,6 +94,8 @@ class Access:
     :ivar private: the private entries among the path and its ancestors.
     :ivar links: the working links of all users, or ``None`` if they were not requested or the server is too old.
     :ivar copy_is_private: the answer to ``copy_to``, or ``None`` without it or if the server is too old.
+    :ivar copy_intent: the same for ``readers="source"``: ``keep``, ``private``, or ``source`` if the copy is
+        private unless its destination has explicit sharing.
     :ivar public_below: the descendants that have their own grant to ``anyone``. They are looked up with the links.
     """
 
@@ -110,6 +112,7 @@ class Access:
     owners: tuple[Owner, ...] = ()
     links: tuple[AccessLink, ...] | None = None
     copy_is_private: bool | None = None
+    copy_intent: str | None = None
     public_below: tuple[str, ...] = ()
 
 
@@ -198,5 +201,6 @@ def _parse(response: Mapping[str, Any]) -> Access:
         ),
         links=None if response.get("links") is None else tuple(map(_link, response["links"])),
         copy_is_private=response.get("copy_is_private"),
+        copy_intent=response.get("copy_intent"),
         public_below=tuple(response.get("public_below", ())),
     )

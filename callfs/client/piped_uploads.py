@@ -18,7 +18,7 @@ from callfs.client.connections import Request, Response
 from callfs.client.errors import CallFSError, ContentDamaged, NotFound
 from callfs.client.resumed_uploads import UPLOADS, SendOnce, encode_metadata, etag_of, is_transient
 from callfs.client.retries import Retries
-from callfs.client.values import Stored
+from callfs.client.values import READERS_HEADER, Stored
 
 PART_BYTES = 16 * 1024 * 1024
 
@@ -55,7 +55,12 @@ def send(
     except NotFound:
         return Body(lambda: chain((first,), parts), None, repeatable=False)
     response = _Upload(send_once, retries, url).run(chain((first,), parts))
-    return Stored(unquote(response.headers["X-CallFS-Path"]), response.headers["ETag"], not replaces)
+    return Stored(
+        unquote(response.headers["X-CallFS-Path"]),
+        response.headers["ETag"],
+        not replaces,
+        response.headers.get(READERS_HEADER),
+    )
 
 
 def _parts(chunks: Iterator[bytes]) -> Iterator[bytes]:

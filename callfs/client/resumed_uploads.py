@@ -22,7 +22,7 @@ from callfs.client.bodies import Progress, Rest
 from callfs.client.connections import Request, Response
 from callfs.client.errors import ApiError, CallFSError, ChecksumMismatch, ConnectionFailed, NotFound
 from callfs.client.retries import GATEWAY_STATUSES, Retries
-from callfs.client.values import Stored
+from callfs.client.values import READERS_HEADER, Stored
 
 MIN_RESUMABLE_BYTES = 32 * 1024 * 1024
 """The minimum size for a resumable upload. A smaller file is sent in one request and restarted on failure."""
@@ -91,7 +91,12 @@ class Uploader:
                 upload.set_offset(0)  # Reset the progress, since the caller falls back to a single request.
                 raise
             state.clear()
-        return Stored(unquote(response.headers["X-CallFS-Path"]), response.headers["ETag"], not replaces)
+        return Stored(
+            unquote(response.headers["X-CallFS-Path"]),
+            response.headers["ETag"],
+            not replaces,
+            response.headers.get(READERS_HEADER),
+        )
 
     def _discard_if_replaced(self, state: _UploadState, target: str) -> None:
         """Discard an upload that an earlier run completed if the file has since been replaced or deleted."""

@@ -14,6 +14,7 @@ from callfs.client.errors import NotCallFS
 
 NOT_CALLFS = "the server at this URL is not a CallFS server"
 OTHERS_MAY_READ = 0o004
+READERS_HEADER = "X-CallFS-Readers"
 TAGS_HEADER = "X-CallFS-Tags"
 METADATA_PREFIX = "X-CallFS-Meta-"
 _STORED_HEADERS = frozenset(("cache-control", "content-disposition", "content-encoding", "content-language"))
@@ -80,11 +81,14 @@ class Stored:
     The result of writing a file.
 
     :ivar created: whether the write created the file instead of replacing an existing file's content.
+    :ivar readers: ``directory`` if the file has the readers of its directory, ``private``, or ``closed`` if the
+        write has made an existing file private. It is ``None`` without the argument ``readers`` or ``private``.
     """
 
     path: str
     etag: str
     created: bool
+    readers: str | None = field(default=None, compare=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True)

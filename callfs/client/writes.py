@@ -7,32 +7,31 @@ import os
 import re
 import stat
 from base64 import b64encode
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from typing import BinaryIO
 from urllib.parse import quote, urlencode
 
-from callfs.client import local_files, piped_uploads, resumed_uploads
-from callfs.client.arguments import ServerPath, mode_text, path_text
-from callfs.client.base import json_request, path_target
+from callfs.client import older_servers, piped_uploads, resumed_uploads
+from callfs.client.arguments import ServerPath, path_text
+from callfs.client.base import path_target
 from callfs.client.bodies import CHUNK_BYTES, Body, Content, Progress, Rest, body_of, content_type_of, part_of
 from callfs.client.connections import Request
 from callfs.client.downloads import Download
 from callfs.client.errors import (
-    ApiError,
     CallFSError,
     ContentDamaged,
-    FileNotFound,
-    NotAFile,
     NotFound,
     PreconditionFailed,
 )
-from callfs.client.files import CREATE_MODE, SEARCH, FileMethods, match_headers, parse_stored, private_headers
-from callfs.client.policies import PolicyMethods
+from callfs.client.files import SEARCH, FileMethods, match_headers, parse_stored, private_headers
+from callfs.client.readers import DIRECTORY, KEEP, LOCAL, PRIVATE, check_intent
 from callfs.client.values import (
     METADATA_PREFIX,
+    READERS_HEADER,
     TAGS_HEADER,
     Stored,
     UnfinishedUpload,
@@ -41,11 +40,10 @@ from callfs.client.values import (
 )
 
 _METADATA_KEY = re.compile(r"[A-Za-z0-9_.-]+")
-_MUST_EXIST = {"If-Match": "*"}
 _SET_MTIME = "X-CallFS-Set-MTime"
 
 
-class WriteMethods(FileMethods, PolicyMethods):
+class WriteMethods(FileMethods):
     """The methods of :class:`~callfs.client.Client` for uploads."""
 
     def write(
@@ -57,6 +55,7 @@ class WriteMethods(FileMethods, PolicyMethods):
         overwrite: bool = True,
         if_match: str | None = None,
         private: bool = False,
+        readers: str | None = None,
         if_private: ServerPath | None = None,
         tags: Mapping[str, str] | None = None,
         metadata: Mapping[str, str] | None = None,
@@ -74,6 +73,9 @@ class WriteMethods(FileMethods, PolicyMethods):
             :class:`~callfs.client.PreconditionFailed`.
         :param if_match: the entity tag that the file must still have.
         :param private: whether to make the file private. Other users cannot read the new content at any time.
+        :param readers: ``private``; ``keep`` for the readers of the replaced file, or else of the directory; or
+            ``local`` if other users cannot read the local original, which leaves the choice to the directory's
+            sharing policy. With servers up to 0.4.0, ``local`` means ``private``.
         :param if_private: a directory above the path that must still be private. Otherwise, nothing is written and
             :class:`~callfs.client.PreconditionFailed` is raised. Servers before 0.3.0 do not check this.
         :param tags: the file's tags. They replace those of an existing file, as ``metadata`` does.
@@ -90,11 +92,7 @@ class WriteMethods(FileMethods, PolicyMethods):
             return self._write(path, body, media_type, {**conditions, **headers})
 
         conditions = write_conditions(overwrite, if_match)
-        return (
-            self._write_private(path, conditions, send, os.urandom(8).hex(), if_private)
-            if private
-            else send(path, conditions)
-        )
+        return self._store(path, conditions, send, _intent(private, readers), os.urandom(8).hex(), if_private)
 
     def _attribute_headers(
         self, tags: Mapping[str, str] | None, metadata: Mapping[str, str] | None
@@ -144,62 +142,33 @@ class WriteMethods(FileMethods, PolicyMethods):
                 self.change(path, mtime=mtime, if_match=stored.etag)
         return stored
 
-    def _write_private(
+    def _store(
         self,
         path: str,
         conditions: Mapping[str, str],
-        send: Callable[[str, Mapping[str, str]], Stored],
+        send: older_servers.Send,
+        readers: str | None,
         token: str,
         if_private: ServerPath | None,
     ) -> Stored:
-        """
-        Write a file that is private before it receives its content.
+        """Write a file with an optional intent. See :func:`callfs.client.older_servers.write_private`."""
+        if readers is None:
+            return send(path, conditions)
+        if self._accepts_intents(path):
+            return self._with_readers(send(path, {**conditions, READERS_HEADER: readers}), readers)
+        if readers == KEEP:
+            return self._with_readers(send(path, conditions), readers)
+        return older_servers.write_private(self, path, conditions, send, token, if_private)
 
-        An older server creates every file readable by all users. A new file is then created empty under a temporary
-        name, made private, filled and then renamed.
-
-        :param send: writes the content to a path, with the given precondition headers.
-        :param token: 16 hexadecimal digits for the temporary name.
-        """
-        try:
-            entry = self.stat(path)
-        except FileNotFound:
-            entry = None
-        if path.endswith("/") or (entry is not None and entry.is_directory):
-            raise NotAFile(f"{path} is a directory")
-        if entry is not None:
-            if not entry.is_private:
-                self._patch(path, {"mode": mode_text(entry.mode & 0o700)}, conditions, True)
-            # If the file is deleted in the meantime, the write must not create a public one.
-            return send(path, {**_MUST_EXIST, **conditions})
-        if "If-Match" in conditions:
-            raise PreconditionFailed(f"{path} does not exist")
-        if self._sets_initial_attributes or self._keeps_history(path.rpartition("/")[0]):
-            return send(path, {CREATE_MODE: "0600", "If-None-Match": "*"})
-        temporary = f"{path.rpartition('/')[0]}/.{token}{local_files.PARTIAL_SUFFIX}"
-        # Never reuse a file that an interrupted attempt left, because another user could have created it instead.
-        with suppress(FileNotFound):
-            self.remove(temporary)
-        try:
-            empty = self.write(temporary, b"", overwrite=False, if_private=if_private)
-            self.change(temporary, mode=0o600, if_match=empty.etag)
-            stored = send(temporary, _MUST_EXIST)
-            fields = {"destination": path, "overwrite": not conditions}
-            moved = self._json(json_request("PATCH", path_target(temporary), fields, match_headers(stored.etag)))
-        except BaseException:
-            with suppress(CallFSError):
-                self._send_once(Request(method="DELETE", target=path_target(temporary))).read()
-            raise
-        return Stored(moved["path"], stored.etag, True)
-
-    def _keeps_history(self, directory: str) -> bool:
-        """Return whether a temporary file would enter the history. If so, all nodes can create private files."""
-        try:
-            return bool(self.policy(directory).effective_history["keep"])
-        except FileNotFound:
-            return bool(directory) and self._keeps_history(directory.rpartition("/")[0])
-        except ApiError:
-            return False
+    def _with_readers(self, stored: Stored, intent: str) -> Stored:
+        """Look up the readers of a written file if the response lacks them, as that of a resumed upload can."""
+        if stored.readers is not None:
+            return stored
+        if self.stat(stored.path).is_private:
+            return replace(stored, readers=PRIVATE)
+        if intent == PRIVATE:
+            raise CallFSError(f"{stored.path} was written, but is not private; change its mode")
+        return replace(stored, readers=DIRECTORY)
 
     def upload(
         self,
@@ -209,6 +178,7 @@ class WriteMethods(FileMethods, PolicyMethods):
         content_type: str | None = None,
         overwrite: bool = True,
         private: bool = False,
+        readers: str | None = None,
         if_private: ServerPath | None = None,
         tags: Mapping[str, str] | None = None,
         metadata: Mapping[str, str] | None = None,
@@ -231,11 +201,11 @@ class WriteMethods(FileMethods, PolicyMethods):
             def send(path: str, conditions: Mapping[str, str]) -> Stored:
                 return self._upload(file, path, media_type, {**conditions, **headers}, progress)
 
-            if not private:
-                return send(path, conditions)
             # Every attempt uses the same temporary name, so that it can resume the previous one.
             token = hashlib.sha256(os.fsencode(f"{os.uname().nodename}:{os.path.abspath(source)}:{path}"))
-            return self._write_private(path, conditions, send, token.hexdigest()[:16], if_private)
+            return self._store(
+                path, conditions, send, _intent(private, readers), token.hexdigest()[:16], if_private
+            )
 
     def _upload(
         self, file: BinaryIO, path: str, media_type: str, conditions: Mapping[str, str], progress: Progress | None
@@ -298,6 +268,13 @@ class WriteMethods(FileMethods, PolicyMethods):
     def delete_upload(self, upload_id: str) -> None:
         """Delete an unfinished upload and its data. Administrators can delete any user's."""
         self._execute(Request(method="DELETE", target=f"{resumed_uploads.UPLOADS}/{quote(upload_id, safe='')}"))
+
+
+def _intent(private: bool, readers: str | None) -> str | None:
+    check_intent(readers, KEEP, PRIVATE, LOCAL)
+    if private and readers not in (None, PRIVATE):
+        raise ValueError(f"private=True contradicts readers={readers!r}; give only one of them")
+    return PRIVATE if private else readers
 
 
 def write_conditions(overwrite: bool, etag: str | None) -> dict[str, str]:

@@ -28,7 +28,8 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``selection.py``       The paths to which ``sync --watch`` limits a run
 ``copiers.py``         Copies single files between trees
 ``sync.py``            Copies one tree to another, and deletes extraneous entries
-``private_copies.py``  Reports the copies that other users cannot read
+``private_copies.py``  Reports who can read the copies of private entries
+``server_copies.py``   Has the server copy a directory to a new path
 ``transfer_pool.py``   Runs transfers concurrently
 ``progress.py``        Shows the progress of transfers
 ``failures.py``        Maps errors to messages and exit statuses

@@ -14,6 +14,7 @@ from callfs.cli.files.failures import FORCE_HINT, STATUS_HELP, Failures, UsageFa
 from callfs.cli.files.grants import parse_grant
 from callfs.cli.files.remote_paths import RemotePath, Servers, check_unique_names, is_remote, parse, require_target
 from callfs.cli.files.remote_tree import RemoteTree
+from callfs.cli.files.server_copies import copy_on_server
 from callfs.cli.files.sync import Synchronizer, SyncOptions
 from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.undo import quoted, removal_hints
@@ -46,7 +47,8 @@ def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: boo
     Copy files on a server, or from one server to another.
 
     If TARGET is a directory or ends with '/', the sources are copied into it. Otherwise TARGET is the new name. The
-    copy of a private file or directory is private, and so is a copy that leaves a private directory.
+    copy of a private file or directory is private, and so is a copy that leaves a private directory. With
+    explicit sharing, a copy out of a home or a share gets the readers of TARGET instead.
     """
     exit_on_signals("cp")
     with report_failures("cp") as failures:
@@ -62,11 +64,15 @@ def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: boo
                         raise UsageFailure(f"{source.path} is a directory; use -r to copy it")
                     if root.is_directory and _is_inside(servers, destination, source):
                         raise UsageFailure(f"cannot copy {source.path} into itself")
-                    hidden = not share and servers.is_copy_private(source, destination)
+                    if root.is_directory and copy_on_server(
+                        servers, source, destination, pool, share=share, jobs=jobs
+                    ):
+                        continue
+                    inherited = None if share else servers.copy_intent(source, destination)
                     copier = RemoteCopier(tree, servers.target_tree(destination), force, share)
                     options = SyncOptions(skip_unchanged=False, keep_readers=share, share=share)
                     Synchronizer(copier, pool, options).run(
-                        root, hidden=hidden, merge=destination.path.endswith("/")
+                        root, inherited=inherited, merge=destination.path.endswith("/")
                     )
 
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -14,15 +13,14 @@ from callfs.cli.files.local_tree import LocalTree
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.trees import Item, Tree
 from callfs.client import (
-    ApiError,
-    CallFSError,
     ChecksumMismatch,
     ContentChanged,
+    Entry,
     FileAlreadyExists,
-    FileNotFound,
     PreconditionFailed,
 )
 from callfs.client.bodies import Progress
+from callfs.client.readers import KEEP, LOCAL, PRIVATE, SOURCE
 
 
 class Copier(Protocol):
@@ -36,11 +34,11 @@ class Copier(Protocol):
     def target(self) -> Tree:
         """The tree that is changed."""
 
-    def copy(self, item: Item, path: str, progress: Progress, *, private: bool | None, is_new: bool) -> bool:
+    def copy(self, item: Item, path: str, progress: Progress, *, intent: str | None, is_new: bool) -> str | None:
         """
-        Copy a source file to a path in the target. Return whether the copy has to be private.
+        Copy a source file to a path in the target. Return :attr:`callfs.client.Stored.readers`, if it is known.
 
-        :param private: whether other users must be unable to read the copy, even while it is being written. If
+        :param intent: who should read the copy. With ``keep``, not even a private source closes a replaced file. If
             ``None``, the source's current mode decides, because it may have changed since the listing.
         :param is_new: whether the path was missing from the listing of the target directory.
         """
@@ -59,20 +57,20 @@ class Uploader:
     note: Callable[[str], object]
     content_type: str | None = None
 
-    def copy(self, item: Item, path: str, progress: Progress, *, private: bool | None, is_new: bool) -> bool:
+    def copy(self, item: Item, path: str, progress: Progress, *, intent: str | None, is_new: bool) -> str | None:
         """See :meth:`Copier.copy`."""
         local = self.source.locate(item.path)
         before = os.stat(local)
         if item.path and not stat.S_ISREG(before.st_mode):
             raise ChangedSinceListing
-        if private is None:
-            private = stat.S_ISREG(before.st_mode) and not before.st_mode & stat.S_IROTH
+        if intent is None and stat.S_ISREG(before.st_mode) and not before.st_mode & stat.S_IROTH:
+            intent = LOCAL
         try:
-            self.target.client.upload(
+            stored = self.target.client.upload(
                 local,
                 self.target.locate(path),
                 content_type=self.content_type,
-                private=private,
+                readers=None if intent == KEEP else intent,
                 if_private=self.target.private_above(path),
                 progress=progress,
             )
@@ -84,7 +82,7 @@ class Uploader:
             raise
         if _has_changed(local, before):
             self.note(f"{local} changed during the upload; the server has its earlier content")
-        return private
+        return stored.readers
 
 
 def _has_changed(path: str, before: os.stat_result) -> bool:
@@ -102,9 +100,9 @@ class Downloader:
     source: RemoteTree
     target: LocalTree
 
-    def copy(self, item: Item, path: str, progress: Progress, *, private: bool | None, is_new: bool) -> bool:
+    def copy(self, item: Item, path: str, progress: Progress, *, intent: str | None, is_new: bool) -> str | None:
         """See :meth:`Copier.copy`."""
-        remote = self.source.locate(item.path)
+        remote, private = self.source.locate(item.path), _as_flag(intent)
         try:
             with self.target.open_parent(path) as (directory, name):
                 entry = self.source.client.download(
@@ -114,7 +112,7 @@ class Downloader:
             if is_new:
                 raise NameCollision from error
             raise
-        return entry.is_private if private is None else private
+        return _result(entry, intent)
 
 
 @dataclass(frozen=True)
@@ -133,7 +131,7 @@ class RemoteCopier:
     share: bool = False
     keep_mtime: bool = False
 
-    def copy(self, item: Item, path: str, progress: Progress, *, private: bool | None, is_new: bool) -> bool:
+    def copy(self, item: Item, path: str, progress: Progress, *, intent: str | None, is_new: bool) -> str | None:
         """See :meth:`Copier.copy`."""
         client, source, target = self.target.client, self.source.locate(item.path), self.target.locate(path)
         is_same_server = client is self.source.client and not self.keep_mtime
@@ -146,43 +144,33 @@ class RemoteCopier:
                     source,
                     target,
                     overwrite=self.overwrite,
-                    private=private,
+                    private=_as_flag(intent),
                     if_private=if_private,
                     keep_mtime=self.keep_mtime,
                     progress=progress,
                 )
-                return entry.is_private if private is None else private
-            # The server gives a new copy the mode of its source, but a replaced file keeps its own.
-            if private is None:
-                private = self.overwrite and self.source.stat(item.path).private
-            # A new private directory protects its entries, and one chmod can share all of them later.
-            share = not private and (self.share or if_private in self.target.new_private_directories)
-            with self._restricting(path) if private and self.overwrite else nullcontext():
-                stored = client.copy(source, target, overwrite=self.overwrite, if_private=if_private, share=share)
-            if share and self.share and stored.created:
-                self._ensure_shared(source, target, stored.etag)
+                return _result(entry, intent)
+            readers: str | None
+            if intent == KEEP:
+                readers = None
+            elif intent is not None:
+                readers = intent
+            elif self.share or if_private in self.target.new_private_directories or (item.path and not is_new):
+                # The target's directories protect the entry as far as necessary, and one chmod can share all later.
+                readers = KEEP
+            else:
+                readers = SOURCE
+            stored = client.copy(source, target, overwrite=self.overwrite, if_private=if_private, readers=readers)
             progress(item.size)
-            return private
+            return stored.readers
 
-    @contextmanager
-    def _restricting(self, path: str) -> Iterator[None]:
-        """Make an existing file private before it is overwritten."""
-        old = None
-        with suppress(FileNotFound):
-            if not (existing := self.target.stat(path)).is_directory and not existing.private:
-                self.target.restrict(existing)
-                old = existing.entry
-        try:
-            yield
-        except CallFSError as error:
-            # The mode is not restored, because another write of private content may rely on it by now.
-            if old is not None:
-                error.add_note(f"{old.path} was made private for the copy, and still is")
-            raise
 
-    def _ensure_shared(self, source: str, target: str, etag: str) -> None:
-        """Open a new copy that a server up to 0.3.0 has made private, because it ignores ``share``."""
-        client = self.target.client
-        if client.stat(target).is_private and not (original := client.stat(source)).is_private:
-            with hint(ApiError, "the copy exists, but is private because the server is too old for --share"):
-                client.change(target, mode=original.mode, if_match=etag)
+def _as_flag(intent: str | None) -> bool | None:
+    """Return the argument ``private`` for a copy that leaves its server."""
+    return None if intent is None else intent != KEEP
+
+
+def _result(source: Entry, intent: str | None) -> str | None:
+    """Return the result of :meth:`Copier.copy` for a copy that has left its server."""
+    is_private = source.is_private if intent is None else intent != KEEP
+    return PRIVATE if is_private else None

@@ -228,7 +228,7 @@ def access(path: str | None, user: str | None, as_json: bool) -> None:
             for each in fields["grants"]:
                 if each["source"] == "grant" and not each["is_suspended"]:
                     del each["source"], each["allows"], each["description"], each["is_suspended"]
-            del fields["copy_is_private"]
+            del fields["copy_is_private"], fields["copy_intent"]
             if not fields["public_below"]:
                 del fields["public_below"]
             print_json(**fields)

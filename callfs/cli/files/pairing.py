@@ -18,14 +18,14 @@ class Pair:
     :param destination: the path that the entry should have in the target. It differs from the path of ``target`` if
         that must be renamed.
     :param collides: whether ``destination`` resolves to a target entry that is not this source entry's counterpart.
-    :param must_be_private: whether an ancestor in the source is private although its counterpart is not.
+    :param inherited: the intent of an ancestor that is private in the source although its counterpart is not.
     """
 
     source: Item
     target: Item | None
     destination: str
     collides: bool = False
-    must_be_private: bool = False
+    inherited: str | None = None
 
     @property
     def path(self) -> str:

@@ -1,4 +1,4 @@
-"""The notices about copies that the other users of their directory cannot read."""
+"""The notices about copies that are private, or that are shared although their source is not."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _MAX_NAMED = 10
 
 class PrivateCopies:
     """
-    The private copies of one source. The first is reported at once, and the others together by :meth:`finish`.
+    The notices for one source. The first of each kind is printed at once, and the others by :meth:`finish`.
 
     :param server: the name of the copies' server, unless it is the default one.
     :param note: prints a message.
@@ -28,6 +28,7 @@ class PrivateCopies:
         """The number of copies that have not been reported."""
         self._paths: list[str] = []
         """The first of those copies."""
+        self._shared_count = 0
 
     def add(self, path: str, readers: str, was_shared: bool = False) -> None:
         """
@@ -46,14 +47,34 @@ class PrivateCopies:
             if self._count <= _MAX_NAMED:
                 self._paths.append(path)
 
-    def finish(self) -> None:
-        """Report the remaining copies."""
+    def add_shared(self, path: str, readers: str) -> None:
+        """Record a copy that has the readers of its directory only because sharing is explicit there."""
+        with self._lock:
+            self._shared_count += 1
+            if self._shared_count == 1:
+                self._note(
+                    f"{path} has the readers of its directory, so {readers} can read it; "
+                    f"'callfs chmod o-r {self._arguments(path)}' makes it private"
+                )
+
+    def finish(self, unnamed: int = 0) -> None:
+        """
+        Report the remaining copies.
+
+        :param unnamed: the number of further private copies, whose paths are unknown.
+        """
+        if self._shared_count == 2:
+            self._note("1 more copy has the readers of its directory instead of those of its source")
+        elif self._shared_count > 2:
+            self._note(
+                f"{self._shared_count - 1} more copies have the readers of their directories, not of their sources"
+            )
         command = f"callfs chmod o+r {self._arguments(*sorted(self._paths))}"
-        if self._count == 1:
-            self._note(f"1 more copy is private; '{command}' shares it")
-        elif self._count > _MAX_NAMED:
+        if unnamed or self._count > _MAX_NAMED:
             # Never suggest -R, which would also open the directory itself and its other private entries.
-            self._note(f"{self._count} more copies are private; 'callfs chmod o+r PATH' shares each")
+            self._note(f"{self._count + unnamed} more copies are private; 'callfs chmod o+r PATH' shares each")
+        elif self._count == 1:
+            self._note(f"1 more copy is private; '{command}' shares it")
         elif self._count:
             self._note(f"{self._count} more copies are private; '{command}' shares them")
 

@@ -22,10 +22,10 @@ from callfs.client import (
     FileNotFound,
     InvalidPath,
     NotADirectory,
-    NotFound,
     PermissionDenied,
     servers,
 )
+from callfs.client.readers import KEEP, PRIVATE
 
 
 @dataclass(frozen=True)
@@ -139,14 +139,18 @@ class Servers:
         """Return whether an ancestor of an existing path is private."""
         return any(self._private_ancestors(remote))
 
-    def is_copy_private(self, source: RemotePath, target: RemotePath) -> bool:
-        """Return whether the server wants a copy to be private. On another server, any private ancestor counts."""
-        client = self.client(source)
-        if client is self.client(target) and self.is_hidden(source):
-            # An older server has no answer, and a directory that only leads to a grant has no report.
-            with suppress(NotFound, PermissionDenied):
-                return client.access(source.path, links=False, copy_to=target.path).copy_is_private is not False
-        return self.is_hidden(source)
+    def copy_intent(self, source: RemotePath, target: RemotePath | None = None) -> str | None:
+        """
+        Return the intent that a source's ancestors give its copy, if any.
+
+        :param target: the path of the copy. Unless it is on the same server, any private ancestor counts.
+        """
+        if not self.is_hidden(source):
+            return None
+        if target is None or self.client(source) is not self.client(target):
+            return PRIVATE
+        intent = self.client(source)._copy_intent(source.path, target.path) or PRIVATE
+        return None if intent == KEEP else intent
 
     def forget_modes(self) -> None:
         """Make later calls look up again which ancestors are private."""

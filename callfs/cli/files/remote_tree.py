@@ -6,6 +6,7 @@ import posixpath
 from collections.abc import Collection, Iterable, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
+from functools import cache
 from itertools import islice
 from typing import Any
 
@@ -24,6 +25,7 @@ from callfs.client import (
 )
 from callfs.client.base import PAGE_ENTRIES
 from callfs.client.files import MAX_DEPTH
+from callfs.client.readers import EXPLICIT, directory_of
 from callfs.client.values import from_microseconds, to_microseconds
 
 _ENTRIES_PER_LEVEL = 32
@@ -51,6 +53,8 @@ class RemoteTree(Tree):
         self.new_private_directories: set[str] = set()
         self._made_private: set[str] = set()
         self._readers: dict[str, list[str]] = {}
+        self._other_readers = cache(client._other_readers)
+        self._sharing = cache(client._sharing)
         self._root = root
         self._details = details
         self._looked_up: dict[str, Item | None] = {}
@@ -104,6 +108,13 @@ class RemoteTree(Tree):
                 subjects.discard(f"user:{found.user}")
             self._readers[directory] = sorted(subjects)  # only now, because other transfers read the cache
         return self._readers[directory]
+
+    def other_readers(self, path: str) -> Sequence[str]:
+        return self._other_readers(directory_of(self._absolute(path)))
+
+    def is_explicit(self, path: str, is_existing_directory: bool) -> bool:
+        absolute = self._absolute(path) or "/"
+        return self._sharing(absolute if is_existing_directory else directory_of(absolute)) == EXPLICIT
 
     def _absolute(self, path: str) -> str:
         return (self._prefix + path).rstrip("/")

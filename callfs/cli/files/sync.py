@@ -24,6 +24,7 @@ from callfs.client import ApiError, FileNotFound
 from callfs.client.bodies import Progress
 from callfs.client.errors import is_local_error
 from callfs.client.local_files import PARTIAL_NAME
+from callfs.client.readers import CLOSED, DIRECTORY, KEEP, LOCAL, PRIVATE
 
 Report = Callable[[str, Item], object]
 """A callback for each change: ``copy``, ``delete``, ``rename``, ``update`` or ``chmod``, and the item."""
@@ -49,6 +50,7 @@ class SyncOptions:
     :param may_be_download: whether the source may be a download of the target, which is private whoever can read
         the original. The new entries of such an existing directory then get its readers.
     :param share: whether the user expects the readers of the target to be able to read every copy.
+    :param is_privacy_requested: whether the user has asked for private copies, so that they need no notice.
     :param mirror: whether the target stands in for the source. The counterpart of a private entry is then always
         made private, even in a share, and even if the source can no longer be read.
     :param selection: the entries to compare, or ``None`` for all. The checksums of those that it names count.
@@ -65,6 +67,7 @@ class SyncOptions:
     keep_readers: bool = False
     may_be_download: bool = False
     share: bool = False
+    is_privacy_requested: bool = False
     mirror: bool = False
     selection: Selection | None = None
     excludes: Excludes = field(default_factory=Excludes)
@@ -132,13 +135,15 @@ class Synchronizer:
         """With a selection, the entries that the errors of the comparison and of the transfers concern."""
         self.totals = SyncTotals()
 
-    def run(self, source: Item, destination: str = "", *, hidden: bool = False, merge: bool = False) -> None:
+    def run(
+        self, source: Item, destination: str = "", *, inherited: str | None = None, merge: bool = False
+    ) -> None:
         """
         Compare the trees and start the transfers. An error on an entry is reported, and the run continues.
 
         :param source: the root of the source tree.
         :param destination: the path of the root's counterpart in the target tree.
-        :param hidden: whether an ancestor of the source is private.
+        :param inherited: the intent that the user or a private ancestor of the source gives the copy, if any.
         :param merge: whether only the contents of the source are copied, so that the target keeps its mode.
         """
         if not source.is_directory:
@@ -146,13 +151,13 @@ class Synchronizer:
             if source.private and self._options.keep_readers and self._target.is_in_private(destination):
                 with suppress(FileNotFound):
                     existing = self._target.stat(destination)
-            self._copy(Pair(source, existing, destination, must_be_private=hidden), is_new=False)
+            self._copy(Pair(source, existing, destination, inherited=inherited), is_new=False)
             return
         try:
             target = self._target.stat(destination)
         except (FileNotFound, FileNotFoundError):
             target = None
-        top = Pair(source, target, destination, must_be_private=hidden)
+        top = Pair(source, target, destination, inherited=inherited)
         self._walk(top, lambda pair: self._visit(pair, keeps_mode=merge and pair is top))
 
     def deletions(self) -> list[str]:
@@ -243,7 +248,7 @@ class Synchronizer:
             return self._visit_directory(pair, keeps_mode)
         elif pair.target is None or pair.target.size != source.size or not self._options.skip_unchanged:
             self._copy(pair, is_new=target is None)
-        elif self._may_differ(source, pair.target) or (self._is_private(pair) and not pair.target.private):
+        elif self._may_differ(source, pair.target) or (not pair.target.private and self._is_private(pair)):
             self._submit(source, partial(self._reconcile, pair, pair.target))
         else:
             self.totals.add("same")
@@ -252,18 +257,23 @@ class Synchronizer:
     def _visit_directory(self, pair: Pair, keeps_mode: bool) -> Sequence[Pair]:
         # List the source first, so that an unreadable directory does not get an empty copy.
         sources, selected = self._list_selected(pair)
-        is_wanted, is_shared = self._is_source_private(pair), self._is_shared(pair)
-        private = is_wanted and not (is_shared and self._options.may_be_download)
+        intent, is_shared = self._intent(pair), self._is_shared(pair)
+        is_wanted = intent is not None
+        if is_shared and self._options.may_be_download:
+            intent = None
+        private = intent is not None and self._is_source_private(pair)
         if pair.target is None:
             self._report("copy", pair.source)
             if not self._options.dry_run:
                 self._target.mkdir(pair.destination, private)
+            if is_wanted and not private:
+                self._note_shared(pair.destination)
         directory = pair.target or Item(pair.destination, Kind.DIRECTORY)
         is_restricted = private and not (keeps_mode or is_shared) and self._restrict(directory)
         if is_restricted and directory.restrictable:
             self._report_chmod(directory)
         if is_restricted and not directory.private:
-            self._warn_if_unshared(pair.destination)
+            self._note_private(pair.destination)
         elif self._options.share and directory.private and not self._target.has_grants(pair.destination):
             self._warn_if_unshared(pair.destination)  # a directory with grants is a share, and must stay private
         admitted = self._check_protection(pair, is_restricted)
@@ -276,14 +286,19 @@ class Synchronizer:
         for item in extraneous if self._options.delete else ():
             if self._may_delete(item):
                 self._removals |= self._list_removable(item)
+        inherited = None
+        if is_exposed:
+            inherited = intent or PRIVATE
+        elif not private and pair.target is not None and not (directory.private and self._options.may_be_download):
+            inherited = intent  # explicit sharing ignores it here, but a subdirectory may have another policy
         children = [
-            replace(child, must_be_private=True) if is_exposed else child
+            replace(child, inherited=inherited) if inherited else child
             for child in pairs
             # An excluded name that resolves to an unidentified entry must still prevent the deletion of that entry.
             if child.source not in self._options.excludes or (child.collides and extraneous)
         ]
         new = [child for child in children if child.target is None]
-        is_merged = self._options.may_be_download and pair.target is not None and not is_exposed
+        is_merged = self._options.may_be_download and pair.target is not None and inherited is None
         if is_exposed and (is_shared or admitted) and new:
             self._note_merge(new[0], WITHHELD_NOTE, admitted)
         elif is_merged and (is_wanted or parent(pair.destination) in self._merged):
@@ -379,18 +394,25 @@ class Synchronizer:
         return error
 
     def _transfer(self, pair: Pair, is_new: bool, progress: Progress) -> None:
-        private = self._is_private(pair)
+        private, intent, result = self._is_private(pair), self._intent(pair), None
+        if not self._options.keep_private or self._keeps_readers(pair):
+            intent = KEEP
+        elif private and pair.target is not None:
+            intent = PRIVATE  # the server would take a directory that this run has closed for a share
         if not self._options.dry_run:
-            follows_source = self._options.keep_private and not private and not self._keeps_readers(pair)
-            wanted = None if follows_source else private
-            private = self._copier.copy(pair.source, pair.destination, progress, private=wanted, is_new=is_new)
+            result = self._copier.copy(pair.source, pair.destination, progress, intent=intent, is_new=is_new)
+            private = result in (PRIVATE, CLOSED)
         self.totals.add("copied", pair.source.size)
-        # Check the result: a local file system may have no modes, and an old server ignores a source's ancestors.
+        # Check the result, because a local file system may have no modes.
         is_private = private and (self._options.dry_run or self._restrict(self._target.stat(pair.destination)))
         if is_private and pair.target is not None and pair.target.restrictable:
             self._report_chmod(pair.target)
-        if is_private or (not private and self._has_stayed_private(pair)):
-            self._warn_if_unshared(pair.destination, self._is_shared(pair))
+        if is_private:
+            self._note_private(pair.destination, self._is_shared(pair))
+        elif result == DIRECTORY and intent is not None:
+            self._note_shared(pair.destination)
+        elif result is None and self._has_stayed_private(pair):
+            self._warn_if_unshared(pair.destination)
 
     def _has_stayed_private(self, pair: Pair) -> bool:
         """Return whether a copy has overwritten a private file, whose mode it keeps."""
@@ -426,11 +448,23 @@ class Synchronizer:
         progress(source.size)
         self.totals.add("same")
 
+    def _intent(self, pair: Pair) -> str | None:
+        """Return the intent of a copy whose source other users cannot read, and otherwise ``None``."""
+        if not self._options.keep_private:
+            return None
+        if pair.inherited == PRIVATE or not pair.source.private:
+            return pair.inherited
+        return LOCAL if pair.source.entry is None else PRIVATE
+
     def _is_source_private(self, pair: Pair) -> bool:
-        return self._options.keep_private and (pair.source.private or pair.must_be_private)
+        """Return whether the source counts as private under the sharing policy at its destination."""
+        intent = self._intent(pair)
+        if intent in (None, PRIVATE):
+            return intent == PRIVATE
+        return not self._target.is_explicit(pair.destination, pair.target is not None and pair.target.is_directory)
 
     def _is_private(self, pair: Pair) -> bool:
-        return self._is_source_private(pair) and not self._keeps_readers(pair)
+        return not self._keeps_readers(pair) and self._is_source_private(pair)
 
     def _is_shared(self, pair: Pair) -> bool:
         """Return whether the target exists, and has the readers of a home or share."""
@@ -441,10 +475,24 @@ class Synchronizer:
     def _keeps_readers(self, pair: Pair) -> bool:
         return self._options.keep_readers and self._is_shared(pair)
 
-    def _warn_if_unshared(self, path: str, was_shared: bool = False) -> None:
-        """Report a private copy if others in its directory cannot read it."""
-        if not self._options.dry_run and (readers := self._target.excluded_readers(path)):
+    def _note_private(self, path: str, was_shared: bool = False) -> None:
+        """Report a copy that this run has made private, unless nobody else can read its directory."""
+        if self._options.is_privacy_requested:
+            return
+        if self._options.mirror:
+            self._warn_if_unshared(path)
+        elif not self._options.dry_run and (readers := self._target.other_readers(path)):
             self._private_copies.add(self._target.locate(path), ", ".join(readers), was_shared)
+
+    def _note_shared(self, path: str) -> None:
+        """Report a copy that others can read, although its source is private or in a private directory."""
+        if not self._options.dry_run and (readers := self._target.other_readers(path)):
+            self._private_copies.add_shared(self._target.locate(path), ", ".join(readers))
+
+    def _warn_if_unshared(self, path: str) -> None:
+        """Report a private copy if it keeps out users who have a grant on its directory."""
+        if not self._options.dry_run and (readers := self._target.excluded_readers(path)):
+            self._private_copies.add(self._target.locate(path), ", ".join(readers))
 
     def _restrict(self, item: Item) -> bool:
         """Make a target entry private. Return whether it is private now."""
@@ -464,7 +512,7 @@ class Synchronizer:
             return
         self.totals.add("restricted")
         self._report("chmod", replace(item, path=item.path or "."))
-        if not item.path and self._on_change is None:
+        if not item.path and self._on_change is None and not self._options.is_privacy_requested:
             self._pool.note(f"made {self._target.locate('')} private because its source is private")
 
     def _report(self, action: str, item: Item) -> None:

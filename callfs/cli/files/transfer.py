@@ -29,6 +29,7 @@ from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item, Tree
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import is_recording, json_report, record_item
+from callfs.client.readers import PRIVATE
 
 STDIO = "-"
 
@@ -142,7 +143,7 @@ def _get(
         Downloader(source, LocalTree(destination)), pool, options, _reporter(source, options)
     )
     synchronizer.run(
-        root, remote.name if into else "", hidden=servers.is_hidden(remote), merge=into and not remote.name
+        root, remote.name if into else "", inherited=servers.copy_intent(remote), merge=into and not remote.name
     )
 
 
@@ -175,6 +176,7 @@ def _reporter(source: Tree, options: SyncOptions) -> Report | None:
 @click.option(
     "-t", "--type", "content_type", help="Content type. By default it is guessed from the file extension."
 )
+@click.option("--private", is_flag=True, help="Make the uploads private, including the files that they replace.")
 @_exclude_option
 @_dry_run_option
 @default_modes_option
@@ -185,6 +187,7 @@ def put(
     sources: tuple[str, ...],
     target: str | None,
     content_type: str | None,
+    private: bool,
     excludes: tuple[str, ...],
     dry_run: bool,
     default_modes: bool,
@@ -198,11 +201,14 @@ def put(
 
     If a directory of the same name already exists, the upload continues into it and skips unchanged files. Other
     existing files are overwritten. Inside a private directory, such as a home or a share, they keep their readers.
+    With explicit sharing, local modes make nothing private; use --private.
     """
     exit_on_signals("put")
     with report_failures("put") as failures:
         target = require_target("put", sources, target, "/NAME" if target == STDIO else "/")
         check_not_empty(*sources)
+        if private and default_modes:
+            raise UsageFailure("--private cannot be combined with --default-modes")
         remote = parse(target)
         servers = Servers()
         client = servers.client(remote)
@@ -221,8 +227,9 @@ def put(
             remote = RemotePath(remote.server, _as_directory(remote.path))
         options = SyncOptions(
             keep_private=not default_modes,
-            keep_readers=True,
-            may_be_download=True,
+            keep_readers=not private,
+            may_be_download=not private,
+            is_privacy_requested=private,
             dry_run=dry_run,
             report_root=True,
             excludes=Excludes(excludes),
@@ -235,6 +242,7 @@ def put(
                         remote.path,
                         sys.stdin.buffer,
                         content_type=content_type,
+                        private=private,
                         if_private=if_private,
                         progress=pool.meter.add_bytes,
                     )
@@ -253,7 +261,8 @@ def put(
                         RemotePath(remote.server, remote.join(path.name)) if into else remote
                     )
                     uploader = Uploader(tree, destination, pool.note, content_type)
-                    Synchronizer(uploader, pool, options, _reporter(tree, options)).run(root)
+                    synchronizer = Synchronizer(uploader, pool, options, _reporter(tree, options))
+                    synchronizer.run(root, inherited=PRIVATE if private else None)
 
 
 def check_not_empty(*paths: str) -> None:

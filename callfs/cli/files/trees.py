@@ -175,12 +175,20 @@ class Tree(ABC):
         """Return the other users and groups who can read an existing directory even if it is private."""
         return ()
 
+    def is_explicit(self, path: str, is_existing_directory: bool) -> bool:
+        """Return whether explicit sharing applies to an entry, so that only the intent ``private`` closes it."""
+        return False
+
     def has_grants(self, path: str) -> bool:
         """Return whether an existing directory has grants of its own, as a share or a home does."""
         return False
 
     def excluded_readers(self, path: str) -> Sequence[str]:
         """Return the users and groups who could read a private entry if it were not private."""
+        return ()
+
+    def other_readers(self, path: str) -> Sequence[str]:
+        """Like :meth:`excluded_readers`, but include those who need no grant."""
         return ()
 
     @abstractmethod

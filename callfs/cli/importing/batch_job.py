@@ -29,6 +29,7 @@ from callfs.fs.imports.operations import (
     Verify,
     origin_mark,
 )
+from callfs.sharing import Sharing
 
 _CHUNK_BYTES = 1024 * 1024
 
@@ -41,12 +42,14 @@ class _Directory(NamedTuple):
     :param inside: the ID of the nearest private directory, starting with this one.
     :param keeps_readers: whether its existing entries keep their modes, because it is in a home or share.
     :param is_merged: whether it existed, and its readers get the new entries of a private source directory.
+    :param ignores_modes: whether the source is local, and the directory has explicit sharing.
     """
 
     is_exposed: bool = False
     inside: str | None = None
     keeps_readers: bool = False
     is_merged: bool = False
+    ignores_modes: bool = False
 
 
 class _Copy(NamedTuple):
@@ -63,7 +66,7 @@ class BatchJob:
         self._run = run
         self._batch = batch
         self._directories: dict[str, _Directory] = {}
-        self._above_root = _Directory(keeps_readers=run.keeps_readers)
+        self._above_root = _Directory(keeps_readers=run.keeps_readers, ignores_modes=run.ignores_modes)
         self._pending: list[tuple[SourceEntry, Operation]] = []
         self._pending_bytes = 0
         self._copies: list[_Copy] = []
@@ -117,6 +120,8 @@ class BatchJob:
             if outer is None:
                 continue
             results[entry.path] = existing
+            if existing is not None and existing.sharing is not None and run.source.may_be_download:
+                outer = outer._replace(ignores_modes=existing.sharing is Sharing.EXPLICIT)
             mode = self._mode(entry, existing, outer)
             try:
                 operation, is_exposed = plan.plan_directory(
@@ -131,6 +136,8 @@ class BatchJob:
                 run.made_private.add(entry.path)
             # A directory that keeps its mode protects nothing that its parent exposes.
             is_exposed |= mode is None and outer.is_exposed
+            if outer.ignores_modes and not outer.keeps_readers:
+                is_exposed |= plan.is_private(entry.mode)  # a subdirectory may have another policy
             planned[entry.path] = self._plan_entries(entry, existing, outer, is_exposed)
             if isinstance(operation, Update):
                 self._announce_restriction(operation.path, operation.mode, existing)
@@ -163,14 +170,18 @@ class BatchJob:
         run = self._run
         if existing is None:
             self._record_merge(entry, outer)
-            return _Directory(is_exposed)
+            return _Directory(is_exposed and not outer.ignores_modes, ignores_modes=outer.ignores_modes)
         was_private = plan.is_private(existing.mode) and entry.path not in run.made_private
         keeps_readers = run.source.may_be_download and (outer.keeps_readers or was_private)
         is_merged = not is_exposed and (outer.is_merged or plan.is_private(entry.mode))
-        return _Directory(is_exposed, keeps_readers=keeps_readers, is_merged=is_merged)
+        return _Directory(
+            is_exposed, keeps_readers=keeps_readers, is_merged=is_merged, ignores_modes=outer.ignores_modes
+        )
 
     def _record_merge(self, new: SourceEntry, directory: _Directory) -> None:
-        if plan.is_private(new.mode):
+        if directory.ignores_modes and (plan.is_private(new.mode) or directory.is_exposed):
+            self._run.shared_entries[new.path] = new
+        elif plan.is_private(new.mode):
             if not self._is_below_new_private(new.path):
                 self._run.private_entries[new.path] = new
         elif directory.is_exposed:
@@ -187,6 +198,8 @@ class BatchJob:
 
     def _mode(self, entry: SourceEntry, existing: Existing | None, directory: _Directory) -> int | None:
         """Return the mode of an entry's copy, or ``None`` if an existing one keeps its readers."""
+        if directory.ignores_modes:
+            return None
         is_readable = existing is not None and not plan.is_private(existing.mode)
         return None if is_readable and directory.keeps_readers else plan.mode_for(entry, directory.is_exposed)
 

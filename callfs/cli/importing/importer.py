@@ -32,10 +32,12 @@ from callfs.cli.importing.source import Attributes, Source, SourceEntry
 from callfs.cli.json_report import record
 from callfs.cli.output import count_text, size_text
 from callfs.client import CallFSError, Client, ContentChanged, FileNotFound
+from callfs.client.readers import OTHER_USERS
 from callfs.config.schema import Config
 from callfs.errors import InvalidPath
-from callfs.fs.imports.operations import MAX_OPERATIONS, MarkDirectory, Update, origin_mark
+from callfs.fs.imports.operations import MAX_OPERATIONS, Existing, MarkDirectory, Update, origin_mark
 from callfs.model import DEFAULT_CONTENT_TYPE, ROOT_USER
+from callfs.sharing import Sharing
 from callfs.web.semantics.dates import is_representable
 
 _QUEUED_BATCHES_PER_JOB = 4
@@ -61,12 +63,26 @@ def import_tree(
     if root.mtime is not None and not is_representable(root.mtime):
         raise UsageFailure(f"the modification time of {source.locate('')} is outside the years 1 to 9999")
     with closing(Node(config)) as node, administrator_client(config) as client:
-        path, default_owner, is_in_private = _resolve_destination(node, source, root, destination)
+        path, directories = _resolve_destination(node, source, root, destination)
+        default_owner = directories[-1].owner
         users = {ROOT_USER, *(user.id for user in client.users())}
         if options.owner is not None and options.owner not in users:
             raise UsageFailure(f"there is no user {options.owner}; `callfs user list` shows the users")
-        keeps_readers = is_in_private and source.may_be_download
-        run = ImportRun(source, node, path, default_owner, options, failures, ProgressMeter(), users, keeps_readers)
+        keeps_readers = source.may_be_download and any(is_private(each.mode) for each in directories)
+        sharing = next((each.sharing for each in reversed(directories) if each.sharing), None)
+        ignores_modes = source.may_be_download and sharing is Sharing.EXPLICIT
+        run = ImportRun(
+            source,
+            node,
+            path,
+            default_owner,
+            options,
+            failures,
+            ProgressMeter(),
+            users,
+            keeps_readers,
+            ignores_modes,
+        )
         run.meter.shows_partial_totals = False  # the walk is only a few batches ahead
         is_complete = False
         try:
@@ -115,15 +131,21 @@ def _note_merges(run: ImportRun, client: Client) -> None:
 
 
 def _note_private_entries(run: ImportRun, client: Client, is_complete: bool) -> None:
-    """Report the new entries whose own mode keeps out the other users of their directory."""
-    copies, find_readers = PrivateCopies("", run.failures.note), cache(partial(_other_readers, client))
-    for path, entry in sorted(run.private_entries.items()):
+    """Report the new entries that are private in the source, if other users can read their directory."""
+    copies, find_readers = (
+        PrivateCopies("", run.failures.note),
+        cache(partial(_other_readers, client, with_others=run.source.may_be_download)),
+    )
+    for path, entry in sorted((run.private_entries | run.shared_entries).items()):
         target = run.target(entry)
         # After an abort, the entry may not exist, and every request may time out.
         if not (is_complete or _exists(client, target)):
             break
         if path not in run.reported and (readers := find_readers(paths.parent(target), run.owner(entry))):
-            copies.add(target, readers)
+            if path in run.shared_entries:
+                copies.add_shared(target, readers)
+            else:
+                copies.add(target, readers)
     copies.finish()
 
 
@@ -135,11 +157,14 @@ def _exists(client: Client, path: str) -> bool:
     return True
 
 
-def _other_readers(client: Client, directory: str, owner: str | None, with_owners: bool = False) -> str:
+def _other_readers(
+    client: Client, directory: str, owner: str | None, with_owners: bool = False, with_others: bool = False
+) -> str:
     """
     Return the subjects of a directory's grants as text, except for the owner of its new entries.
 
     :param with_owners: whether to fall back on the owners of the private directories around those entries.
+    :param with_others: whether to include the users who need no grant.
     """
     try:
         found = client.access(directory, links=False)
@@ -151,11 +176,15 @@ def _other_readers(client: Client, directory: str, owner: str | None, with_owner
     subjects = {each.subject for each in found.grants if each.covers_new_files and not each.blocked_by} - own
     if with_owners and not subjects:
         subjects = {f"user:{each.owner}" for each in found.private[-1:]} - own
+    if with_others and found.others_level != "none":
+        subjects.add(OTHER_USERS)
     return ", ".join(sorted(subjects))
 
 
-def _resolve_destination(node: Node, source: Source, root: SourceEntry, destination: str) -> tuple[str, str, bool]:
-    """Return the path of the root's copy, its nearest directory's owner, and whether it is in a private one."""
+def _resolve_destination(
+    node: Node, source: Source, root: SourceEntry, destination: str
+) -> tuple[str, list[Existing]]:
+    """Return the path of the root's copy, and the existing directories along that path."""
     try:
         path = paths.canonical(destination)
         lineage = [*paths.ancestors(path), path]
@@ -170,8 +199,7 @@ def _resolve_destination(node: Node, source: Source, root: SourceEntry, destinat
         raise CallFSError("the daemon is too old for this command; restart it after the upgrade")
     if entry.etag is not None and (root.is_directory or deepest != path):
         raise UsageFailure(f"cannot import to {destination}: {deepest} is a file, not a directory")
-    directories = [entry for _, entry in found if entry.etag is None]
-    return path, directories[-1].owner, any(is_private(entry.mode) for entry in directories)
+    return path, [entry for _, entry in found if entry.etag is None]
 
 
 def _import(run: ImportRun, root: SourceEntry) -> None:

@@ -38,6 +38,8 @@ class ImportRun:
     :param users: the users of the node.
     :param keeps_readers: whether the destination is in a private directory, and existing entries keep their modes
         there, as they do for ``callfs put``.
+    :param ignores_modes: whether the source is local, and the destination has explicit sharing.
+    :param shared_entries: the new entries whose private local mode was ignored, by path in the source.
     :param made_private: the directories that this import makes private, by path in the source.
     :param merged: the existing directories that got readable entries from a private directory.
     :param withheld: the existing directories that got private copies of readable entries, each with one of them.
@@ -62,6 +64,8 @@ class ImportRun:
     meter: ProgressMeter
     users: set[str]
     keeps_readers: bool
+    ignores_modes: bool
+    shared_entries: dict[str, SourceEntry] = field(default_factory=dict)
     made_private: set[str] = field(default_factory=set)
     merged: set[str] = field(default_factory=set)
     withheld: dict[str, SourceEntry] = field(default_factory=dict)

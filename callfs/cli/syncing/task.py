@@ -89,10 +89,10 @@ class Task:
             if isinstance(target, LocalTree)
             else RemoteCopier(source, target, overwrite=True, keep_mtime=True)
         )
-        options, hidden = replace(self.options, selection=selection), self.servers.is_hidden(self.source)
+        options, inherited = replace(self.options, selection=selection), self.servers.copy_intent(self.source)
         with suppress(FileNotFound, FileNotFoundError):
             if self.share and target.stat("").is_directory:
-                root, hidden, options = replace(root, private=False), False, replace(options, keep_readers=True)
+                root, inherited, options = replace(root, private=False), None, replace(options, keep_readers=True)
         synchronizer = Synchronizer(copier, pool, options, self.report)
-        synchronizer.run(root, hidden=hidden)
+        synchronizer.run(root, inherited=inherited)
         return synchronizer

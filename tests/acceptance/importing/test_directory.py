@@ -151,6 +151,30 @@ def test_a_new_private_entry_in_a_share_is_reported(node, admin, source, top, na
     assert importing(node, *arguments).stderr == "", "nothing is new"
 
 
+def test_local_modes_count_only_without_explicit_sharing(node, admin, source, top):
+    admin.create_share(top, {"user:bob": "write"})
+    admin.mkdir(f"{top}/scripts")
+    admin.set_sharing(top, "explicit")
+    admin.set_sharing(f"{top}/scripts", "modes")
+    write_tree(source, {"diary/page": b"1", "key": b"2", "scripts/key": b"3"})
+    for name in ("diary", "key", "scripts/key"):
+        (source / name).chmod(0o700)
+    notes = importing(node, source, top).stderr
+    assert [each.path for each in admin.list(top, recursive=True) if each.is_private] == [f"{top}/scripts/key"]
+    assert f"{top}/diary has the readers of its directory, so user:bob can read it" in notes
+    assert "1 more copy has the readers" in notes
+    assert f"{top}/scripts/key is private" in notes
+
+
+def test_a_refused_overwrite_leaves_the_file_readable(node, admin, source, top):
+    admin.write(f"{top}/f", b"old")
+    admin.set_policy(top, quota={"bytes": 10})
+    write_tree(source, {"f": bytes(100)})
+    (source / "f").chmod(0o600)
+    importing(node, "--overwrite", source, top, status=1)
+    assert is_readable(node, f"{top}/f")
+
+
 def test_private_entries_in_another_users_directory_are_reported(node, admin, source, top):
     with client_of(node, "bob") as bob:
         bob.mkdir(f"{top}/bobs", private=True)

@@ -107,15 +107,6 @@ def test_cp(run: Run, files: Client, daemon: Daemon, tmp_path: Path, home: str, 
     assert run("cat", f"{home}/copy/t/public", user="bob").stdout == "public"
 
 
-def test_cp_on_an_old_server(run: Run, files: Client, home: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The copy ends up private even if the server ignores the ancestors of the source."""
-    files.write(f"{home}/diary/page", b"secret")
-    files.change(f"{home}/diary", mode=0o700)
-    monkeypatch.setattr(Client, "copy", lambda self, source, path, **_: self.write(path, self.read(source)))
-    run("cp", f"{home}/diary/page", f"{home}/copy")
-    assert files.stat(f"{home}/copy").is_private
-
-
 @pytest.mark.parametrize(
     "command",
     [
@@ -216,6 +207,8 @@ def test_private_directory_moved_during_a_transfer(run, files, folder, home, mon
     else:
         files.mkdir(f"{home}/{private}", private=True)
     run("put", "t", home)
+    if command == "cp":  # the server would copy a new directory by itself
+        files.mkdir(f"{home}/above/t")
     submit = TransferPool.submit
 
     def move_first(*arguments):

@@ -230,29 +230,6 @@ def test_share_gives_a_copy_the_readers_of_the_root_of_a_share(run, team, other_
     assert team.ben.read(f"{team.share}/new") == b"new"
 
 
-def test_a_failed_overwrite_reports_that_the_target_stays_private(run, team):
-    plan = f"{team.share}/docs/plan"
-    team.ann.write(f"{team.home}/big", bytes(100_000))
-    team.ann.change(plan, mode=0o664)
-    team.admin.set_user(team.ann.me().user, quota={"bytes": 150_000})
-    failed = run("cp", "-f", f"{team.home}/big", plan, user="ann", status=None)
-    assert failed.returncode
-    assert f"{plan} was made private for the copy, and still is" in failed.stderr
-    assert (team.ann.read(plan), team.ann.stat(plan).is_private) == (b"plan", True)
-    team.ann.change(plan, mode=0o664)
-    team.ann.write(f"{team.home}/small", b"secret")
-    assert f"{plan} is private" in run("cp", "-f", f"{team.home}/small", plan, user="ann").stderr
-
-
-def test_share_works_with_a_server_that_ignores_it(run, team, monkeypatch):
-    copy = Client.copy
-    monkeypatch.setattr(Client, "copy", lambda *arguments, share, **options: copy(*arguments, **options))
-    team.ann.write(f"{team.home}/box/draft", b"draft")
-    team.ann.write(f"{team.home}/box/own", b"own", private=True)
-    run("cp", "-r", "--share", f"{team.home}/box", team.share, user="ann")
-    assert remote_private(team.admin, team.share) == {"box/own"}
-
-
 def test_share_is_refused_without_a_source(alice, home):
     for method, name in (("PUT", "f"), ("POST", "f"), ("POST", "d/")):
         assert alice.request(method, f"/v1/files{home}/{name}?share=true").status == 400

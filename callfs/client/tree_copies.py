@@ -1,0 +1,108 @@
+"""Has the server copy a directory to a new path, for ``callfs cp`` and the fsspec file system."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from callfs.client.base import json_request
+from callfs.client.connections import Request
+from callfs.client.errors import (
+    ApiError,
+    BadRequest,
+    CallFSError,
+    Conflict,
+    PermissionDenied,
+    ServiceUnavailable,
+    parse_error_response,
+)
+from callfs.client.readers import ReaderMethods, directory_of
+from callfs.client.values import READERS_HEADER
+
+COPIES = "/v1/copies"
+_MAX_JOBS = 16
+_MIN_POLL_SECONDS = 0.01
+_MAX_POLL_SECONDS = 1.0
+
+
+@dataclass(frozen=True)
+class Result:
+    """
+    The result of a copy that has ended.
+
+    :ivar problems: the first of the ``skipped`` entries, each with its error.
+    :ivar private: the first of the ``private_count`` private copies that are not inside another one.
+    """
+
+    skipped: int
+    problems: Sequence[tuple[str, ApiError]]
+    private_count: int
+    private: Sequence[str]
+
+
+class TreeCopy:
+    """One copy. As with a copy file by file, the entries appear at once, and stay after a failure."""
+
+    def __init__(self, client: ReaderMethods, source: str, path: str) -> None:
+        self._client = client
+        self._source = source
+        self._path = path
+        self._id = ""
+
+    def start(self, readers: str, *, stop_on_error: bool, jobs: int) -> bool:
+        """
+        Start the copy. Return false if the server does not take it, so that the caller must copy file by file.
+
+        :raises callfs.client.FileNotFound: the parent of the new path does not exist.
+        """
+        if not self._client._accepts_intents(self._path):
+            return False
+        order = {
+            "directory": directory_of(self._path),
+            "entries": [{"source": self._source, "name": self._path.rstrip("/").rpartition("/")[2]}],
+            "in_place": True,
+            "stop_on_error": stop_on_error,
+            "jobs": min(jobs, _MAX_JOBS),
+        }
+        try:
+            self._id = self._client._json(json_request("POST", COPIES, order, {READERS_HEADER: readers}))["id"]
+        except (Conflict, PermissionDenied, BadRequest):  # for example too many copies, or an unreadable parent
+            return False
+        return True
+
+    def wait(self, progress: Callable[[int, int], object] | None = None) -> Result:
+        """
+        Wait until the copy has ended. If this method raises, it stops the copy.
+
+        :param progress: called with the numbers of files and of bytes that have just been copied.
+        """
+        began_seconds, files, size = time.monotonic(), 0, 0
+        try:
+            while True:
+                time.sleep(min(_MIN_POLL_SECONDS + (time.monotonic() - began_seconds) / 10, _MAX_POLL_SECONDS))
+                items = self._client._json(Request(method="GET", target=COPIES, repeatable=True))["items"]
+                copy = next((each for each in items if each["id"] == self._id), None)
+                if copy is None:
+                    raise CallFSError(f"the copy was canceled on the server; {self._path} may be incomplete")
+                if progress is not None:
+                    progress(copy["files"] - files, copy["bytes"] - size)
+                files, size = copy["files"], copy["bytes"]
+                if copy["state"] != "running":
+                    break
+        finally:
+            self.remove()
+        if copy["state"] == "interrupted":
+            raise ServiceUnavailable(f"the server stopped during the copy; {self._path} may be incomplete")
+        problems = [
+            (each["path"], parse_error_response(each["status"], "", {}, json.dumps(each).encode()))
+            for each in copy["problems"]
+        ]
+        return Result(copy["skipped"], problems, copy["private_count"], [each["path"] for each in copy["private"]])
+
+    def remove(self) -> None:
+        """Stop the copy if it is running, and remove it from the user's list. A failure is ignored."""
+        with suppress(CallFSError):
+            self._client._send_once(Request(method="DELETE", target=f"{COPIES}/{self._id}")).read()

@@ -1,0 +1,150 @@
+"""The clients state their intents and report the results. ``tests/acceptance/readers`` has the plain cases."""
+
+import pytest
+
+from callfs.client import CallFSError, Client, QuotaExceeded, policies, resumed_uploads
+from callfs.client.connections import ConnectionPool
+from tests.cli.files.conftest import create
+from tests.cli.files.test_privacy import remote_private, usual_umask
+from tests.cli.files.test_team import other_server, team
+from tests.client.conftest import sent
+
+__all__ = ["other_server", "sent", "team", "usual_umask"]
+
+
+@pytest.fixture
+def ignored_header(monkeypatch):
+    send = ConnectionPool.send
+
+    def send_without_intent(pool, request):
+        request.headers.pop("X-CallFS-Readers", None)
+        return send(pool, request)
+
+    monkeypatch.setattr(ConnectionPool, "send", send_without_intent)
+
+
+@pytest.fixture
+def old_server(ignored_header, monkeypatch):
+    """Make the daemon look like one that has no sharing policy."""
+    parse = policies._parse
+    monkeypatch.setattr(
+        policies, "_parse", lambda body: parse(body | {"effective": body["effective"] | {"sharing": {}}})
+    )
+
+
+def test_a_private_write_is_one_request(files, home, sent):
+    assert files.write(f"{home}/new/f", b"open", readers="keep").readers == "directory"
+    sent.clear()
+    assert [files.write(f"{home}/new/f", b"secret", private=True).readers for _ in "12"] == ["closed", "private"]
+    assert [each.method for each in sent] == ["PUT", "PUT"]
+
+
+def test_a_resumable_upload_has_an_intent(files, home, folder, monkeypatch):
+    monkeypatch.setattr(resumed_uploads, "MIN_RESUMABLE_BYTES", 1)
+    monkeypatch.setenv("XDG_CACHE_HOME", str(folder))
+    files.write(f"{home}/f", b"open")
+    assert files.upload(create(folder, "f") / "f", f"{home}/f", private=True).readers == "closed"
+    assert remote_private(files, home) == {"f"}
+
+
+@pytest.mark.parametrize("options", [{"readers": "source"}, {"readers": "keep", "private": True}])
+def test_invalid_intents(files, home, options):
+    with pytest.raises(ValueError, match="readers"):
+        files.write(f"{home}/f", b"", **options)
+
+
+def test_an_ignored_intent_is_no_success(files, home, ignored_header):
+    with pytest.raises(CallFSError, match="is not private"):
+        files.write(f"{home}/f", b"secret", private=True)
+
+
+def test_a_key_that_cannot_read_the_policy_does_not_rely_on_the_header(daemon, team, ignored_header):
+    plan = f"{team.share}/docs/plan"
+    with Client(daemon.origin, team.ann.create_key(path=plan).key) as limited:
+        assert limited.write(plan, b"secret", private=True).readers == "closed"
+    assert remote_private(team.admin, team.share) == {"docs/plan"}
+
+
+def test_an_old_server_gets_the_released_sequences(run, team, folder, old_server):
+    team.ann.write(f"{team.home}/box/f", b"secret")
+    team.ann.copy(f"{team.share}/docs/plan", f"{team.share}/hidden", readers="private")
+    run("cp", "-r", f"{team.home}/box", team.share, user="ann")
+    run("cp", "-f", f"{team.home}/box/f", f"{team.share}/docs/plan", user="ann")
+    create(folder, "key").joinpath("key").chmod(0o600)
+    assert "is private" in run("put", "key", team.share, user="ann").stderr
+    assert remote_private(team.admin, team.share) == {"hidden", "box", "docs/plan", "key"}
+
+
+def test_an_old_server_reports_what_a_refused_write_has_closed(team, old_server):
+    team.admin.set_policy(team.share, quota={"bytes": 10})
+    with pytest.raises(QuotaExceeded, match="was made private for the write"):
+        team.ann.write(f"{team.share}/docs/plan", bytes(100), private=True)
+
+
+def test_a_copy_is_private_even_if_the_server_ignores_ancestors(run, files, home, old_server, monkeypatch):
+    monkeypatch.setattr(
+        "callfs.client.copies.path_target",
+        lambda path, query: f"/v1/files{path}?share=true&copy_from={query['copy_from']}",
+    )
+    files.write(f"{home}/diary/page", b"secret")
+    files.change(f"{home}/diary", mode=0o700)
+    run("cp", f"{home}/diary/page", f"{home}/copy")
+    assert files.stat(f"{home}/copy").is_private
+
+
+def test_share_works_with_a_server_that_ignores_it(run, team, old_server, monkeypatch):
+    monkeypatch.setattr(
+        "callfs.client.copies.path_target", lambda path, query: f"/v1/files{path}?copy_from={query['copy_from']}"
+    )
+    team.ann.write(f"{team.home}/box/draft", b"draft")
+    team.ann.write(f"{team.home}/box/own", b"own", private=True)
+    run("cp", "-r", "--share", f"{team.home}/box", team.share, user="ann")
+    assert remote_private(team.admin, team.share) == {"box/own"}
+
+
+@pytest.mark.parametrize("policy", ["modes", "explicit"])
+def test_put_private(run, team, folder, policy):
+    team.admin.set_sharing(team.share, policy)
+    team.ben.write(f"{team.share}/bens", b"old")
+    create(folder, "file", "bens", "box/f", "docs/plan", "docs/new")
+    run("put", "--private", "file", "box", "docs", team.share, user="ann")
+    run("put", "--private", "-", f"{team.share}/piped", user="ann")
+    run("put", "--private", "bens", team.share, user="ann", status=4)
+    run("put", "--private", "--default-modes", "file", team.share, user="ann", status=2)
+    assert remote_private(team.admin, team.share) == {"file", "box", "docs/plan", "docs/new", "piped"}
+    assert team.ben.read(f"{team.share}/bens") == b"old"
+
+
+def test_a_private_upload_is_reported_without_any_grant(run, folder, home):
+    create(folder, "key").joinpath("key").chmod(0o600)
+    assert "is private, so other users cannot read it" in run("put", "key", home).stderr
+
+
+def test_sync_follows_the_policy_of_each_directory(run, team, files, folder, home):
+    files.mkdir(f"{home}/scripts")
+    files.write(f"{home}/same", b"same")
+    team.admin.set_sharing(home, "explicit")
+    team.admin.set_sharing(f"{home}/scripts", "modes")
+    create(folder / "t", "same", "key", "diary/page", "scripts/f")
+    for name in ("", "same", "key", "diary"):
+        (folder / "t" / name).chmod(0o700)
+    assert "chmod   same" not in run("sync", "-n", "t", f":{home}").stdout
+    first, more = (line for line in run("sync", "t", f":{home}").stderr.splitlines() if "the readers" in line)
+    assert f"'callfs chmod o-r {home}/diary' makes it private" in first
+    assert "1 more copy" in more
+    assert remote_private(files, home) == {"scripts"}
+    assert not files.stat(home).is_private
+    assert run("sync", "t", f":{home}").stderr == ""
+
+
+@pytest.mark.parametrize(
+    ("server", "private"), [("", {"own", "scripts/f"}), ("other:", {"own", "scripts/f", "f", "new"})]
+)
+def test_a_merge_out_of_a_home_follows_the_policy_of_each_directory(run, team, other_server, server, private):
+    team.ann.mkdir(f"{team.share}/docs/scripts")
+    team.admin.set_sharing(team.share, "explicit")
+    team.admin.set_sharing(f"{team.share}/docs/scripts", "modes")
+    for name in ("f", "own", "new/f", "scripts/f"):
+        team.ann.write(f"{team.home}/docs/{name}", b"x", private=name == "own")
+    run("cp", "-r", f"{team.home}/docs", server + team.share, user="ann")
+    assert remote_private(team.admin, f"{team.share}/docs") == private

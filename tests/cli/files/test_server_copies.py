@@ -1,0 +1,81 @@
+"""``callfs cp`` and fsspec have the server copy a directory to a new path."""
+
+from contextlib import closing
+
+import pytest
+
+from callfs.client.fsspec_adapter import CallFSFileSystem
+from callfs.client.tree_copies import TreeCopy
+from tests.cli.files.test_team import team
+from tests.client.conftest import sent
+from tests.tiers import sized
+
+__all__ = ["sent", "team"]
+
+
+@pytest.fixture(params=["cli", "fsspec"])
+def copy(request, run, daemon, team, monkeypatch):
+    """A function that copies a tree as Ann."""
+    if request.param == "cli":
+        yield lambda source, target: run("cp", "-r", source, target, user="ann")
+        return
+    monkeypatch.setenv("CALLFS_CLIENT_URL", daemon.origin)
+    monkeypatch.setenv("CALLFS_CLIENT_KEY", daemon.keys["ann"])
+    fs = CallFSFileSystem(skip_instance_cache=True)
+    with fs._locate("default")[0]:
+        yield lambda source, target: fs.copy(f"default{source}", f"default{target}", recursive=True)
+
+
+def names(client, top):
+    return [each.path.removeprefix(top) for each in client.list(top, recursive=True)]
+
+
+def test_the_requests_do_not_depend_on_the_size_of_the_tree(copy, team, daemon, sent):
+    source = f"{team.home}/a/b/c/box"
+    for number in range(sized(30, 1000)):
+        team.ann.write(f"{source}/{number % 25}/{number}", b"x")
+    for target, result in (("docs", "docs/box"), ("missing/copy", "missing/copy")):
+        sent.clear()
+        copy(source, f"{team.share}/{target}")
+        assert len([each for each in sent if (each.method, each.target) != ("GET", "/v1/copies")]) <= 20
+        assert names(team.ann, f"{team.share}/{result}") == names(team.ann, source)
+    with closing(daemon.client("ann")) as ann:
+        assert ann.request("GET", "/v1/copies").json()["items"] == []
+
+
+def test_a_directory_that_leads_to_a_grant_is_copied_as_far_as_it_is_visible(copy, team, daemon):
+    for name in ("secret", "open/f"):
+        team.admin.write(f"{team.share}/docs/closed/{name}", b"x")
+    team.admin.change(f"{team.share}/docs/closed", mode=0o700)
+    team.admin.set_grants(f"{team.share}/docs/closed/open", {team.group: "read"})
+    update = b'<propertyupdate xmlns="DAV:"><set><prop><note xmlns="x:">secret</note></prop></set></propertyupdate>'
+    with closing(daemon.client("carol")) as carol:
+        for name in ("docs", "docs/closed"):
+            carol.request("PROPPATCH", f"/dav{team.share}/{name}", update)
+        copy(f"{team.share}/docs", f"{team.share}/copy")
+        for name, is_copied in (("copy", True), ("copy/closed", False)):
+            properties = carol.request("PROPFIND", f"/dav{team.share}/{name}", None, {"Depth": "0"}).body
+            assert (b"secret" in properties) is is_copied
+    assert names(team.admin, f"{team.share}/copy") == ["/closed", "/closed/open", "/closed/open/f", "/plan"]
+    assert team.admin.stat(f"{team.share}/copy/closed").is_private
+
+
+def test_cp_names_each_skipped_entry(run, team):
+    team.ben.write(f"{team.share}/docs/a", b"secret", private=True)
+    team.ben.mkdir(f"{team.share}/docs/b", private=True)
+    errors = run("cp", "-r", f"{team.share}/docs", f"{team.share}/copy", user="ann", status=4).stderr
+    assert sorted(line.split(": ")[1] for line in errors.splitlines()) == [f"{team.share}/docs/{n}" for n in "ab"]
+    assert names(team.ann, f"{team.share}/copy") == ["/plan"]
+
+
+def test_a_key_that_can_only_append_copies_a_tree(run, team, daemon, monkeypatch):
+    monkeypatch.setitem(daemon.keys, "ann", team.ann.create_key(level="append", path=team.share).key)
+    run("cp", "-r", f"{team.share}/docs", f"{team.share}/copy", user="ann")
+    assert team.ben.read(f"{team.share}/copy/plan") == b"plan"
+
+
+def test_a_copy_that_is_canceled_elsewhere_is_no_success(run, files, home, monkeypatch):
+    files.write(f"{home}/box/f", b"x")
+    wait = TreeCopy.wait
+    monkeypatch.setattr(TreeCopy, "wait", lambda copy, progress: copy.remove() or wait(copy, progress))
+    assert "may be incomplete" in run("cp", "-r", f"{home}/box", f"{home}/copy", status=1).stderr
