@@ -178,7 +178,7 @@ async def _decided_move(store: IMetadataStore, command: Move) -> Move:
         changes = _with_marker(command, inode)
     if readers.mode != source.mode:  # repeating the mode would undo a concurrent change
         changes = replace(changes, mode=readers.mode)
-    if readers.owner != source.owner:
+    if readers.owner != source.owner and owns(command.principal, source.owner):
         changes = replace(changes, owner=readers.owner)
     return replace(command, attributes=changes)
 

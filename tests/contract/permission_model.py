@@ -186,6 +186,10 @@ class Model:
         gained = [each for each in lineage(target)[:-1] if each in self.entries and not within(path, each)]
         if any(self.entries[each].grants for each in gained) and not self.may_delete_tree(who, path):
             return False
+        entry, old = self.entries[path], self.entries.get(target)
+        could_overwrite = old and not (old.is_directory or entry.is_directory) and self.level(who, target) >= WRITE
+        if could_overwrite and entry.is_open and not old.is_open:
+            entry.is_open, entry.owner = False, old.owner
         for each in self.tree(target):
             del self.entries[each]
         moved = {target + each[len(path) :]: self.entries.pop(each) for each in self.tree(path)}

@@ -98,8 +98,10 @@ def _inherited(principal: Principal, source: Readers, predecessor: Predecessor, 
         mode = predecessor.mode
     if is_private(source.mode) or is_private(predecessor.mode):
         mode = closed(mode)
-    if principal.is_admin or principal.is_limited_admin:
-        passes_owner = is_same_document or is_private(predecessor.mode)
+    if is_private(predecessor.mode):
+        passes_owner = owns(principal, predecessor.owner)  # the owner is its only reader
+    elif principal.is_admin or principal.is_limited_admin:
+        passes_owner = is_same_document
     else:
         # A writer must not become the owner of another user's file by moving it over their own.
         passes_owner = explicit and is_same_document and predecessor.owner != principal.user

@@ -103,7 +103,9 @@ def move(command: Move, facts: Facts) -> Decision:
     succession = None
     if command.readers is not None:
         succession = succession_of_move(command, inode, lookup, facts)
-        _check_mode(succession.readers.mode, access, facts)
+        # Without explicit sharing, a plain move can take another user's file to any private place.
+        if command.save_began is not None or command.readers is not Intent.KEEP or is_explicit(lookup.ancestors):
+            _check_mode(succession.readers.mode, access, facts)
     check_inside(lookup.ancestors, command.destination, Preconditions(inside=command.destination_inside))
     check_stays_inside(access.chain, command.destination, command.at)
     for chain in (access.chain, lookup.chain):
