@@ -30,7 +30,7 @@ class TreeReader:
     with :class:`callfs.errors.InvalidPath` if entries are too deep to address. The caller closes the readers.
 
     :param includes: a condition that each descendant must meet too. The others count as unreadable.
-    :param opens_files: false to get the inodes of files, including those that cannot be read.
+    :param opens_files: false to get only inodes, including those that cannot be read or are too deep.
     :ivar unreadable: the number of files and directories whose content the principal may not read.
     """
 
@@ -71,7 +71,7 @@ class TreeReader:
         return (await open_listing(self._context, self._principal, self._path, recursive=True)).pages()
 
     async def _entry(self, inode: Inode) -> Inode | OpenFile | None:
-        if not (inode.is_directory or self._opens_files):
+        if not self._opens_files:
             return inode
         read = self._directory if inode.is_directory else self._open
         if self._includes is None:
@@ -91,8 +91,8 @@ class TreeReader:
         metadata = self._context.metadata
         if metadata.enforces_mode and not may_read_entry(self._principal, inode):
             self.unreadable += 1
-        elif is_too_long(inode.path) and await metadata.walk_below(inode.id, limit=1):
-            raise InvalidPath("the directory contains paths that are too long; move them closer to the root")
+        else:
+            await check_listable(self._context, inode)
         return inode
 
     async def _open(self, inode: Inode) -> OpenFile | None:
@@ -130,6 +130,12 @@ class TreeReader:
             changed.difference_update(self._visited)
         if changed:
             raise _moved()
+
+
+async def check_listable(context: FileContext, directory: Inode) -> None:
+    """Raise :class:`callfs.errors.InvalidPath` if a directory has entries that are too deep for a listing."""
+    if is_too_long(directory.path) and await context.metadata.walk_below(directory.id, limit=1):
+        raise InvalidPath("the directory contains paths that are too long; move them closer to the root")
 
 
 def _identity(inode: Inode) -> int:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from callfs.client import Client
+from callfs.client import Client, policies
 from callfs.client.connections import ConnectionPool
 from tests.acceptance.conftest import alice, daemon, daemon_share, home, secure_share, worker_share
 from tests.support.daemon import Daemon
@@ -52,6 +52,26 @@ def sent(monkeypatch):
         ConnectionPool, "send", lambda pool, request: requests.append(request) or send(pool, request)
     )
     return requests
+
+
+@pytest.fixture
+def ignored_header(monkeypatch):
+    send = ConnectionPool.send
+
+    def send_without_intent(pool, request):
+        request.headers.pop("X-CallFS-Readers", None)
+        return send(pool, request)
+
+    monkeypatch.setattr(ConnectionPool, "send", send_without_intent)
+
+
+@pytest.fixture
+def old_server(ignored_header, monkeypatch):
+    """Make the daemon look like one that has no sharing policy."""
+    parse = policies._parse
+    monkeypatch.setattr(
+        policies, "_parse", lambda body: parse(body | {"effective": body["effective"] | {"sharing": {}}})
+    )
 
 
 @pytest.fixture

@@ -37,6 +37,13 @@ def source(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, tmp_
     return tmp_path / "source"
 
 
+@pytest.fixture(params=["new", "old"])
+def any_server(request: pytest.FixtureRequest) -> None:
+    """A server that honors intents, or one that ignores them."""
+    if request.param == "old":
+        request.getfixturevalue("old_server")
+
+
 def interrupt(_: int) -> None:
     raise KeyboardInterrupt
 
@@ -62,6 +69,7 @@ def test_mtime_of_a_small_upload(
 
 
 @pytest.mark.parametrize("exists", [False, True])
+@pytest.mark.usefixtures("any_server")
 def test_private_upload_is_never_readable(
     files: Client, daemon: Daemon, home: str, source: Path, monkeypatch: pytest.MonkeyPatch, exists: bool
 ) -> None:
@@ -80,12 +88,13 @@ def test_private_upload_is_never_readable(
     with Client(daemon.origin, daemon.keys["bob"]) as bob:
         monkeypatch.setattr(ConnectionPool, "send", send_and_look)
         stored = files.upload(source, f"{home}/f", private=True)
-    assert readable <= {b""}
+    assert readable <= {b"", b"old"}
     assert (stored.path, stored.created, files.read(stored.path)) == (f"{home}/f", not exists, CONTENT)
     assert [(each.name, each.mode, each.mtime.timestamp()) for each in files.list(home)] == [("f", 0o600, 1000)]
 
 
 @pytest.mark.parametrize("exists", [False, True])
+@pytest.mark.usefixtures("old_server")
 def test_private_file_deleted_during_the_upload(files: Client, home: str, source: Path, exists: bool) -> None:
     """If the private file disappears before it is filled, the content is not stored in a new, public one."""
     if exists:
@@ -100,6 +109,15 @@ def test_private_file_deleted_during_the_upload(files: Client, home: str, source
     assert list(files.list(home)) == []
 
 
+def test_an_intent_outlasts_the_replaced_file(files: Client, home: str, source: Path) -> None:
+    """If the file disappears during the upload, the new one is private too."""
+    path = files.write(f"{home}/f", b"old").path
+    old = [path]
+    files.upload(source, path, private=True, progress=lambda _: old and files.remove(old.pop()))
+    assert (files.stat(path).mode, files.read(path)) == (0o600, CONTENT)
+
+
+@pytest.mark.usefixtures("any_server")
 def test_interrupted_private_upload(files: Client, home: str, source: Path) -> None:
     """An interrupted upload leaves no file and can be repeated. A refused one does not change the mode."""
     with pytest.raises(KeyboardInterrupt):
@@ -112,6 +130,7 @@ def test_interrupted_private_upload(files: Client, home: str, source: Path) -> N
     assert not files.stat(f"{home}/f").is_private
 
 
+@pytest.mark.usefixtures("any_server")
 def test_private_upload_resumes(files: Client, home: str, source: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The next attempt continues the upload that an interrupted one created."""
     monkeypatch.setattr(resumed_uploads, "MIN_RESUMABLE_BYTES", 1)
@@ -138,12 +157,12 @@ def test_file_changes_while_it_is_read(
     uploader = Uploader(LocalTree(str(source)), RemoteTree(files, f"{home}/f"), notes.append)
     arguments = (uploader.source.stat(""), "", lambda _: None)
     if mode == "ab":
-        uploader.copy(*arguments, private=False, is_new=True)
+        uploader.copy(*arguments, intent="keep", is_new=True)
         assert files.read(f"{home}/f") == CONTENT
         assert notes == [f"{source} changed during the upload; the server has its earlier content"]
     else:
         with pytest.raises(ContentChanged, match="changed while it was being read"):
-            uploader.copy(*arguments, private=False, is_new=True)
+            uploader.copy(*arguments, intent="keep", is_new=True)
         assert list(files.list(home)) == []
 
 

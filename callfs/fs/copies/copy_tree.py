@@ -68,8 +68,8 @@ class Original(Protocol):
     def descendants(self, principal: Principal) -> AsyncIterator[Original]:
         """Yield everything in a directory, parents first."""
 
-    async def may_read(self, principal: Principal) -> bool:
-        """Return whether the principal may copy the entry."""
+    async def check(self, principal: Principal) -> None:
+        """Raise an error unless the principal can read the entry."""
 
     async def intent(self, path: str, is_covered: bool) -> Intent:
         """Return the intent for the command that creates a copy at a path."""
@@ -112,12 +112,6 @@ class _Directory(NamedTuple):
     path: str
     id: str
     covers: bool
-
-
-async def check_readable(principal: Principal, original: Original) -> None:
-    """Raise :class:`callfs.errors.PermissionDenied` unless the principal may copy an entry."""
-    if not await original.may_read(principal):
-        raise PermissionDenied(f"{principal.user} is not allowed to read {original.path}")
 
 
 class TreeCopier:
@@ -256,9 +250,9 @@ class TreeCopier:
         principal = await self._context.users.current(self._principal)
         path = paths.join(parent.path, paths.name(original.path))
         try:
-            await check_readable(principal, original)
             if paths.is_too_long(path) or paths.is_too_long(self._final_path(original)):
                 raise InvalidPath(f"the path of the copy would be longer than {paths.MAX_PATH_BYTES} bytes")
+            await original.check(principal)
             # If a private parent were moved meanwhile, the write would otherwise recreate it as a public one.
             await self._create(principal, original, path, replace(self._tokens, inside=parent.id), parent.covers)
         except _ERRORS_OF_ONE_ENTRY as error:

@@ -9,13 +9,13 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import FileNotFound, PreconditionFailed
+from callfs.errors import FileNotFound, PermissionDenied, PreconditionFailed
 from callfs.fs import namespace
 from callfs.fs.access import is_waypoint
 from callfs.fs.context import FileContext
 from callfs.fs.copies.copy_file import CopyReaders, copy_with_intent
-from callfs.fs.copies.copy_tree import CopyOptions, TreeCopier, check_readable
-from callfs.fs.tree_reader import TreeReader
+from callfs.fs.copies.copy_tree import CopyOptions, TreeCopier
+from callfs.fs.tree_reader import TreeReader, check_listable
 from callfs.fs.types import MoveRequest, Replacement
 from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import AttributeChanges, Written
@@ -52,11 +52,13 @@ class LiveEntry(msgspec.Struct, frozen=True):
             else:
                 yield replace(self, inode=inode)
 
-    async def may_read(self, principal: Principal) -> bool:
-        if self._is_readable(principal, self.inode):
-            return True
-        may_enter = self.enters_waypoints and self.inode.is_directory
-        return may_enter and await is_waypoint(self.context.metadata, principal, self.path)
+    async def check(self, principal: Principal) -> None:
+        if not self._is_readable(principal, self.inode):
+            may_enter = self.enters_waypoints and self.inode.is_directory
+            if not (may_enter and await is_waypoint(self.context.metadata, principal, self.path)):
+                raise PermissionDenied(f"{principal.user} is not allowed to read {self.path}")
+        if self.inode.is_directory:
+            await check_listable(self.context, self.inode)
 
     async def intent(self, path: str, is_covered: bool) -> Intent:
         return await self._readers(is_covered).intent(self.context, self.inode, path)
@@ -84,7 +86,7 @@ async def copy(
     :param in_place: whether a new directory is filled at its destination, instead of being staged.
     """
     check_preconditions(source.inode, request.of_source)
-    await check_readable(principal, source)
+    await source.check(principal)
     tokens = Preconditions(lock_tokens=request.of_source.lock_tokens)
     conditions = replace(tokens, inside=request.of_destination.inside)
     copier = TreeCopier(source.context, principal, source, request.destination, conditions, options)

@@ -15,7 +15,7 @@ from callfs.fs.access import access_for_write
 from callfs.fs.context import FileContext
 from callfs.fs.copies import live
 from callfs.fs.copies.copy_file import CopyReaders
-from callfs.fs.copies.copy_tree import CopyOptions, check_readable
+from callfs.fs.copies.copy_tree import CopyOptions
 from callfs.fs.copies.progress import Progress
 from callfs.fs.read import stat
 from callfs.fs.types import Replacement
@@ -103,7 +103,7 @@ class Selection:
         settings = self.settings
         readers = CopyReaders.of(source.path, settings.readers, settings.share)
         original = live.LiveEntry(context, source, readers, enters_waypoints=settings.in_place)
-        await check_readable(principal, original)
+        await original.check(principal)
         if paths.is_within(path, source.path):
             raise BadRequest(f"{source.path} cannot be copied into itself")
         access = await access_for_write(context.metadata, principal, path, inside)

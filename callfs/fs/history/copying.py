@@ -49,8 +49,8 @@ class RetainedEntry(msgspec.Struct, frozen=True):
             if entry.path != self.path:
                 yield replace(self, item=entry)
 
-    async def may_read(self, principal: Principal) -> bool:
-        return _may_restore(self.item)
+    async def check(self, principal: Principal) -> None:
+        restorable(self.item, self.path)
 
     async def intent(self, path: str, is_covered: bool) -> Intent:
         return Intent.PRIVATE if is_private(self._mode(self.inode)) else Intent.KEEP
@@ -111,10 +111,6 @@ async def entries_of(context: FileContext, reader: ItemReader, item: FoundItem) 
 
 def restorable(entry: FoundItem | None, top: str) -> FoundItem:
     """Return an entry of the item at ``top``, or raise :class:`callfs.errors.PermissionDenied`."""
-    if entry is None or not _may_restore(entry):
+    if entry is None or entry.access is None or entry.access.level < Level.WRITE:
         raise PermissionDenied(f"this version of {top} is or contains a private entry; nothing was restored")
     return entry
-
-
-def _may_restore(entry: FoundItem) -> bool:
-    return entry.access is not None and entry.access.level >= Level.WRITE

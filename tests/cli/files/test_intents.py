@@ -2,34 +2,13 @@
 
 import pytest
 
-from callfs.client import CallFSError, Client, QuotaExceeded, policies, resumed_uploads
-from callfs.client.connections import ConnectionPool
+from callfs.client import CallFSError, Client, QuotaExceeded, resumed_uploads
 from tests.cli.files.conftest import create
 from tests.cli.files.test_privacy import remote_private, usual_umask
 from tests.cli.files.test_team import other_server, team
-from tests.client.conftest import sent
+from tests.client.conftest import ignored_header, old_server, sent
 
-__all__ = ["other_server", "sent", "team", "usual_umask"]
-
-
-@pytest.fixture
-def ignored_header(monkeypatch):
-    send = ConnectionPool.send
-
-    def send_without_intent(pool, request):
-        request.headers.pop("X-CallFS-Readers", None)
-        return send(pool, request)
-
-    monkeypatch.setattr(ConnectionPool, "send", send_without_intent)
-
-
-@pytest.fixture
-def old_server(ignored_header, monkeypatch):
-    """Make the daemon look like one that has no sharing policy."""
-    parse = policies._parse
-    monkeypatch.setattr(
-        policies, "_parse", lambda body: parse(body | {"effective": body["effective"] | {"sharing": {}}})
-    )
+__all__ = ["ignored_header", "old_server", "other_server", "sent", "team", "usual_umask"]
 
 
 def test_a_private_write_is_one_request(files, home, sent):

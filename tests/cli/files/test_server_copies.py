@@ -4,6 +4,7 @@ from contextlib import closing
 
 import pytest
 
+from callfs.cli import interrupt
 from callfs.client.fsspec_adapter import CallFSFileSystem
 from callfs.client.tree_copies import TreeCopy
 from tests.cli.files.test_team import team
@@ -74,8 +75,8 @@ def test_a_key_that_can_only_append_copies_a_tree(run, team, daemon, monkeypatch
     assert team.ben.read(f"{team.share}/copy/plan") == b"plan"
 
 
-def test_a_copy_that_is_canceled_elsewhere_is_no_success(run, files, home, monkeypatch):
+def test_a_signal_cancels_the_copy_which_is_then_no_success(run, files, home, monkeypatch):
     files.write(f"{home}/box/f", b"x")
     wait = TreeCopy.wait
-    monkeypatch.setattr(TreeCopy, "wait", lambda copy, progress: copy.remove() or wait(copy, progress))
+    monkeypatch.setattr(TreeCopy, "wait", lambda copy, progress: interrupt._cleanups[-1]() or wait(copy, progress))
     assert "may be incomplete" in run("cp", "-r", f"{home}/box", f"{home}/copy", status=1).stderr

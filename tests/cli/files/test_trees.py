@@ -60,7 +60,7 @@ def test_directory_replaced_by_a_symlink(tmp_path: Path, files: Client, home: st
     files.write(f"{home}/f", b"f")
     with pytest.raises(NotADirectoryError):
         Downloader(RemoteTree(files, home), tree).copy(
-            Item("f", Kind.FILE), "a/f", print, private=False, is_new=True
+            Item("f", Kind.FILE), "a/f", print, intent="keep", is_new=True
         )
     assert os.listdir(tmp_path / "outside") == ["secret"]
 
