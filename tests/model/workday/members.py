@@ -93,7 +93,7 @@ def take_back_an_upload(office):
     assert "withdrawn" not in answer.json(), f"sentence 5: {colleague} has hidden the upload of {user}"
     answer = office.http(user, "DELETE", f"/v1/history{file.path}")
     assert answer.json().get("withdrawn"), f"sentence 5: {user} cannot take back an upload"
-    file.is_private = True
+    office.oracle.withdraw(file)
     checks.check_history(office, [user, colleague])
 
 

@@ -190,6 +190,13 @@ class Oracle:
         if not is_kept:
             self.note("obstacle")
 
+    def withdraw(self, file):
+        """Make a deleted file private. Its versions stay so, even if it is restored and shared again."""
+        file.is_private = True
+        for content in self.contents.values():
+            if content.file is file:
+                content.pasts[-1].readers = content.pasts[-1].private_to = frozenset({file.owner})
+
     def move(self, entry, parent, name):
         self.note("rename" if parent.area is entry.area else "obstacle")
         entry.parent, entry.name = parent, name
