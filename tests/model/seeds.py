@@ -6,8 +6,10 @@ import os
 
 
 def chosen_seeds(default):
-    """Return the seeds in ``CALLFS_MODEL_SEEDS``, which is ``SEED`` or ``FIRST:COUNT``, or else the default."""
+    """Return the seeds in ``CALLFS_MODEL_SEEDS``, which is ``SEED,...`` or ``FIRST:COUNT``, or else the default."""
     if not (chosen := os.environ.get("CALLFS_MODEL_SEEDS")):
         return default
-    first, _, count = chosen.partition(":")
-    return range(int(first), int(first) + int(count or 1))
+    if ":" not in chosen:
+        return [int(seed) for seed in chosen.split(",")]
+    first, count = map(int, chosen.split(":"))
+    return range(first, first + count)

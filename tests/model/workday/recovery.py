@@ -11,6 +11,19 @@ from tests.model.workday.oracle import Content, Entry, is_within
 
 LARGE = 20_000
 
+_LOST_ACL = re.compile(r"the ACL public-read of \S+ no longer works")
+
+
+def _has_recovered(office, result):
+    """Return whether a recovery has succeeded, except for ACLs. They end with their content, and it must say so."""
+    problems = [line for line in result.stderr.splitlines() if ": reopened " not in line]
+    lacks_only_acls = problems and all(_LOST_ACL.search(line) for line in problems)
+    return result.exit_code == 0 or (office.published.has_begun and lacks_only_acls)
+
+
+def _restore(office, user, *command):
+    assert _has_recovered(office, office.cli(user, *command, check=False)), f"rule 4: {user} cannot restore"
+
 
 def _pick_old(office, condition):
     """Return a content in the history, a user who must find it, and its version."""
@@ -35,7 +48,7 @@ def _pick_old(office, condition):
 def restore_a_version(office):
     content, user, version = _pick_old(office, lambda content, _: content.file.is_live)
     file = content.file
-    office.cli(user, "versions", file.path, "--restore", version)
+    _restore(office, user, "versions", file.path, "--restore", version)
     office.oracle.replace(file, content)
     # A version that was private may return as it was.
     return {file: None} if content.pasts[-1].private_to else None
@@ -47,7 +60,7 @@ def restore_from_the_trash(office):
         office, lambda content, _: content.file.content is content and content.file.path not in oracle.tree
     )
     file = content.file
-    office.cli(user, "trash", "restore", file.path, "--version", version)
+    _restore(office, user, "trash", "restore", file.path, "--version", version)
     file.is_deleted = False
     return {file: oracle.readers(file)}
 
@@ -66,9 +79,7 @@ def delete_and_restore_a_directory(office):
     if directory.is_private:  # its files cannot return before it does, because they would become readable
         deleted.reverse()
     for entry in deleted:
-        path = entry.path
-        result = office.cli(user, "trash", "restore", path, check=False)
-        assert result.exit_code == 0, f"rule 4: {user} cannot restore {path}"
+        _restore(office, user, "trash", "restore", entry.path)
         entry.is_deleted = False
     office.listed.clear()
     for entry in entries:
@@ -158,7 +169,7 @@ def roll_back_to(office, user, directory, moment, renames):
         checks.check_tree(office, everywhere=True)
     result = office.cli(user, *command, check=False)
     sizes = checks.sizes(checks.listing(office, area))
-    if result.exit_code == 0:
+    if _has_recovered(office, result):
         for path, (entry, content, readers) in then.items():
             # A user is not told about entries that are hidden from them.
             if user == ADMIN or (user in readers and entry.private_to <= {user}):
