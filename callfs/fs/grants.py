@@ -188,7 +188,8 @@ class Grants:
         """Return a test for a subject and its groups, if the principal may share a path only with members."""
         access = await access_to(self._context.metadata, principal, path)
         if access.inode.path == path and shares_as_owner(access):
-            return partial(is_member, ancestors=access.chain[:-1])
+            own, ancestors = subjects_of(principal), access.chain[:-1]
+            return lambda subject, groups: subject not in own and is_member(subject, groups, ancestors)
         return None
 
     async def _check_exists(self, subject: str) -> None:

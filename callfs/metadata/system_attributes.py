@@ -37,6 +37,8 @@ KEPT_SINCE = ":kept-since"
 """The timestamp at which a directory's history was last turned on."""
 LINEAGE = ":lineage"
 """The former paths and the predecessors of an inode; see :mod:`callfs.metadata.history.lineage`."""
+WITHDRAWN = ":withdrawn"
+"""Marks an upload that its author has taken back. While it is private, no link to a directory shows it."""
 INHERITED_STORAGE = ":inherited"
 """The storage policy that a retained item had from its former ancestors, apart from the root."""
 
@@ -71,11 +73,11 @@ It predates format 3, so it has no colon.
 _OF_INODE = frozenset(
     {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE}
     | {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY, ENCRYPTION}
-    | {HISTORY_POLICY, KEPT_SINCE, RETAINED, RESTORED, LINEAGE, INHERITED_STORAGE, SHARING_ATTRIBUTE}
+    | {HISTORY_POLICY, KEPT_SINCE, RETAINED, RESTORED, LINEAGE, INHERITED_STORAGE, SHARING_ATTRIBUTE, WITHDRAWN}
 )
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""
 OF_FORMAT_4 = frozenset({LINEAGE, KEPT_SINCE, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE, ENCRYPTION})
-OF_FORMAT_5 = frozenset({SHARING_ATTRIBUTE})
+OF_FORMAT_5 = frozenset({SHARING_ATTRIBUTE, WITHDRAWN})
 
 
 def has_any(headers: Mapping[str, str] | None) -> bool:

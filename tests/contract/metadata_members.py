@@ -58,11 +58,12 @@ class MemberContract(SaveSteps):
             self.granting("/team/p", "group:others", Level.READ, ANN),
             self.granting("/team/p", "anyone", Level.NONE, ANN),
             self.granting("/team/p", "user:ann", Level.WRITE, ANN),
+            self.granting("/team/p", "group:team", Level.READ, ANN),
             self.granting("/team/p", "user:boss", Level.NONE, ANN),
-            self.granting("/team/p", "group:team", Level.READ, BEN),
-            self.granting("/team/p", "group:team", Level.READ, replace(ANN, level=Level.WRITE)),
+            self.granting("/team/p", "user:ann", Level.READ, BEN),
+            self.granting("/team/p", "user:ben", Level.READ, replace(ANN, level=Level.WRITE)),
             self.granting("/team/p", "group:team", Level.READ, replace(ANN, groups=())),
-            self.granting("/team/p", "group:team", Level.READ, ANN, others_may_create=True),
+            self.granting("/team/p", "user:ben", Level.READ, ANN, others_may_create=True),
             self.granting("/team/open", "user:ben", Level.READ, ANN),
         ):
             await self.refused(command, PermissionDenied)

@@ -5,6 +5,7 @@ import itertools
 from callfs.errors import FileNotFound, LinkNotFound, PermissionDenied
 from callfs.fs.buckets.pages import KeyRange
 from callfs.fs.history import access_report
+from callfs.fs.links.browsing import locate
 from callfs.metadata.buckets.versioning import version_id_of
 from callfs.metadata.commands import SetDirectory
 from callfs.model import Level, LinkKind, LinkTerms
@@ -13,7 +14,7 @@ from callfs.sharing import Sharing
 from tests.fs.test_history import CARL
 from tests.fs.test_history_identity import DORA
 from tests.fs.test_restoring import RestoringCase
-from tests.support.engine import ADMIN, ALICE, BOB
+from tests.support.engine import ADMIN, ALICE, BOB, as_write
 
 
 def named(ways):
@@ -59,6 +60,15 @@ class TestWithdrawing(TeamCase):
             await self.roll_back("/team", before, BOB)
             await self.refused(refusal, self.content(path, BOB))
             assert await self.target_of(token) is None
+
+    async def test_a_link_to_the_directory_omits_it_after_a_restore(self):
+        await self.put("/team/f")
+        await self.put("/team/private", mode=0o600)
+        found = await self.filesystem.links.find(await self.link("/team"))
+        await self.history.purge(ALICE, "/team/f", version=(await self.remove("/team/f", ALICE)).version)
+        await self.history.restore(BOB, "/team/f")
+        assert await locate(self.filesystem.context, found, "/private")
+        await self.refused(FileNotFound, locate(self.filesystem.context, found, "/f"))
 
     async def test_the_work_and_the_grants_of_others_prevent_it(self):
         for path, principal in itertools.product(("/team/f", "/team/d/f"), (ALICE, BOB, ALICE)):
@@ -130,6 +140,13 @@ class TestWaysIn(TeamCase):
         restored = await self.history.restore(BOB, "/team/d/e/f")
         assert (named(restored.reopened), named(restored.lost)) == (self.of_file, self.of_directories)
 
+    async def test_a_link_that_privacy_has_closed_is_not_lost(self):
+        for content in (b"1", b"2"):
+            await self.put("/team/bobs", content, BOB)
+        await self.link("/team/bobs")
+        await self.chmod("/team/bobs", 0o600)
+        assert not (await self.history.restore(BOB, "/team/bobs", overwrite=True)).lost
+
     async def test_a_copy_has_none(self):
         await self.share("/bobs", BOB, level=Level.MANAGE)
         await self.remove("/team/d")
@@ -159,6 +176,24 @@ class TestWaysIn(TeamCase):
         before = await self.moment()
         await self.damage("/team/d/e/f", "emacs remove")
         assert await self.predicted_problems("/team", before, renames=True) == {}
+
+    async def test_a_dry_run_after_a_backup_a_rewrite_and_a_wipe(self):
+        wipes, wrong = ("d", "d/f", "d/f d/f.bak", "d/f.bak d/f", "d/f d/f.bak d"), []
+        for number, (wipe, renames, delay) in enumerate(itertools.product(wipes, (False, True), (1, 700))):
+            top = f"/team/{number}"
+            await self.put(f"{top}/d/f")
+            before = await self.moment()
+            await self.rename(f"{top}/d/f", f"{top}/d/f.bak")
+            await self.filesystem.session(ALICE).save(f"{top}/d/f", *as_write(b"new"))
+            await self.advance(delay)
+            for name in wipe.split():
+                await self.remove(f"{top}/{name}")
+            await self.advance(1)
+            pages = [await self.history.rollback(ALICE, top, before, dry, None, renames) for dry in (True, False)]
+            plan, result = ([step.problem for step in page.steps if step.problem] for page in pages)
+            if bool(plan) != bool(result):
+                wrong.append((wipe, renames, delay, plan, result))
+        assert wrong == []
 
     async def damage(self, path, steps):
         for step in steps.split():

@@ -21,11 +21,13 @@ from callfs.client import (
     ApiError,
     BadRequest,
     Client,
+    ConnectionFailed,
     FileNotFound,
     Grant,
     NotFound,
     PermissionDenied,
     SharedDirectory,
+    Unavailable,
     WayIn,
 )
 
@@ -108,8 +110,24 @@ def revoke(path: str, subject: str) -> None:
             failures.note(f"warning: {directory} stays public, because it has its own grant to anyone")
         if remaining := _remaining_access(client, remote.server, after, subject):
             failures.note(f"warning: {remaining}")
+        for directory in _granted_below(client, after.path, subject):
+            failures.note(f"warning: {subject} still has a grant on {directory}")
         if not has_grant and not was_in_trash:
             raise FileNotFoundError(f"{before.path} has no grant for {subject}; 'callfs access' lists its grants")
+
+
+def _granted_below(client: Client, path: str, subject: str) -> list[str]:
+    """Return the directories below a path that are shared with a user. Only administrators can find out."""
+    kind, _, name = subject.partition(":")
+    if kind != "user":
+        return []
+    with suppress(BadRequest, PermissionDenied, NotFound):
+        return [
+            each.path
+            for each in client.shared(user=name)
+            if PurePosixPath(path) in PurePosixPath(each.path).parents
+        ]
+    return []
 
 
 def _trash_access(client: Client, path: str, user: str | None = None) -> Sequence[WayIn]:
@@ -122,7 +140,11 @@ def _trash_access(client: Client, path: str, user: str | None = None) -> Sequenc
 def _revoke_in_trash(client: Client, remote: RemotePath, subject: str, failures: Failures) -> bool:
     """Revoke a grant of the deleted directories at a path, and warn about others. Return whether there was one."""
     path = normpath(remote.path)
-    ways = [way for way in _trash_access(client, path) if way.subject == subject and way.kind != "link"]
+    try:
+        ways = [way for way in _trash_access(client, path) if way.subject == subject and way.kind != "link"]
+    except (Unavailable, ConnectionFailed) as error:  # the live directory must still lose its grant
+        failures.add(error)
+        return False
     for way in ways:
         if way.path != path:
             command = f"callfs revoke {quoted(RemotePath(remote.server, way.path))} {subject}"
@@ -209,7 +231,8 @@ def access(path: str | None, user: str | None, as_json: bool) -> None:
         client = Servers().client(remote)
         if path is None:
             _print_shared(client.shared(user=user), as_json)
-            _print_trash(_trash_access(client, "/", user or client.me().user), as_json)
+            if user is not None or not as_json:  # a program that lists its own directories goes on to use them
+                _print_trash(_trash_access(client, "/", user or client.me().user), as_json)
             return
         in_trash = _trash_access(client, remote.path)
         try:

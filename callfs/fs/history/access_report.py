@@ -30,6 +30,7 @@ from callfs.metadata.system_attributes import PUBLIC, RETAINED, with_attribute
 from callfs.model import Inode, Level, Link, Principal
 from callfs.permissions import Access
 from callfs.publishing import publication_of
+from callfs.sharing import is_private
 
 _PAGE_SIZE = 1000
 
@@ -66,6 +67,7 @@ class AccessReport:
         self._principal = principal
         self._links = links
         self._time = time
+        self._holders: list[Inode] | None = None
         self.reopened: dict[WayIn, None] = {}
         self.lost: dict[WayIn, None] = {}
 
@@ -82,6 +84,9 @@ class AccessReport:
         is_version = entry.retained.kind is Kind.OVERWRITTEN
         if is_version and not is_in_place:
             return []
+        if entry.place.file is not None and is_private((file := entry.place.file[-1]).mode):
+            # Making the file private has closed its versions too, which is no loss of the recovery.
+            chain = (*chain[:-1], replace(chain[-1], mode=file.mode, owner=file.owner))
         current = await metadata.get_by_id(entry.inode.id)
         is_deleted = current is not None and paths.is_hidden(current.path)
         found = self._own_ways(entry, chain, "", is_deleted)
@@ -140,7 +145,9 @@ class AccessReport:
         page = await metadata.walk_below(directory.id, "", _PAGE_SIZE)
         if len(page) == _PAGE_SIZE and not may_have_acls:
             # Grants and links have indexes, so a restore stays quick for a tree of any size.
-            for inode in await holders(metadata, self._links):
+            if self._holders is None:
+                self._holders = await holders(metadata, self._links)
+            for inode in self._holders:
                 if inode.path.startswith(paths.subtree_start(directory.path)):
                     yield inode.path.removeprefix(directory.path)
             return
@@ -152,6 +159,8 @@ class AccessReport:
 
     async def verify(self, ways: Sequence[FormerWay], path: str) -> None:
         """Record what has become of the ways to an entry that has returned to a path."""
+        if any(former.relative or former.holder_id == former.chain[-1].id for former in ways):
+            self._holders = None  # some of them have moved
         metadata, chains = self._context.metadata, dict[str, Sequence[Inode]]()
         for former in ways:
             if former.relative not in chains:

@@ -12,7 +12,7 @@ from callfs.metadata.decisions.namespace.retained_access import Withdraw, belong
 from callfs.metadata.features import Feature
 from callfs.metadata.history.items import Kind
 from callfs.metadata.history.lineage import lineage_of
-from callfs.model import ROOT_USER, Link, Principal
+from callfs.model import ROOT_USER, Level, Link, Principal
 
 _PAGE_SIZE = 500
 
@@ -27,7 +27,7 @@ async def withdraw(context: FileContext, principal: Principal, item: Item) -> bo
     if item.retained.kind is Kind.OVERWRITTEN or not metadata.supports(Feature.FORMAT_5):
         return False
     found = await ItemReader(metadata, principal, context.now()).at_hidden_path(item.hidden_path)
-    if found is None or found.access is None or found.access.may_destroy(0):
+    if found is None or found.access is None or found.access.now.by_grants >= Level.MANAGE:
         return False  # only firm retention has stopped a manager, who did not ask to hide anything
     if (links := await _links_if_own(context, user, item)) is None:
         return False

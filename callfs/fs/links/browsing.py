@@ -17,6 +17,7 @@ from callfs.fs.listing import list_page
 from callfs.fs.read import open_with_retry
 from callfs.fs.types import FoundLink, OpenFile
 from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.system_attributes import WITHDRAWN
 from callfs.model import Inode, Level, Link, Principal
 from callfs.permissions import Access
 from callfs.sharing import is_private
@@ -44,8 +45,9 @@ async def locate(context: FileContext, found: FoundLink, relative: str) -> Seque
 def shows(link: Link, creator: Principal, target: Inode, chain: Sequence[Inode], path: str) -> bool:
     """Return whether a link to ``target`` shows the entry at a path within it, given the path's inodes."""
     below = chain[paths.depth(target.path) + 1 :]
-    if link.terms.omits_private and any(is_private(each.mode) for each in below):
-        return False
+    for each in below:
+        if is_private(each.mode) and (link.terms.omits_private or WITHDRAWN in (each.headers or ())):
+            return False
     if any(is_foreign_private(creator, each) for each in below):
         return False
     return Access.along(creator, chain).level_at(path) >= Level.READ

@@ -132,6 +132,12 @@ def test_a_recovery_fails_if_a_link_stays_broken(run, files, home):
     assert lost in run("rollback", home, "--to", before.isoformat(), status=1).stderr
 
 
+def test_revoking_names_the_grants_further_down(run, home):
+    for path in (f"{home}/share", f"{home}/share/presents"):
+        run("mkdir", path, "--share-with", "bob")
+    assert f"a grant on {home}/share/presents" in run("revoke", f"{home}/share", "bob", user="carol").stderr
+
+
 def test_taking_back_an_upload(run, files, home, folder):
     run("mkdir", share := f"{home}/share", "--share-with", "bob")
     create(folder, "payslip")

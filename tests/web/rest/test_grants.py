@@ -311,7 +311,7 @@ class TestMembers(GrantCase):
         await self.set_sharing("explicit")
         assert "share" in (await get("/v1/directories/team/presents?actions=true")).json()["actions"]
         offered = (await get("/v1/subjects/team/presents")).json()
-        assert offered == {"users": ["alice", "mate"], "groups": ["oidc:team"]}
+        assert offered == {"users": ["alice", "mate"], "groups": []}
         assert (await self.grant("/team/presents", "user:mate", "write", RITA)).json()["may_share"]
 
     async def test_the_private_entries_of_a_directory_link(self):

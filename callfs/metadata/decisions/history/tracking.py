@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.metadata import user_attributes
+from callfs.metadata.buckets.publishing import has_public_acl
 from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.decisions.effects import ChangeInode, Effect
 from callfs.metadata.decisions.facts import Facts
@@ -50,9 +51,8 @@ def trace_departure(facts: Facts, at: int, user: str, chain: Sequence[Inode]) ->
     if facts.rules < 4 or not (keep := max(rule_of(chain, at).keep, rule_of(chain[:-1], at).keep)):
         return ()
     retained = retained_at(chain, Kind.DELETED, at, user, at + keep * SECOND)
-    return add_trace(
-        Cause.MOVED, at, with_inherited_gaps(chain[-1], chain[:-1]), retained, keeps_acl=facts.rules >= 5
-    )
+    keeps_acl = facts.rules >= 5 and len(chain) > 2 and has_public_acl(chain)
+    return add_trace(Cause.MOVED, at, with_inherited_gaps(chain[-1], chain[:-1]), retained, keeps_acl=keeps_acl)
 
 
 def track_move(

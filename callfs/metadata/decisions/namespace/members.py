@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from callfs.errors import PermissionDenied
-from callfs.grants import ANYONE, GROUP, USER, settings_of
+from callfs.grants import ANYONE, GROUP, USER, settings_of, subjects_of
 from callfs.metadata.accounts import USERS, is_name
 from callfs.metadata.decisions.facts import Facts
 from callfs.model import Inode, Level
@@ -54,8 +54,10 @@ def check_owners_grants(access: Access, grants: Mapping[str, Level], facts: Fact
             )
         if not level:
             continue
-        if subject == USER + directory.owner:  # this grant would outlast the owner's membership
-            raise PermissionDenied(f"you own {directory.path}, and cannot give yourself a grant on it")
+        if subject in subjects_of(access.principal):  # this grant would outlast the owner's membership
+            raise PermissionDenied(
+                f"you own {directory.path}, and cannot give yourself or your groups a grant on it"
+            )
         if not is_member(subject, _groups_of(subject, facts), ancestors):
             raise PermissionDenied(
                 f"{subject[:80]} is not a member of {ancestors[-1].path}, so sharing {directory.path} with them "

@@ -103,8 +103,8 @@ def _inherited(principal: Principal, source: Readers, predecessor: Predecessor, 
     elif principal.is_admin or principal.is_limited_admin:
         passes_owner = is_same_document
     else:
-        # A writer must not become the owner of another user's file by moving it over their own.
-        passes_owner = explicit and is_same_document and predecessor.owner != principal.user
+        # A writer must not give another user's file a new owner, who could move it out and destroy it.
+        passes_owner = explicit and is_same_document and source.owner == principal.user
     if passes_owner and not is_narrower:  # a new owner could read the private source
         owner = predecessor.owner
     # An owner can hide a file with its versions, so those of another owner stay in the trash.

@@ -84,7 +84,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
         inode = replace(new, path=inode.path)
     else:
         _check_directory(command, facts, inode, lookup, is_in_place)
-        if facts.rules >= 5 and blocking_flag(lookup.ancestors):
+        if facts.rules >= 5 and (blocking_flag(lookup.ancestors) or blocking_flag(place.chain[:-1])):
             inode, revoked = _without_public_grants(facts, inode)
     move = Move(
         at=command.at,

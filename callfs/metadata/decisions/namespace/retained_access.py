@@ -30,7 +30,7 @@ from callfs.metadata.history.items import (
 )
 from callfs.metadata.history.places import locate
 from callfs.metadata.quotas import charged_user
-from callfs.metadata.system_attributes import with_attribute
+from callfs.metadata.system_attributes import WITHDRAWN, with_attribute
 from callfs.model import Inode, Level, Principal
 from callfs.publishing import PUBLISHED_ATTRIBUTE, publication_of
 from callfs.sharing import closed
@@ -89,7 +89,7 @@ def withdraw(command: Withdraw, facts: Facts) -> Decision:
     if versioning_of(access.place.slot) is not None:
         raise PermissionDenied(f"{placed.path} is in a bucket with S3 versioning, so you cannot take it back")
     mode = closed(inode.mode)
-    effects = _change_effects(inode, replace(inode, mode=mode))
+    effects = _change_effects(inode, with_attribute(replace(inode, mode=mode), WITHDRAWN, "1"))
     if retained_of(hidden[0]).kind is not Kind.OVERWRITTEN:
         effects += track_privacy(facts, placed, replace(placed, mode=mode), ancestors)
     return Decision(None, tuple(effects))
