@@ -15,8 +15,10 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from callfs import paths
+from callfs.fs.accounts.homes import HOMES
 from callfs.fs.context import FileContext
 from callfs.fs.copies.unfinished import has_temporary_name
+from callfs.fs.links.creator import without_admin
 from callfs.fs.listing import open_directory, open_listing
 from callfs.fs.types import Page
 from callfs.metadata.feed import CHANGES, Change, ChangeKind
@@ -49,12 +51,18 @@ class RecentFiles:
     is_incomplete: bool
 
 
-async def recent_files(context: FileContext, principal: Principal, path: str, limit: int) -> RecentFiles:
-    """Return the most recent files below a directory. Raises the errors of :func:`callfs.fs.listing.list_page`."""
+async def recent_files(
+    context: FileContext, principal: Principal, path: str, limit: int, other_homes: bool
+) -> RecentFiles:
+    """
+    Return the most recent files below a directory. Raises the errors of :func:`callfs.fs.listing.list_page`.
+
+    :param other_homes: whether to include the files in other users' homes that only an administrator can read.
+    """
     directory, access = await open_directory(context.metadata, principal, path)
-    found = await _FeedSearch(context.metadata, principal, path).find(limit)
+    found = await _FeedSearch(context.metadata, principal, path, other_homes).find(limit)
     files, changed_at = [file for file, _ in found], {file.id: at for file, at in found}
-    listed = await _all_files(context, principal, path) if len(files) < limit else []
+    listed = await _all_files(context, access, path, other_homes) if len(files) < limit else []
     others = sorted((each for each in listed or () if each.id not in changed_at), key=_changed_at, reverse=True)
     for file in others[: limit - len(files)]:
         files.append(file)
@@ -71,11 +79,28 @@ def _is_in_unfinished_copy(path: str) -> bool:
     return "/." in path and any(map(has_temporary_name, paths.ancestors(path)))
 
 
-async def _all_files(context: FileContext, principal: Principal, path: str) -> list[Inode] | None:
+def _is_kept_in_other_home(principal: Principal, chain: Sequence[Inode]) -> bool:
+    """Return whether an entry is in another user's home, and is not shared with the principal."""
+    path = chain[-1].path
+    if not paths.is_within(path, HOMES) or paths.is_within(path, paths.join(HOMES, principal.user)):
+        return False
+    return not Access.along(without_admin(principal), chain).level_at(path)
+
+
+async def _all_files(context: FileContext, access: Access, path: str, other_homes: bool) -> list[Inode] | None:
     """Return the readable files below a directory, or ``None`` if it has too many entries."""
+    principal = access.principal
     files: list[Inode] = []
+    directories = {each.path: each for each in access.whole_chain}
     async for page in (await open_listing(context, principal, path, recursive=True, limit=MAX_LISTED)).pages():
         files += [each for each in page.entries if not each.is_directory and may_read_entry(principal, each)]
+        directories |= {each.path: each for each in page.entries if each.is_directory}
+
+    def chain_to(file: Inode) -> Sequence[Inode]:
+        return [*(directories[each] for each in paths.ancestors(file.path) if each in directories), file]
+
+    if not other_homes and (principal.is_admin or principal.is_limited_admin):
+        files = [each for each in files if not _is_kept_in_other_home(principal, chain_to(each))]
     return [each for each in files if not _is_in_unfinished_copy(each.path)] if page.after is None else None
 
 
@@ -98,10 +123,11 @@ def _adds_content(change: Change) -> bool:
 class _FeedSearch:
     """One pass over the end of the feed. Other users' private files cost one lookup per directory, not per file."""
 
-    def __init__(self, metadata: IMetadataStore, principal: Principal, path: str) -> None:
+    def __init__(self, metadata: IMetadataStore, principal: Principal, path: str, other_homes: bool) -> None:
         self._metadata = metadata
         self._principal = principal
         self._path = path
+        self._other_homes = other_homes
         self._chains: dict[str, Sequence[Inode]] = {}
         self._lookups = 0
 
@@ -153,4 +179,6 @@ class _FeedSearch:
         return file if is_in_place and self._may_read(self._principal, (*chain, file)) else None
 
     def _may_read(self, principal: Principal, chain: Sequence[Inode]) -> bool:
+        if not self._other_homes and _is_kept_in_other_home(principal, chain):
+            return False
         return bool(Access.along(principal, chain, self._metadata.enforces_mode).level_at(chain[-1].path))

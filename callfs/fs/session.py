@@ -106,9 +106,9 @@ class Session(msgspec.Struct, frozen=True):
         """Return the next descendants of a directory that match. See :func:`callfs.fs.search.search`."""
         return search(self._context, self.principal, path, criteria, after, limit)
 
-    def recent(self, path: str, limit: int) -> Operation[RecentFiles]:
+    def recent(self, path: str, limit: int, other_homes: bool = True) -> Operation[RecentFiles]:
         """Return the files that were added or changed last. See :func:`callfs.fs.recent.recent_files`."""
-        return recent_files(self._context, self.principal, path, limit)
+        return recent_files(self._context, self.principal, path, limit, other_homes)
 
     def actions(self, page: Page) -> Operation[dict[str, list[str]]]:
         """See :func:`callfs.fs.actions.actions_in`."""

@@ -1,5 +1,7 @@
 """Recent files, and a search of everything that a user can read."""
 
+from unittest import mock
+
 from twisted.trial.unittest import TestCase
 
 from callfs.fs import recent
@@ -42,6 +44,19 @@ class TestRecent(_Case):
         (listed,) = (await self.send("GET", "/v1/directories/d?actions=true", principal=BOB)).json()["items"]
         (item,) = (await self.send("GET", "/v1/recent/?actions=true", principal=BOB)).json()["items"]
         assert item == listed | {"changed_at": listed["mtime"]}
+
+    async def test_an_administrator_can_omit_other_homes(self):
+        for user in ("dora", "erin"):
+            await self.filesystem.accounts.add(user)
+        await self.add("/home/dora/diary", "/home/dora/shared/plan", "/open", principal=Principal("dora"))
+        await change_grants(self.filesystem.context, ADMIN, "/home/dora/shared", {"user:erin": Level.READ})
+        erin = Principal("erin", is_admin=True)
+        await self.add("/home/erin/own", principal=erin)
+        expected = ["/home/erin/own", "/open", "/home/dora/shared/plan"]
+        assert await self.recent(principal=erin) == [*expected, "/home/dora/diary"]
+        assert await self.recent("/?other_homes=false", erin) == expected
+        with mock.patch.object(recent, "MAX_CHANGES", 0):
+            assert await self.recent("/?other_homes=false", erin) == expected
 
     async def test_a_busy_user(self):
         """Another user's private files cost one lookup. If they fill the feed, a small tree is listed instead."""

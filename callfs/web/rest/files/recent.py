@@ -19,6 +19,13 @@ from callfs.web.semantics.dates import rfc3339
 from callfs.web.semantics.representation import Entry, entry
 
 _LIMIT = Parameter("limit", "The maximum number of files.", Annotated[int, Meta(ge=1, le=MAX_FILES)], default=50)
+_OTHER_HOMES = Parameter(
+    "other_homes",
+    "false: omit the files in other users' homes that you can read only as an administrator.",
+    bool,
+    is_reserved=False,
+    default=True,
+)
 
 
 class _RecentFile(Entry, frozen=True, kw_only=True):
@@ -54,12 +61,12 @@ class RecentResource:
         self._filesystem = filesystem
         self._instance_id = instance_id
 
-    @route(router, "/v1/recent/{path}", parameters=(_LIMIT, ACTIONS))
+    @route(router, "/v1/recent/{path}", parameters=(_LIMIT, _OTHER_HOMES, ACTIONS))
     @Operation("listRecent", "directories", errors=(400, 403, 404))
     async def recent(self, request: Request) -> RecentFiles:
         """List the readable files below a directory that were most recently added or changed."""
         session, with_actions = self._filesystem.session(request.principal), ACTIONS.of(request)
-        found = await session.recent(request.path, _LIMIT.of(request))
+        found = await session.recent(request.path, _LIMIT.of(request), _OTHER_HOMES.of(request))
         actions = await session.actions(found.page) if with_actions else {}
         items = [
             _RecentFile(

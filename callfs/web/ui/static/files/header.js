@@ -39,6 +39,12 @@ export function SearchScope({ folder, label, query: { search, here } }) {
   return html`${choice("Everywhere", false)}${choice(html`In <bdi>${label}</bdi>`, true)}`;
 }
 
+/** Lets an administrator add the private files in other users' homes to the recent files. */
+export function OtherHomes({ isShown }) {
+  const toggle = () => navigate(hrefOf("/", { homes: isShown ? undefined : 1 }, "recent"), { replace: true });
+  return html`<button class="chip" aria-pressed=${isShown} onClick=${toggle}>Other users' homes</button>`;
+}
+
 /** Column headings for a wide list, and a menu of orders otherwise. */
 export function Columns({ listing, selection, onSelect, hasHeadings }) {
   const current = listing.shownOrder;

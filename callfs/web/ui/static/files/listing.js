@@ -30,7 +30,7 @@ const ORDERS = {
 const isSystemFile = (entry) => !isFolder(entry) && SYSTEM_FILE.test(entry.name);
 
 /** Return a text that identifies the source of a listing. */
-export const keyOf = ({ folder, search, isRecent = false }) => JSON.stringify([folder, search, isRecent]);
+export const keyOf = ({ folder, search, isRecent = false, otherHomes = false }) => JSON.stringify([folder, search, isRecent, otherHomes]);
 
 /** Emits "change" whenever its entries or its state change. */
 export class Listing extends EventTarget {
@@ -59,9 +59,9 @@ export class Listing extends EventTarget {
   #life = new AbortController();
 
   /** List a folder. With `search`, list the entries below it whose names match, and with `isRecent` its recent files. */
-  constructor({ folder, search, isRecent, showsSystemFiles }) {
+  constructor({ folder, search, isRecent, otherHomes, showsSystemFiles }) {
     super();
-    Object.assign(this, { folder, search, isRecent, showsSystemFiles });
+    Object.assign(this, { folder, search, isRecent, otherHomes, showsSystemFiles });
     this.key = keyOf(this);
     this.isFolder = !search && !isRecent;
   }
@@ -241,7 +241,7 @@ export class Listing extends EventTarget {
     const query = { actions: true, cursor, limit: cursor ? PAGE_SIZE : FIRST_PAGE_SIZE };
     let url = urlOf(this.folder, query, "directories");
     if (this.search) url = urlOf(this.folder, { ...query, ...searchQuery(this.search) }, "search");
-    else if (this.isRecent) url = urlOf(this.folder, { actions: true, limit: RECENT_FILES }, "recent");
+    else if (this.isRecent) url = urlOf(this.folder, { actions: true, limit: RECENT_FILES, other_homes: this.otherHomes }, "recent");
     const page = await get(url, signal);
     const ordinary = page.items.filter((entry) => !isSystemFile(entry));
     return { ...page, items: this.showsSystemFiles ? page.items : ordinary, systemFiles: page.items.length - ordinary.length };

@@ -13,7 +13,7 @@ import { entryActions, folderActions, pending } from "./actions.js";
 import { Breadcrumbs, trailTo } from "./breadcrumbs.js";
 import { Details } from "./details.js";
 import { Entries } from "./entries.js";
-import { Columns, SearchBox, SearchScope } from "./header.js";
+import { Columns, OtherHomes, SearchBox, SearchScope } from "./header.js";
 import { isFolder, may } from "./kinds.js";
 import { keyOf, Listing } from "./listing.js";
 import * as operations from "./operations.js";
@@ -105,6 +105,8 @@ export function FileManager({ me, places, page, folder, query }) {
     folder: isRecent || (query.search && !query.here) ? me.path : folder,
     search: query.search,
     isRecent,
+    // A key that is limited to a folder was made to see that folder.
+    otherHomes: isRecent && (Boolean(query.homes) || me.path !== "/"),
     showsSystemFiles: systemFiles.use() === "shown",
   });
   const trail = isRecent ? [{ label: "Recent", href: "#recent" }] : trailTo(folder, places);
@@ -166,6 +168,7 @@ export function FileManager({ me, places, page, folder, query }) {
       `}
       <div class="bar" role="toolbar" aria-label="Folder" hidden=${Boolean(destination) || selected.length > 0}>
         ${query.search && folder !== me.path && html`<${SearchScope} folder=${folder} label=${steps[0].label} query=${query} />`}
+        ${isRecent && me.is_admin && html`<${OtherHomes} isShown=${listing.otherHomes} />`}
         <${Tools} title=${title} actions=${folderActions(context)} visible=${isNarrow && NARROW_FOLDER_ACTIONS} />
       </div>
       <div id="panes">
