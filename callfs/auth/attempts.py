@@ -146,6 +146,23 @@ class Attempts:
             if not await self._passwords.matches(password, user.password):
                 raise PermissionDenied("the current password is incorrect")
 
+    async def check_identity(self, address: str, name: str, password: str, code: str | None) -> None:
+        """
+        Repeat the checks of a sign-in for a user who is already authenticated.
+
+        :raises PermissionDenied: the password or the code is wrong or missing. The caller's session stays valid.
+        """
+        user = await self._accounts.get(name)
+        try:
+            with self.counted(address, name):
+                if not (
+                    self._root.matches(name, password) or await self._passwords.matches(password, user.password)
+                ):
+                    raise PermissionDenied("the password is incorrect")
+                await self._check_second_factor(SessionTerms(address), name, user, code)
+        except AuthenticationFailed as error:
+            raise PermissionDenied(error.message, **error.details) from None
+
     async def _check_second_factor(self, terms: SessionTerms, name: str, user: User, code: str | None) -> None:
         # Enabling a factor after the record was read also ends the session or invitation that rests on the record.
         if user.second_factor is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from typing import Literal
 
 import msgspec
 
@@ -125,6 +126,18 @@ class Group(msgspec.Struct, frozen=True):
     revision: int = 0
 
 
+class Confirmation(msgspec.Struct, frozen=True):
+    """
+    The proof of identity that a session must have given recently to create a credential.
+
+    :param method: the way in which the session signed in, and must prove the identity again.
+    :param at: the time of the last proof. A sign-in counts only at a provider, which offers no other proof.
+    """
+
+    method: Literal["password", "provider"]
+    at: int | None = None
+
+
 class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
     An API key, S3 key, SSH key or session. The name of the record is its ID.
@@ -141,6 +154,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param ssh_fingerprint: for an SSH key, the :func:`callfs.ssh_keys.fingerprint` of the public key. The key
         itself is not stored, because the client sends it. It needs format 4.
     :param client_address: for a session, the address that signed in. ``label`` then describes the device.
+    :param confirmation: set for a session that asked for it, as those of the web UI do. Older nodes ignore it.
     """
 
     user: str
@@ -157,6 +171,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     root_tag: bytes | None = None
     ssh_fingerprint: str | None = None
     client_address: str = ""
+    confirmation: Confirmation | None = None
 
     def is_expired(self, now: int) -> bool:
         """Return whether the key has expired."""

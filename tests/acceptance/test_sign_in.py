@@ -28,6 +28,8 @@ PASSWORD = "long enough"
 AUDIT_LOG = "sign-in-audit.log"
 SECOND_FACTOR_ROUTES = ("secret", "enable", "disable", "recovery-codes")
 SESSION_REQUESTS = (
+    ("DELETE", "users/bob/keys"),
+    ("DELETE", "users/bob/links"),
     ("GET", "users/bob/sessions"),
     ("DELETE", "users/bob/sessions"),
     ("DELETE", "users/bob/sessions/s1"),
@@ -146,7 +148,13 @@ def test_passwords_need_tls(node):
     assert login(node, "alice", "anything", scheme="http").status == 403
     refused = call(node, "PUT", "users/bob/password", node.keys["carol"], scheme="http", password="long enough")
     assert refused.status == 403
-    routes = ("login/invitation", "login/invitation/accept", "users/bob/invitation", "me/password")
+    routes = (
+        "login/invitation",
+        "login/invitation/accept",
+        "users/bob/invitation",
+        "me/password",
+        "me/confirmation",
+    )
     for route in (*routes, *(f"me/second-factor/{each}" for each in SECOND_FACTOR_ROUTES)):
         assert "plain HTTP" in call(node, "POST", route, node.keys["carol"], scheme="http").json()["message"], route
 

@@ -130,6 +130,7 @@ def test_password(page, node, admin):
     assert (page.inner_text("#account"), urlsplit(page.url).fragment) == ("dana", "/home/dana")
     page.click("#account")
     button(page, "Change password").click()
+    page.get_by_label("Also revoke all stored keys").check()
     for current, repeated, result in (
         ("the first one", "a typo", "The new passwords differ"),
         ("wrong", "the second", "The current password is incorrect"),
@@ -140,6 +141,7 @@ def test_password(page, node, admin):
         page.get_by_label("Repeat it").fill(repeated)
         page.keyboard.press("Enter")
         page.wait_for_selector(f"text={result}")
+    assert admin.account("dana").stored_keys == 0
     page.click("#files")
     page.wait_for_selector("text=This folder is empty")
     session = page.evaluate("sessionStorage['callfs-key']")
@@ -186,6 +188,18 @@ def test_provider(page, node, admin):
     entry(page, "logo.txt").wait_for()
     assert (page.inner_text("#account"), page.url) == ("erin", f"{node.origin}/#/design")
     assert not [url for url in urls if "cfs_" in url]
+
+    # The first refusal stands in for five minutes of waiting.
+    page.click("#account")
+    refusal = {"code": "PERMISSION_DENIED", "message": "", "needs": "provider"}
+    page.route("**/v1/keys", lambda route: route.fulfill(status=403, json=refusal), times=1)
+    for name in ("New API key", "Create", "Sign in again"):
+        button(page, name).click()
+    page.wait_for_url("**prompt=login")
+    page.click("button:text('e-1')")
+    for name in ("New API key", "Create"):
+        button(page, name).click()
+    expect(dialog(page)).to_contain_text("Key created")
 
 
 def test_usage_and_quota(page, node, admin):

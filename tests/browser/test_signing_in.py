@@ -99,6 +99,7 @@ def test_a_second_factor(browser, blank, daemon, admin):
     expect(page.get_by_role("alert")).to_contain_text("The code is incorrect")
     assert_accessible_at_both_widths(page)
     page.get_by_label("Six-digit code").fill(app.now())
+    page.get_by_label("Also revoke all stored keys").check()
     submit(page, "Turn on")
     codes = page.get_by_role("textbox", name="Recovery codes").input_value().split()
     assert_accessible_at_both_widths(page)
@@ -107,6 +108,7 @@ def test_a_second_factor(browser, blank, daemon, admin):
     assert download.value.path().read_text().split()[-10:] == codes
     submit(page, "Done")
     expect(page.get_by_text("10 recovery codes left")).to_be_visible()
+    expect(page.get_by_text("No stored keys.")).to_be_visible()
 
     button(page, "Change password").click()
     page.get_by_label("Current password").fill(PASSWORD)
@@ -126,6 +128,15 @@ def test_a_second_factor(browser, blank, daemon, admin):
         enter_code(page, code)
         page.click("#account")
     expect(page.get_by_text("9 recovery codes left")).to_be_visible()
+    button(page, "New API key").click()
+    button(page, "Create").click()
+    page.get_by_label("Your password").fill("the second one")
+    enter_code(page, "wrong")
+    expect(dialog(page).get_by_role("alert")).to_contain_text("The code is incorrect")
+    assert admin.account("kim").stored_keys == 0
+    enter_code(page, codes[1])
+    button(page.get_by_role("dialog", name="Key created"), "Close").click()
+    assert admin.account("kim").stored_keys == 1
     button(page, "New recovery codes").click()
     page.get_by_label("Current password").fill("the second one")
     submit(page, "Create")
@@ -161,7 +172,10 @@ def test_a_second_factor(browser, blank, daemon, admin):
 
 
 def test_sessions(blank, daemon, admin):
-    admin.add_user("lou")
+    lou = daemon.client(None)
+    headers = {"Authorization": f"Bearer {admin.add_user('lou').key}"}
+    order = json.dumps({"path": "/home/lou", "kind": "download", "expiry_seconds": 600}).encode()
+    assert lou.request("POST", "/v1/links/generate", order, headers).status == 201
     admin.set_password("lou", PASSWORD)
     credentials = json.dumps({"user": "lou", "password": PASSWORD}).encode()
     for agent in ("Mozilla/5.0 (iPhone) Safari/604.1", "curl/8"):
@@ -174,7 +188,9 @@ def test_sessions(blank, daemon, admin):
     button(row(blank, "Safari on iPhone"), "End").click()
     expect(row(blank, "Safari on iPhone")).to_have_count(0)
     button(blank, "End all other sessions").click()
+    blank.get_by_label("Also end all links").check()
     submit(blank, "End sessions")
+    assert lou.request("GET", "/v1/links", None, headers).json()["links"] == []
     expect(row(blank, "curl")).to_have_count(0)
     expect(row(blank, "This session")).to_be_visible()
     (session,) = admin.sessions("lou")

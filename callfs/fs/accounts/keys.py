@@ -11,7 +11,17 @@ from callfs.errors import AuthenticationFailed, Conflict, NotFound, PermissionDe
 from callfs.fs.accounts.s3_keys import derive_secret
 from callfs.fs.accounts.writer import Account, Change, Write, commit, drop, read_account, require_support
 from callfs.fs.context import FileContext
-from callfs.metadata.accounts import KEY_ID_PATTERN, KEYS, MAX_KEYS, SESSIONS, Key, User, digest_of, is_session
+from callfs.metadata.accounts import (
+    KEY_ID_PATTERN,
+    KEYS,
+    MAX_KEYS,
+    SESSIONS,
+    Confirmation,
+    Key,
+    User,
+    digest_of,
+    is_session,
+)
 from callfs.metadata.features import Feature, require
 from callfs.metadata.records import DropRecords, Stored
 from callfs.model import Level, Principal
@@ -41,11 +51,12 @@ class NewKey:
 
 @dataclass(frozen=True)
 class SessionTerms:
-    """The client that signs in, and the lifetime of its session."""
+    """The client that signs in, and the limits of its session."""
 
     address: str = ""
     device: str = ""
     seconds: int = SESSION_SECONDS
+    confirmation: Confirmation | None = None
 
 
 _DEFAULT_TERMS = SessionTerms()
@@ -202,6 +213,20 @@ class Keys:
 
         await commit(self._context, plan)
 
+    async def revoke_all(self, name: str, spared_id: str | None) -> None:
+        """
+        Revoke a user's stored keys in one step, so that none of them can create a successor meanwhile.
+
+        :param spared_id: the ID of a credential that stays valid if it is one of these keys.
+        """
+
+        async def plan() -> Change[None]:
+            account = await read_account(self._context, name)
+            keys = tuple(each for each in account.user.keys if each == spared_id)
+            return Change(None, tuple(account.replace(replace(account.user, keys=keys))))
+
+        await commit(self._context, plan)
+
     async def create_session(
         self, name: str, verified: User, root_tag: bytes | None = None, terms: SessionTerms = _DEFAULT_TERMS
     ) -> NewKey:
@@ -222,7 +247,10 @@ class Keys:
             expires_at = now + terms.seconds * MICROSECONDS
             new = new_key(context, name, verified, _session_prefix(expires_at) + context.token_bytes(8).hex())
             key = replace(new.key, expires_at=expires_at, session_epoch=verified.session_epoch, root_tag=root_tag)
-            key = replace(key, label=terms.device, client_address=terms.address)
+            confirmation = terms.confirmation
+            if confirmation == Confirmation("provider"):  # a renewed session already has a time, and keeps it
+                confirmation = Confirmation("provider", now)
+            key = replace(key, label=terms.device, client_address=terms.address, confirmation=confirmation)
             expired: Write = DropRecords(SESSIONS.prefix, SESSIONS.prefix + _session_prefix(context.earliest()))
             return Change(NewKey(new.id, key, new.token), (expired, SESSIONS.create(new.id, key)), False)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from callfs.errors import AuthenticationFailed, NotFound
+from callfs.errors import AuthenticationFailed, NotFound, PermissionDenied
 from callfs.fs.accounts.keys import Keys, NewKey, SessionTerms
 from callfs.fs.accounts.writer import CALLER, Change, commit, read_account
 from callfs.fs.context import FileContext
@@ -12,6 +12,9 @@ from callfs.metadata.accounts import SESSIONS, Key, User, is_session
 from callfs.metadata.records import Stored
 from callfs.model import Principal
 from callfs.storage.context import MICROSECONDS
+
+CONFIRMATION_SECONDS = 300
+"""How long a proof of identity lets a session create credentials."""
 
 
 class Sessions:
@@ -80,6 +83,44 @@ class Sessions:
             raise AuthenticationFailed("the credentials are no longer valid")
         return credential.key
 
+    async def check_confirmed(self, principal: Principal) -> None:
+        """
+        Check that a principal may create a credential. Only a session with a ``confirmation`` can fail this.
+
+        :raises PermissionDenied: the last proof of identity is too old. The detail ``needs`` names the method.
+        """
+        if not is_session(principal.key_id or ""):
+            return
+        confirmation = (await self._read(principal)).value.confirmation
+        if confirmation is None:
+            return
+        now = self._context.now()
+        if confirmation.at is not None and abs(now - confirmation.at) < CONFIRMATION_SECONDS * MICROSECONDS:
+            return
+        if confirmation.method == "provider":
+            raise PermissionDenied("this needs a recent sign-in; sign in at your provider again", needs="provider")
+        raise PermissionDenied("this needs your password; send it to /v1/me/confirmation first", needs="password")
+
+    async def confirm(self, principal: Principal) -> None:
+        """Record that the user of a session has just proved their identity."""
+
+        async def plan() -> Change[None]:
+            stored = await self._read(principal)
+            if stored.value.confirmation is None:
+                return Change(None, invalidates=False)
+            confirmation = replace(stored.value.confirmation, at=self._context.now())
+            confirmed = replace(stored.value, confirmation=confirmation)
+            return Change(None, (stored.replace(confirmed),), invalidates=False)
+
+        await commit(self._context, plan)
+
+    async def _read(self, principal: Principal) -> Stored[Key]:
+        """Read a principal's session from the store, because a confirmation does not invalidate the caches."""
+        stored = await SESSIONS.read(self._context.metadata, principal.key_id or "")
+        if stored is None:
+            raise AuthenticationFailed("the credentials are no longer valid")
+        return stored
+
     async def renew(self, ended: Key, changed: User) -> NewKey:
         """
         Replace the session that made a change which ended all sessions. The new one expires at the same time.
@@ -87,7 +128,7 @@ class Sessions:
         :param changed: the record that the change stored.
         """
         seconds = ((ended.expires_at or 0) - self._context.now()) // MICROSECONDS
-        terms = SessionTerms(ended.client_address, ended.label, seconds)
+        terms = SessionTerms(ended.client_address, ended.label, seconds, ended.confirmation)
         CALLER.set(None)  # their credentials have just ended
         return await self._keys.create_session(ended.user, changed, ended.root_tag, terms)
 

@@ -4,7 +4,7 @@ Signing in to the web UI. Each method yields a session, which is a key that last
 - ``password_routes``: ``/v1/login``, and the routes that set passwords
 - ``second_factor_routes``: sets up, turns off and resets the second factor
 - ``invitation_routes``: issues and accepts invitations
-- ``session_routes``: lists and ends sessions
+- ``session_routes``: lists and ends sessions, and revokes all keys or links
 - ``new_sessions``: the terms of a new session, and the response that carries it
 - ``access``: decides who may manage a user's credentials
 - ``front_end``: refuses passwords on unencrypted connections

@@ -14,7 +14,9 @@ from callfs.web.webdav.front_end import is_confidential
 _CONFIDENTIAL = {
     "GET": re.compile("/v1/login"),
     "PUT": re.compile("/v1/users/.*/password", re.DOTALL),
-    "POST": re.compile("/v1/(login(/.*)?|me/password|me/second-factor/.*|users/.*/invitation)", re.DOTALL),
+    "POST": re.compile(
+        "/v1/(login(/.*)?|me/password|me/confirmation|me/second-factor/.*|users/.*/invitation)", re.DOTALL
+    ),
 }
 
 

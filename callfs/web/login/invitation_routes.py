@@ -14,7 +14,7 @@ from callfs.fs.accounts.invitations import INVITATION_SECONDS, MAX_INVITATION_SE
 from callfs.fs.filesystem import Filesystem
 from callfs.web.bodies import JsonBody
 from callfs.web.login.access import TLS_RULE
-from callfs.web.login.new_sessions import NewSession, session_response, terms_of
+from callfs.web.login.new_sessions import CONFIRM, NewSession, session_response, terms_of
 from callfs.web.messages import Request, Response
 from callfs.web.responses import NO_STORE, json_response
 from callfs.web.routing import Access, Operation, route
@@ -109,7 +109,14 @@ class InvitationResource:
         return _InvitedUser(name, user.second_factor is not None)
 
     @route(router, "/v1/login/invitation/accept", methods=("POST",), access=Access.PUBLIC, status=201)
-    @Operation("acceptInvitation", "sign-in", errors=(401, 403, 409, 429), description=TLS_RULE, returns=NewSession)
+    @Operation(
+        "acceptInvitation",
+        "sign-in",
+        errors=(401, 403, 409, 429),
+        description=TLS_RULE,
+        headers=(CONFIRM,),
+        returns=NewSession,
+    )
     async def accept(self, request: Request, body: _Acceptance) -> Response:
         """Exchange an invitation and a new password for a session. The user's other sessions end."""
         terms = terms_of(request, body.stay_signed_in)

@@ -3,14 +3,25 @@
 from __future__ import annotations
 
 import re
+from typing import Literal
 
 from msgspec import Struct
 
 from callfs.fs.accounts.keys import LONG_SESSION_SECONDS, SESSION_SECONDS, NewKey, SessionTerms
+from callfs.metadata.accounts import Confirmation
 from callfs.web.messages import Request, Response
+from callfs.web.parameters import parse_boolean
+from callfs.web.query import Parameter
 from callfs.web.responses import NO_STORE, json_response
 from callfs.web.schemas import DateTime
 from callfs.web.semantics.dates import rfc3339
+
+# This is a header because older nodes refuse an unknown field, and may answer the web UI during an upgrade.
+CONFIRM = Parameter(
+    "X-CallFS-Require-Confirmation",
+    "true: the session can create a key or set a first password only soon after a proof of identity.",
+    bool,
+)
 
 # The first match counts, because browsers also name the products that they imitate.
 _BROWSERS = {
@@ -52,10 +63,16 @@ def session_response(request: Request, session: NewKey) -> Response:
     return json_response(request, NewSession.of(session), 201, NO_STORE)
 
 
-def terms_of(request: Request, stay_signed_in: bool) -> SessionTerms:
+def terms_of(
+    request: Request, stay_signed_in: bool, method: Literal["password", "provider"] = "password"
+) -> SessionTerms:
     """Return the terms of the session that a request asks for."""
     seconds = LONG_SESSION_SECONDS if stay_signed_in else SESSION_SECONDS
-    return SessionTerms(request.client_address, device_of(request.header("user-agent") or ""), seconds)
+    device = device_of(request.header("user-agent") or "")
+    confirmation = None
+    if parse_boolean(CONFIRM.name, request.header(CONFIRM.name)):
+        confirmation = Confirmation(method)
+    return SessionTerms(request.client_address, device, seconds, confirmation)
 
 
 def device_of(user_agent: str) -> str:

@@ -25,7 +25,7 @@ from callfs.metadata.accounts import Identity, User, is_oidc_group
 from callfs.web.bodies import JsonBody, read_json
 from callfs.web.login.id_tokens import MAX_SUBJECT_LENGTH
 from callfs.web.login.identities import Identities, with_claimed_groups
-from callfs.web.login.new_sessions import NewSession, session_response, terms_of
+from callfs.web.login.new_sessions import CONFIRM, NewSession, session_response, terms_of
 from callfs.web.login.provider import Flow, Provider
 from callfs.web.messages import Request, Response
 from callfs.web.routing import Access, Operation, route
@@ -101,7 +101,14 @@ class OidcResource:
         return _StartedFlow(url, flow.secret)
 
     @route(router, "/v1/oidc/finish", methods=("POST",), access=Access.PUBLIC, status=201)
-    @Operation("finishOidc", "sign-in", errors=(400, 401, 403, 409, 413, 429), body=_Callback, returns=NewSession)
+    @Operation(
+        "finishOidc",
+        "sign-in",
+        errors=(400, 401, 403, 409, 413, 429),
+        headers=(CONFIRM,),
+        body=_Callback,
+        returns=NewSession,
+    )
     async def finish(self, request: Request) -> Response:
         """Exchange the provider's response for a session."""
         provider = self._configured()
@@ -116,7 +123,7 @@ class OidcResource:
             name, user = await self._identities.user_of(provider.issuer, claims, provider.settings)
             # Only the next sign-in reveals that the provider has removed the user from a group.
             uses_groups = bool(provider.settings.allowed_groups) or any(map(is_oidc_group, user.groups))
-            terms = terms_of(request, given.stay_signed_in and not uses_groups)
+            terms = terms_of(request, given.stay_signed_in and not uses_groups, "provider")
             session = await self._attempts.open_session(terms, name, user, "oidc")
         return session_response(request, session)
 

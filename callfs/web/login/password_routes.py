@@ -15,7 +15,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import Identity, User, is_session
 from callfs.web.bodies import JsonBody
 from callfs.web.login.access import TLS_RULE, require_self_or_administrator, require_unlimited
-from callfs.web.login.new_sessions import NewSession, session_response, terms_of
+from callfs.web.login.new_sessions import CONFIRM, NewSession, session_response, terms_of
 from callfs.web.messages import Request, Response
 from callfs.web.responses import NO_STORE
 from callfs.web.routing import Access, Operation, route
@@ -36,6 +36,13 @@ class _Credentials(JsonBody, frozen=True):
     password: str
     code: str | None = None
     stay_signed_in: bool = False
+
+
+class _Proof(JsonBody, frozen=True):
+    """:param code: a code from the user's app or a recovery code, if the user has a second factor."""
+
+    password: str
+    code: str | None = None
 
 
 class _NewPassword(JsonBody, frozen=True):
@@ -75,7 +82,14 @@ class PasswordResource:
         return Response(status=204, headers=NO_STORE)  # otherwise the front end has refused
 
     @route(router, "/v1/login", methods=("POST",), access=Access.PUBLIC, status=201)
-    @Operation("login", "sign-in", errors=(401, 403, 409, 429), description=TLS_RULE, returns=NewSession)
+    @Operation(
+        "login",
+        "sign-in",
+        errors=(401, 403, 409, 429),
+        description=TLS_RULE,
+        headers=(CONFIRM,),
+        returns=NewSession,
+    )
     async def sign_in(self, request: Request, body: _Credentials) -> Response:
         """Exchange a password for a session."""
         terms = terms_of(request, body.stay_signed_in)
@@ -90,6 +104,17 @@ class PasswordResource:
         if key_id is None or not is_session(key_id):
             raise BadRequest("this is an API key, not a session; 'callfs key revoke' revokes a key")
         await self._accounts.keys.revoke(key_id)
+
+    @route(router, "/v1/me/confirmation", methods=("POST",))
+    @Operation("confirmIdentity", "sign-in", "It is confirmed.", errors=(403, 409, 429), description=TLS_RULE)
+    async def confirm(self, request: Request, body: _Proof) -> None:
+        """Prove the caller's identity again, so that a session of the web UI can create keys for five minutes."""
+        principal = request.principal
+        if not is_session(principal.key_id or ""):
+            raise BadRequest("this is an API key, not a session; it needs no confirmation")
+        request.audit.subject = f"user:{principal.user}"
+        await self._attempts.check_identity(request.client_address, principal.user, body.password, body.code)
+        await self._accounts.sessions.confirm(principal)
 
     @route(router, "/v1/users/{name}/login", subject="user", precheck=require_self_or_administrator)
     @Operation("getSignInMethods", "sign-in", errors=(403, 404), description="For the user and for administrators.")
@@ -135,6 +160,9 @@ class PasswordResource:
             if body.current_password is None:
                 raise PermissionDenied("changing your password requires the current one as current_password")
             await self._attempts.check_current_password(request.client_address, name, before, body.current_password)
+        elif name == principal.user:
+            # Otherwise a stolen session could choose the password with which it then confirms itself.
+            await self._accounts.sessions.check_confirmed(principal)
         new = await self._passwords.hash(body.password)
 
         def change(user: User) -> User:

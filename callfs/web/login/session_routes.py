@@ -1,4 +1,4 @@
-"""Listing and ending a user's sessions."""
+"""Listing and ending a user's sessions, and revoking the keys and links that would outlive them."""
 
 from __future__ import annotations
 
@@ -38,12 +38,14 @@ class Sessions(Struct):
 
 
 class SessionListResource:
-    """The routes that list and end the sessions of a user."""
+    """The routes that list and end the sessions of a user, and revoke all of their keys or links."""
 
     router = Klein()
 
     def __init__(self, filesystem: Filesystem) -> None:
         self._sessions = filesystem.accounts.sessions
+        self._accounts = filesystem.accounts
+        self._links = filesystem.links
 
     @route(router, _SESSIONS, subject="user", precheck=require_self_or_administrator)
     @Operation("listSessions", "sign-in", errors=(403, 404, 409), description=_WHO)
@@ -74,3 +76,25 @@ class SessionListResource:
     async def end(self, request: Request) -> None:
         """End one of a user's sessions."""
         await self._sessions.end(request.captured["name"], request.captured["id"])
+
+    @route(
+        router, "/v1/users/{name}/keys", methods=("DELETE",), subject="user", precheck=require_self_or_administrator
+    )
+    @Operation("revokeOtherKeys", "sign-in", "They were revoked.", errors=(403, 404, 409), description=_WHO)
+    async def revoke_keys(self, request: Request) -> None:
+        """Revoke all of a user's stored keys, except the one that authenticates this request."""
+        await self._accounts.keys.revoke_all(request.captured["name"], request.principal.key_id)
+
+    @route(
+        router,
+        "/v1/users/{name}/links",
+        methods=("DELETE",),
+        subject="user",
+        precheck=require_self_or_administrator,
+    )
+    @Operation("revokeAllLinks", "sign-in", "They were revoked.", errors=(403, 404, 409), description=_WHO)
+    async def revoke_links(self, request: Request) -> None:
+        """Revoke all of a user's links."""
+        name = request.captured["name"]
+        await self._accounts.get(name)  # refuses an unknown name
+        await self._links.revoke_of(name)

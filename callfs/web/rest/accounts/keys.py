@@ -96,6 +96,7 @@ class KeyResource:
 
     def __init__(self, filesystem: Filesystem, signing: SigningSecrets) -> None:
         self._keys = filesystem.accounts.keys
+        self._sessions = filesystem.accounts.sessions
         self._signing = signing
 
     @route(router, "/v1/keys", methods=("POST",), precheck=_require_unlimited, status=201)
@@ -104,7 +105,8 @@ class KeyResource:
         """
         Create a key.
 
-        Requires a key with the level manage and no path.
+        Requires a key with the level manage and no path. A session that requires confirmation gets 403 with needs
+        set to password or provider, unless it has proved its user's identity in the last five minutes.
         """
         if "\0" in body.label:
             raise BadRequest("a label must not contain NUL")
@@ -114,6 +116,7 @@ class KeyResource:
         level, path = parse_level(body.level), canonical(body.path)
         await self._keys.check_lifetime(request.principal, body.expiry_seconds)
         owner, master = _owner(request, body.user), self._s3_master() if body.s3 else None
+        await self._sessions.check_confirmed(request.principal)
         new = await self._keys.create(owner, level, path, body.expiry_seconds, body.label, master, ssh)
         record_subject(request, "key", new.id)
         return describe_new_key(new)

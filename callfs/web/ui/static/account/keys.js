@@ -8,6 +8,8 @@ import { encodePath } from "../common/paths.js";
 import { html, useId, useRef } from "../common/preact.js";
 import { Action, Copyable, Field, Loaded, Problem, Table, useJob } from "../common/widgets.js";
 import { LEVELS } from "../sharing/access.js";
+import { withConfirmation } from "./confirmation.js";
+import { revoked } from "./revocation.js";
 
 const DAY = 86_400;
 const LIFETIMES = [["", "never"], [DAY, "in 1 day"], [30 * DAY, "in 30 days"], [365 * DAY, "in 1 year"]];
@@ -43,7 +45,7 @@ const limitFields = (labelPlaceholder) => html`
   <${Field} label="Expires" name="lifetime" options=${LIFETIMES} />
 `;
 
-const postKey = ({ lifetime, ...fields }) => call("POST", "keys", { ...fields, expiry_seconds: Number(lifetime) || null });
+const postKey = ({ lifetime, ...fields }) => withConfirmation(() => call("POST", "keys", { ...fields, expiry_seconds: Number(lifetime) || null }));
 
 /** Throw unless a text looks like an SSH public key, so that no secret is sent by mistake. The server checks the rest. */
 function checkPublicKey(text) {
@@ -117,7 +119,7 @@ async function createKey(user, isS3, endpoints, onCreated) {
 
 /** The keys of a user. `me` is who is signed in, and `heading` is the element of the title. */
 export function Keys({ me, user = me.user, heading = "h2" }) {
-  const result = useLoad((signal) => get(urlOf("", { user }, "keys"), signal));
+  const result = useLoad((signal) => get(urlOf("", { user }, "keys"), signal), [revoked.use()]);
   const endpoints = useLoad((signal) => get("endpoints", signal));
   const buttons = (urls) => html`
     <div class="buttons">

@@ -7,8 +7,10 @@ import { useLoad, useTitle } from "../common/hooks.js";
 import { html, useState } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
 import { Field, Loaded, Meter } from "../common/widgets.js";
+import { withConfirmation } from "./confirmation.js";
 import { Keys } from "./keys.js";
 import { usageText } from "./quota.js";
+import { RevocationFields, revokeChosen } from "./revocation.js";
 import { SecondFactor } from "./second-factor.js";
 import { changePassword, signOut } from "./session.js";
 import { Sessions } from "./sessions.js";
@@ -39,9 +41,10 @@ function Security({ me }) {
     result.reload();
     setRevision((count) => count + 1);
   }
-  async function submit({ current, wanted, repeated }) {
+  async function submit({ current, wanted, repeated, ...choices }) {
     if (wanted !== repeated) throw new Error("The new passwords differ.");
-    await changePassword(user, wanted, current);
+    await withConfirmation(() => changePassword(user, wanted, current));
+    await revokeChosen(user, choices);
   }
   async function change(title, hasPassword) {
     const field = (label, name, autocomplete) => html`<${Field} ...${{ label, name, autocomplete }} type="password" required />`;
@@ -49,6 +52,7 @@ function Security({ me }) {
       hasPassword && field("Current password", "current", "current-password"),
       field("New password", "wanted", "new-password"),
       field("Repeat it", "repeated", "new-password"),
+      html`<${RevocationFields} user=${user} />`,
     ];
     if (!(await showForm(title, fields, { label: "Save", submit }))) return;
     notify("Password saved. Your other sessions have ended.");

@@ -6,6 +6,7 @@ import { countText } from "../common/format.js";
 import { html } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
 import { Action, Copyable, Field, Form } from "../common/widgets.js";
+import { RevocationFields, revokeChosen } from "./revocation.js";
 import { replacingSession } from "./session.js";
 
 const ROUTE = "me/second-factor";
@@ -51,14 +52,15 @@ async function setUp(user, onChanged) {
         <p>2. Enter the code that the app shows.</p>
         <${Field} label="Six-digit code" name="code" inputmode="numeric" autocomplete="one-time-code" required />
         ${passwordField()}
-        <p class="hint">Your other sessions will end. API keys keep working without a code.</p>
+        <p class="hint">Your other sessions will end. Keys need no code.</p>
+        <${RevocationFields} user=${user} />
       </div>
     </div>
   `;
-  async function submit(values, close) {
+  async function submit({ code, current_password, ...choices }, close) {
     let codes;
     await replacingSession(async () => {
-      const enabled = await call("POST", `${ROUTE}/enable`, { ...values, secret });
+      const enabled = await call("POST", `${ROUTE}/enable`, { code, current_password, secret });
       codes = enabled.recovery_codes;
       return enabled.session;
     });
@@ -66,6 +68,7 @@ async function setUp(user, onChanged) {
     onChanged();
     // The codes exist only in this response, so they are shown even if the form was closed meanwhile.
     showRecoveryCodes(user, codes);
+    await revokeChosen(user, choices);
   }
   await showDialog("Set up a second factor", (close) => html`
     <${Form} label="Turn on" cancel=${() => close()} submit=${(values) => submit(values, close)}>${fields}<//>

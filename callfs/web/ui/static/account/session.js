@@ -16,8 +16,8 @@ export const session = new Store(null);
 // Only pages of this origin can use the channel. Stored files are served in a sandbox, which has another origin.
 const tabs = new BroadcastChannel(`callfs ${location.pathname}`);
 
-const isSession = () => /^cfs_s[0-9a-f]+_/.test(credential.value ?? "");
-const staysSignedIn = () => localStorage.getItem(STORAGE_KEY) !== null;
+export const isSession = () => /^cfs_s[0-9a-f]+_/.test(credential.value ?? "");
+export const staysSignedIn = () => localStorage.getItem(STORAGE_KEY) !== null;
 
 /** Check a key, and get the cookie with which the browser loads images, videos and downloads. */
 async function open(key) {

@@ -1,6 +1,6 @@
 // The sign-in page: with a password, an OpenID Connect provider, an API key or an invitation.
 
-import { call, get } from "../common/api.js";
+import { call, get, request, urlOf } from "../common/api.js";
 import { useLoad, useTitle } from "../common/hooks.js";
 import { html, useLayoutEffect, useState } from "../common/preact.js";
 import { navigate, route } from "../common/router.js";
@@ -9,11 +9,18 @@ import { signIn } from "./session.js";
 
 const FLOW_KEY = "callfs-sign-in";
 
-async function goToProvider(stay) {
+/** Post to a route that signs in. The session creates keys only after a confirmation, so a thief cannot. */
+async function startSession(route, json) {
+  const response = await request("POST", urlOf("", {}, route), { json, headers: { "X-CallFS-Require-Confirmation": "true" } });
+  return response.json();
+}
+
+/** Leave for the provider. With `asksAgain`, it is told not to rely on its own session. */
+export async function goToProvider(stay, asksAgain = false) {
   const { url, flow } = await call("POST", "oidc/start");
   // Some browsers lose sessionStorage when the tab visits another site.
   localStorage.setItem(FLOW_KEY, JSON.stringify({ flow, stay, hash: location.hash }));
-  location.assign(url);
+  location.assign(asksAgain ? `${url}&prompt=login` : url);
 }
 
 /** Finish a sign-in if the provider has sent the browser back to this page. Throw if it has failed. */
@@ -25,7 +32,7 @@ export async function returnFromProvider() {
   navigate(location.pathname + hash, { replace: true });
   if (!flow) throw new Error("This sign-in was not started here. Try again.");
   if (!query.has("code")) throw new Error(`The provider refused the sign-in: ${query.get("error")}`);
-  const { key } = await call("POST", "oidc/finish", { flow, state: query.get("state"), code: query.get("code"), stay_signed_in: stay });
+  const { key } = await startSession("oidc/finish", { flow, state: query.get("state"), code: query.get("code"), stay_signed_in: stay });
   await signIn(key, stay);
 }
 
@@ -42,7 +49,7 @@ const Card = ({ title, children }) => html`
   </main>
 `;
 
-const codeField = () => html`
+export const codeField = () => html`
   <${Field} id="code" name="code" label="Code" hint="From your authenticator app, or one of your recovery codes" autocomplete="one-time-code" required />
 `;
 const stayField = (attributes) => html`<${Check} id="stay" name="stay" label="Stay signed in on this device" ...${attributes} />`;
@@ -63,7 +70,7 @@ export function SignIn({ problem }) {
   async function byPassword({ user, password, code }) {
     const credentials = accepted ?? { user: user.trim(), password };
     try {
-      await signIn((await call("POST", "login", { ...credentials, code, stay_signed_in: stay })).key, stay);
+      await signIn((await startSession("login", { ...credentials, code, stay_signed_in: stay })).key, stay);
     } catch (error) {
       if (!error.details?.needs_code) throw error;
       setAccepted(credentials);
@@ -122,7 +129,7 @@ export function Invitation() {
   const leave = () => navigate(location.pathname, { replace: true });
   async function accept({ password, repeated, code, stay }) {
     if (password !== repeated) throw new Error("The passwords differ.");
-    const { key } = await call("POST", "login/invitation/accept", { token, password, code, stay_signed_in: stay });
+    const { key } = await startSession("login/invitation/accept", { token, password, code, stay_signed_in: stay });
     // The invitation is used up, and the password works even if this step fails.
     await signIn(key, stay).finally(leave);
   }

@@ -1,6 +1,7 @@
 // The password, invitation, second factor, sessions and keys of any user.
 
 import { Keys } from "../account/keys.js";
+import { RevocationFields, revokeChosen } from "../account/revocation.js";
 import { Sessions } from "../account/sessions.js";
 import { call, get } from "../common/api.js";
 import { confirm, showForm } from "../common/dialogs.js";
@@ -26,8 +27,12 @@ function SignInMethods({ user, login, onChanged }) {
   async function setPassword() {
     const fields = html`
       <${Field} name="password" label="New password" type="password" autocomplete="new-password" hint="This ends their sessions." required />
+      <${RevocationFields} user=${user} />
     `;
-    const submit = (values) => call("PUT", `users/${user}/password`, values);
+    async function submit({ password, ...choices }) {
+      await call("PUT", `users/${user}/password`, { password });
+      await revokeChosen(user, choices);
+    }
     if (await showForm(`Set the password of ${user}`, fields, { label: "Save", submit })) onChanged();
   }
   async function remove(part, title, text, label) {

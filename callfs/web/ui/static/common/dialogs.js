@@ -66,6 +66,7 @@ export const showDialog = (title, content, attributes = {}) =>
 /**
  * Show a form until `submit(values)` succeeds. Its errors appear in the dialog.
  * Resolve to its result, to true if it has none, or to undefined if the user cancels.
+ * @type {(title: string, fields: unknown, options: {label: string, danger?: boolean, submit?: (values: any) => unknown}) => Promise<any>}
  */
 export const showForm = (title, fields, { label, danger, submit = () => {} }) =>
   showDialog(title, (close) => {
