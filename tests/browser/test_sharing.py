@@ -30,6 +30,9 @@ def test_grants(page, browser, daemon, alice, bob, admin, home):
     path = alice.stored(f"{folder}/a.txt", b"text")
     share(page, "box")
     button(page, "Make private").click()
+    expect(dialog(page)).to_contain_text("takes access away from all users who are not restricted")
+    assert bob.get(path).status == 200
+    button(dialog(page), "Make private").click()
     expect(page.get_by_label("Access", exact=True)).to_contain_text("Other usersNo access")
     assert bob.get(path).status == 404
 
@@ -59,6 +62,7 @@ def test_grants(page, browser, daemon, alice, bob, admin, home):
         card.click()
         entry(other, "a.txt").wait_for()
         button(page, f"Remove {group} (group)").click()
+        button(page, "Remove").click()
         expect(other.get_by_role("option")).to_have_count(0)
     button(page, "Stop being private").click()
     button(page, "Make private").wait_for()
@@ -159,6 +163,7 @@ def test_a_move_or_copy_names_who_gains_access(page, alice, admin, home):
     alice.patch(home, mode="0700")
     admin.set_grants(f"{home}/granted", {"user:bob": "read"})
     share(page, "linked")
+    page.get_by_label("Include my private items").check()
     create_link(page)
     page.keyboard.press("Escape")
     button(page, "Clear the selection").click()
@@ -212,6 +217,7 @@ def test_the_dialog_shows_and_ends_public_reads(blank, start_daemon):
     access = blank.get_by_label("Access", exact=True)
     expect(access).to_contain_text("Anyone, without signing inCan view · download this object")
     button(access, "Remove Anyone, without signing in").click()
+    button(blank, "Remove").click()
     expect(access).not_to_contain_text("Anyone")
     assert statuses() == [403, 200, 200]
     button(dialog(blank), "Close").click()

@@ -56,6 +56,8 @@ def test_a_move_over_a_private_file_stays_private(page, alice, bob, home, before
     alice.patch(f"{home}/a.txt", mode="0600")
     transfer(page, "Move", "a.txt")
     answer(page, "a.txt", "Replace")
+    expect(dialog(page)).to_contain_text("takes access away")
+    button(dialog(page), "Move").click()
     page.wait_for_selector("text=Moved a.txt.")
     assert (alice.content(f"{home}/a.txt"), bob.get(f"{home}/a.txt").status) == (b"new", 403)
     button(page, "Undo").click()

@@ -6,13 +6,14 @@ import { numberText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { html } from "../common/preact.js";
 import { Action, Field, Form, Loaded, Table } from "../common/widgets.js";
+import { changeName } from "./namesakes.js";
 import { Heading, useFilter } from "./widgets.js";
 
 const MAX_NAMES = 8;
 
 /** Return whether the identity provider determines a group's members. */
 export const isFromProvider = (group) => group.startsWith("oidc:");
-export const addMembers = (group, members) => call("POST", "groups", { group, members });
+export const addMembers = (group, members) => changeName("POST", "groups", { group, members });
 export const removeMembers = (group, members) => call("POST", `groups/${group}/remove-members`, { members });
 
 const namesIn = (text) => text.split(/[\s,]+/).filter(Boolean);
@@ -69,7 +70,7 @@ export function Groups() {
   }
   async function remove(group) {
     const text = "Its members lose the access that is granted to it. The grants stay, and apply to a new group with this name.";
-    if (await confirm(`Delete the group ${group}?`, text, "Delete", () => call("DELETE", `groups/${group}`))) result.reload();
+    if (await confirm(`Delete the group ${group}?`, text, "Delete", () => changeName("DELETE", `groups/${group}`))) result.reload();
   }
 
   const actions = ({ group }) => html`

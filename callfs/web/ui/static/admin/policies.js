@@ -41,7 +41,7 @@ function warningsOf(policy, part) {
 }
 
 function Part({ policy, part, onChanged }) {
-  const { title } = PARTS[part];
+  const { title, note } = PARTS[part];
   async function edit() {
     if (!(await editPart(policy, part))) return;
     notify(`Saved the policy of ${policy.path}.`);
@@ -52,6 +52,7 @@ function Part({ policy, part, onChanged }) {
   return html`
     <section class="admin-part">
       <div class="heading"><h2>${title}</h2><button aria-label="Edit ${title.toLowerCase()}" onClick=${edit}>Edit</button></div>
+      ${note && html`<p class="hint">${note}</p>`}
       <${Warnings} warnings=${warningsOf(policy, part)} />
       <${Table} label=${title} columns=${columns} rows=${effectiveRows(policy, part)} keyOf=${(row) => `${row.setting.name} ${row.source}`} />
     </section>

@@ -9,9 +9,15 @@ import { changedSettings, COUNT, DURATION, FLAG, QUOTA_SETTINGS, Settings, SIZE,
 const ESTIMATE_MS = 5000;
 const PUBLISHER_NAMES = { administrators: "Administrators", managers: "Managers of the folder", writers: "Managers and writers" };
 const PUBLISHERS = { ...TEXT, show: (value) => PUBLISHER_NAMES[value], options: [["", "The server's setting"], ...Object.entries(PUBLISHER_NAMES)] };
+const SHARING_NAMES = { explicit: "Explicit (recommended)", modes: "By file modes" };
+const SHARING = { ...TEXT, show: (value) => SHARING_NAMES[value], options: [["", "Inherit"], ...Object.entries(SHARING_NAMES)] };
+const SHARING_NOTE =
+  "Explicit sharing is recommended: saving or uploading a file never changes who can read it, and only managers can move other people's files out of a share. " +
+  "The price is that local modes and SFTP's chmod no longer make anything private. Switching changes no existing readers.";
 
 /** The settings of each part. `none` describes a value of 0 or null. `isForBuckets` limits a part to top-level folders. */
 export const PARTS = {
+  sharing: { title: "Sharing", note: SHARING_NOTE, settings: [{ name: "sharing", label: "Sharing policy", kind: SHARING, hint: SHARING_NOTE }] },
   storage: {
     title: "Storage",
     settings: [
@@ -94,7 +100,8 @@ function confirmHistory(policy, changes, submit) {
 export function editPart(policy, part) {
   const { title, settings } = PARTS[part];
   const { value, source } = policy.effective[part] ?? {};
-  const own = policy[part] ?? { [part]: source === policy.path ? value : null };
+  const isSingleValue = settings[0].name === part;
+  const own = isSingleValue ? { [part]: source === policy.path ? value : null } : policy[part];
   const fields = html`
     ${!PARTS[part].isForBuckets && html`<p class="hint">${part === "quota" ? "The quotas of the folders above also apply." : "An empty field inherits its value."}</p>`}
     <${Settings} settings=${settings} values=${own} placeholder=${part === "quota" ? "No limit" : "Inherit"} />
@@ -102,7 +109,7 @@ export function editPart(policy, part) {
   async function submit(values) {
     const changes = changedSettings(settings, own, values);
     if (!Object.keys(changes).length) return false;
-    const apply = () => call("PATCH", urlOf(policy.path, {}, "policy"), part in policy ? { [part]: changes } : changes);
+    const apply = () => call("PATCH", urlOf(policy.path, {}, "policy"), isSingleValue ? changes : { [part]: changes });
     if (part === "storage") return (await confirmStorage(policy.path, changes, apply)) ?? notApplied();
     if (part === "history") return (await confirmHistory(policy, changes, apply)) ?? notApplied();
     return apply();

@@ -10,6 +10,7 @@ import { notify, notifyError } from "../common/toasts.js";
 import { Action, Check, Field, Loaded, Meter, Problem, Table } from "../common/widgets.js";
 import { Credentials, invite, showInvitation } from "./credentials.js";
 import { addMembers, isFromProvider, removeMembers } from "./groups.js";
+import { changeName } from "./namesakes.js";
 import { changedSettings, QUOTA_SETTINGS, Settings } from "./values.js";
 import { Badge, Heading, showSecret, useFilter } from "./widgets.js";
 
@@ -87,12 +88,13 @@ async function addAccount(onAdded) {
     const quota = changedSettings(QUOTA_SETTINGS, {}, values);
     // An administrator cannot be restricted, so that choice overrides the preselected restriction.
     const is_restricted = values.is_restricted && !is_admin;
-    const { key, warning } = await call("POST", "users", { user, is_admin, is_restricted, quota, create_key: method === "key" }).catch((error) => {
+    const { key, home, warning } = await call("POST", "users", { user, is_admin, is_restricted, quota, create_key: method === "key" }).catch((error) => {
       // The server's advice is for the command line.
       throw error.message.startsWith(`user ${user} already exists`) ? new Error(`User ${user} already exists. Choose another name.`) : error;
     });
     // The user exists now, so the form cannot be submitted again. Each further step reports its own failure.
-    const problems = warning ? [warning] : [];
+    const problems = warning && !home ? [warning] : [];
+    if (warning && home) notifyError({ message: `Warning: ${warning}` });
     const attempt = (step, request) => request.catch((error) => void problems.push(`${step}: ${error.message}`));
     for (const group of [...groups.filter((each) => values[`group ${each}`]), newGroup].filter(Boolean)) {
       await attempt(`Group ${group}`, addMembers(group, [user]));
@@ -148,8 +150,8 @@ export function Users({ me }) {
     result.reload();
   }
   async function remove({ user }) {
-    const text = "Their keys, password, memberships and links are deleted. Their files and grants stay. This cannot be undone.";
-    if (await confirm(`Remove ${user}?`, text, "Remove", () => call("DELETE", `users/${user}`))) result.reload();
+    const text = "Their keys, password, memberships and links are deleted. Their files and grants stay, and pass to any later user of this name. This cannot be undone.";
+    if (await confirm(`Remove ${user}?`, text, "Remove", () => changeName("DELETE", `users/${user}`))) result.reload();
   }
   const showCredentials = (account) =>
     showDialog(`Credentials of ${account.user}`, () => html`<${Credentials} account=${account} me=${me} />`, { class: "wide" });

@@ -42,7 +42,10 @@ export function failure(status, text, key) {
   }
 }
 
-/** Send a request and return the response. Throw if it fails. */
+/**
+ * Send a request and return the response. Throw if it fails.
+ * @type {(method: string, url: URL, options?: {headers?: object, json?: unknown, body?: BodyInit, signal?: AbortSignal}) => Promise<Response>}
+ */
 export async function request(method, url, { headers = {}, json, body = JSON.stringify(json), signal } = {}) {
   const key = headers.Authorization ? null : credential.value;
   let response;

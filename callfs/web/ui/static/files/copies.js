@@ -1,6 +1,6 @@
 // The copies that run on the server: their progress, and their failures until the user dismisses them.
 
-import { call, get } from "../common/api.js";
+import { call, get, request, urlOf } from "../common/api.js";
 import { countText, sizeText } from "../common/format.js";
 import { html, useEffect, useState } from "../common/preact.js";
 import { notify, notifyError } from "../common/toasts.js";
@@ -14,10 +14,38 @@ const RETRY_MS = 5000;
 const watched = new Map();
 const started = new EventTarget();
 
+/** The functions that receive the success of a copy instead of the user, by its ID. */
+const awaited = new Map();
+
+async function post(order) {
+  const response = await request("POST", urlOf("", {}, "copies"), { json: order, headers: { "X-CallFS-Readers": "source" } });
+  return (await response.json()).id;
+}
+
 /** Start a copy, given the body of POST /v1/copies. */
 export async function startCopy(order, note) {
-  watched.set((await call("POST", "copies", order)).id, note);
+  watched.set(await post(order), note);
   started.dispatchEvent(new Event("start"));
+}
+
+/** Like `startCopy`, but wait for the end. Return whether everything was copied. */
+export async function runCopy(order) {
+  const id = await post(order);
+  return new Promise((resolve) => {
+    awaited.set(id, resolve);
+    started.dispatchEvent(new Event("start"));
+  });
+}
+
+/** End the wait for each copy that is no longer running. One that was stopped is missing from the list. */
+function settle(copies) {
+  for (const [id, resolve] of awaited) {
+    const state = copies.find((copy) => copy.id === id)?.state;
+    if (state === "running") continue;
+    awaited.delete(id);
+    watched.delete(id);
+    resolve(state === "done");
+  }
 }
 
 const labelOf = ({ name, count }) => (count === 1 ? name : countText(count, "item"));
@@ -46,6 +74,7 @@ function useCopies() {
       try {
         const { items } = await get("copies", signal);
         signal.throwIfAborted();
+        settle(items);
         noteChanges(items);
         setCopies(items);
         if (items.some(({ state }) => state === "running")) timer = setTimeout(poll, delay, Math.min(2 * delay, MAX_POLL_MS));
@@ -56,7 +85,7 @@ function useCopies() {
     const restart = () => poll(FIRST_POLL_MS);
     started.addEventListener("start", restart);
     restart();
-    return () => (stop(), started.removeEventListener("start", restart));
+    return () => (stop(), settle([]), started.removeEventListener("start", restart));
   }, []);
   return [copies, () => started.dispatchEvent(new Event("start"))];
 }

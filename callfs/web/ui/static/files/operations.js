@@ -8,6 +8,7 @@ import { commonParent, join, nameOf, parentOf } from "../common/paths.js";
 import { html } from "../common/preact.js";
 import { notify, notifyError } from "../common/toasts.js";
 import { Field } from "../common/widgets.js";
+import { showRestoredAccess } from "../sharing/deleted.js";
 import { isFolder } from "./kinds.js";
 
 // Proxies such as nginx refuse longer request lines by default.
@@ -40,15 +41,20 @@ export async function forEach(entries, [verb, activity], job) {
   return results;
 }
 
+/** Return the name that a user has typed. Throw if it is not one path segment. */
+export function checkedName(text) {
+  const name = text.trim();
+  if (name.includes("/")) throw new Error("A name cannot contain a slash.");
+  if (["", ".", ".."].includes(name)) throw new Error("Choose another name.");
+  return name;
+}
+
 /** Prompt for a name until `submit(name)` succeeds. */
 export function askName(title, label, initial, submit) {
   const selectStem = ({ target }) => target.setSelectionRange(0, target.value.replace(/(?<=.)\.[^.]*$/, "").length);
   const field = html`<${Field} label="Name" name="name" initial=${initial} required autocomplete="off" onFocus=${selectStem} />`;
   async function check(values) {
-    const name = values.name.trim();
-    if (name.includes("/")) throw new Error("A name cannot contain a slash.");
-    if (["", ".", ".."].includes(name)) throw new Error("Choose another name.");
-    const result = await submit(name);
+    const result = await submit(checkedName(values.name));
     markModified();
     return result;
   }
@@ -99,7 +105,7 @@ export async function download(entries, isWholeFolder) {
 }
 
 /** Describe what the history policies do with entries that are deleted. */
-async function describeDeletion(entries) {
+export async function describeDeletion(entries) {
   const folders = [...new Set(entries.map((entry) => (isFolder(entry) ? entry.path : parentOf(entry.path))))];
   const keepOf = async (path) => (await get(urlOf(path, {}, "policy"))).effective.history.keep.value;
   const kept = folders.length <= MAX_POLICY_QUERIES && (await Promise.all(folders.map(keepOf)).catch(() => false));
@@ -123,13 +129,19 @@ export async function remove(entries) {
   return true;
 }
 
-/** Restore an item of the history. Throw if only a part of a folder could be restored. */
-export async function restore({ path, version }, options = {}) {
-  const { partial } = await call("POST", urlOf(path, {}, "history"), { version, ...options });
-  if (partial) throw new Error("it was restored in part, because some of its contents have been deleted permanently");
+/**
+ * Restore an item of the history. Throw if only a part of a folder could be restored.
+ * `report` receives the server's response, and by default shows how access has changed.
+ */
+export async function restore({ path, version }, options = {}, report = (result) => showRestoredAccess([result])) {
+  const result = await call("POST", urlOf(path, {}, "history"), { version, ...options });
+  report(result);
+  if (result.partial) throw new Error("it was restored in part, because some of its contents have been deleted permanently");
 }
 
 async function undoRemoval(items) {
-  const restored = await forEach(items, ["restore", "Restoring"], (item) => restore(item).then(() => item));
+  const results = [];
+  const restored = await forEach(items, ["restore", "Restoring"], (item) => restore(item, {}, (result) => results.push(result)).then(() => item));
+  showRestoredAccess(results);
   if (restored.length) notify(`Restored ${labelOf(restored)}.`);
 }

@@ -1,29 +1,21 @@
 // Moves and copies entries into another folder.
 
 import { ApiError, call, get, urlOf } from "../common/api.js";
-import { confirm, showDialog } from "../common/dialogs.js";
+import { showDialog, showForm } from "../common/dialogs.js";
 import { countText } from "../common/format.js";
 import { isWithin, join, nameOf, parentOf } from "../common/paths.js";
 import { html } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
-import { newReaders } from "../sharing/readers.js";
+import { sharingIn } from "../sharing/policy.js";
+import { AccessChange, changesAccess, Losers, namesOf, preview } from "../sharing/preview.js";
 import { conflictResolver, keepsReplaced, withFreeName } from "./conflicts.js";
 import { startCopy } from "./copies.js";
-import { isFolder, isPrivate, modeWith } from "./kinds.js";
-import { forEach, labelOf, restore } from "./operations.js";
+import { copyAndDelete } from "./copy-and-delete.js";
+import { isFolder, isPrivate } from "./kinds.js";
+import { describeDeletion, forEach, labelOf, restore } from "./operations.js";
 import { stat } from "./stat.js";
 
 const LOOKUPS_AT_ONCE = 20;
-
-/** Ask the server whether a copy of an entry at a path would be private. */
-const isCopyPrivate = async (entry, path) => (await get(urlOf(entry.path, { copy_to: path, links: false }, "grants"))).copy_is_private;
-
-/** Return whether some entries would leave a private folder on their way into another folder. */
-async function leavesPrivate(entries, folder) {
-  const byParent = new Map(entries.filter((entry) => !isPrivate(entry)).map((entry) => [parentOf(entry.path), entry]));
-  for (const entry of byParent.values()) if (await isCopyPrivate(entry, join(folder, entry.name))) return true;
-  return false;
-}
 
 /** Return the entry at a path, or undefined if the path is free. One that the user cannot read has no attributes. */
 async function entryAt(path) {
@@ -37,7 +29,7 @@ async function entryAt(path) {
 
 /**
  * Decide where each entry goes, and ask about the names that are in use. Nothing is changed yet.
- * Return a `{entry, path, existing, overwrite}` for each entry that is not skipped, or undefined if the user cancels.
+ * Return a `{entry, path, overwrite}` for each entry that is not skipped, or undefined if the user cancels.
  */
 async function plan(entries, folder, options) {
   const resolve = conflictResolver(options);
@@ -58,12 +50,12 @@ async function plan(entries, folder, options) {
     const choice = !existing ? "free" : path === entry.path ? "keep" : await resolve(path, { canReplace, hasMore: entry !== entries.at(-1) });
     if (!choice) return undefined;
     if (choice === "keep") path = await withFreeName(path, isFolder(entry), claim);
-    if (choice !== "skip") steps.set(path, { entry, path, existing, overwrite: choice === "replace" && canReplace });
+    if (choice !== "skip") steps.set(path, { entry, path, overwrite: choice === "replace" && canReplace });
   }
   return [...steps.values()];
 }
 
-const sharedText = (names) => `The destination is shared with ${names}, so they will be able to read what you put there.`;
+const sourcesOf = (steps) => steps.map(({ entry, path, overwrite }) => ({ source: entry.path, name: nameOf(path), overwrite }));
 const skippedText = (entries, steps) => (steps.length < entries.length ? ` Skipped ${countText(entries.length - steps.length, "item")}.` : "");
 
 /** Return the file that has just been replaced at a path, if the trash has it. */
@@ -72,24 +64,48 @@ async function lastReplaced(path) {
   return items[0];
 }
 
+/** Ask before a move changes who has access. `refused` are the entries that only a manager may move. */
+async function confirmMove(moves, refused, change) {
+  const effects = html`<${AccessChange} change=${change} />`;
+  if (refused.length) {
+    const text = html`
+      <p>Only a manager can move <bdi>${labelOf(refused)}</bdi> there, because other people's files would leave their shared folder.</p>
+      <p>You can copy them and delete the originals. Links, versions and grants are not copied. ${await describeDeletion(refused)}</p>
+      ${effects}
+      <p class="hint">Keep this tab open until the originals are deleted.${refused.length < moves.length && " The other items are moved."}</p>
+    `;
+    return showForm("Copy and delete instead?", text, { label: "Copy and delete", danger: true });
+  }
+  if (!changesAccess(change)) return true;
+  const title = change.gains.length && !change.loses.length ? `Share ${labelOf(moves)} by moving?` : `Move ${labelOf(moves)}?`;
+  return showForm(title, effects, { label: "Move", danger: true });
+}
+
 /** Move entries into a folder, and offer to undo it. */
 export async function move(entries, folder) {
   const movable = entries.filter((entry) => parentOf(entry.path) !== folder);
   if (!movable.length) return notify(`${labelOf(entries)} ${entries.length === 1 ? "is" : "are"} already in this folder.`);
-  const { all } = await newReaders(movable, folder);
-  if (all && !(await confirm(`Share ${labelOf(movable)} by moving?`, sharedText(all), "Move"))) return;
-  const steps = await plan(movable, folder, { isMove: true });
+  // Under explicit sharing, a move over a file saves it: the links stay, and the old content becomes a version.
+  const savesOver = (await sharingIn(folder)) === "explicit";
+  const steps = await plan(movable, folder, { isMove: !savesOver });
   if (!steps) return;
-  const hasTrash = steps.some((step) => step.overwrite) && (await keepsReplaced(folder, true));
-  // A file that replaces a private one becomes private, as it does in an upload or a copy.
-  const moves = steps.map(({ entry, path, existing, overwrite }) => ({ ...entry, destination: path, overwrite, closes: overwrite && isPrivate(existing) && !isPrivate(entry) }));
-  const moved = await forEach(moves, ["move", "Moving"], async (entry) => {
-    const { path, destination, overwrite, closes } = entry;
-    await call("PATCH", urlOf(path), { destination, overwrite, mode: closes ? modeWith(entry, true) : undefined });
+  const change = await preview("move", sourcesOf(steps), { directory: folder });
+  const [closed, needManage] = [new Set(change.private), new Set(change.needs_manage)];
+  const moves = steps.map(({ entry, path, overwrite }) => ({ ...entry, destination: path, overwrite, closes: closed.has(entry.path) && !isPrivate(entry) }));
+  const refused = moves.filter(({ path }) => needManage.has(path));
+  if (!(await confirmMove(moves, refused, change))) return;
+  const replaces = moves.some(({ overwrite }) => overwrite);
+  const hasTrash = replaces && !savesOver && (await keepsReplaced(folder, true));
+  const moved = await forEach(moves.filter(({ path }) => !needManage.has(path)), ["move", "Moving"], async (entry) => {
+    const { path, destination, overwrite } = entry;
+    await call("PATCH", urlOf(path), { destination, overwrite });
     return { ...entry, replaced: overwrite && hasTrash && (await lastReplaced(destination).catch(() => undefined)) };
   });
   const text = `${moved.length ? `Moved ${labelOf(moved)}.` : ""}${skippedText(movable, steps)}`.trim();
-  if (text) notify(text, moved.length ? () => undoMove(moved) : undefined);
+  // Moving a saved file back would take the document's links and versions along.
+  const canUndo = moved.length > 0 && !(replaces && savesOver);
+  if (text) notify(text, canUndo ? () => undoMove(moved) : undefined);
+  if (refused.length) await copyAndDelete(refused);
 }
 
 /** Move entries back, and restore the files that they replaced. */
@@ -104,35 +120,41 @@ async function undoMove(moved) {
   if (returned.length) notify(`Moved ${labelOf(returned)} back.`);
 }
 
-/** Ask whether copies out of a private folder are for their new readers. Resolve to undefined if the user cancels. */
-const askToShare = ({ all, always }) =>
+/** Ask whether copies out of a private folder are for their new readers, given the previews of both answers. */
+const askToShare = (kept, shared) =>
   showDialog("Share the copy?", (close) => html`
-    <p>The original is in a private folder. The destination is shared with <bdi>${all}</bdi>.</p>
-    ${always && html`<p class="warning">Even a private copy can be read by <bdi>${always}</bdi>.</p>`}
+    <p>The original is in a private folder. The destination is shared with <bdi>${namesOf(shared.gains)}</bdi>.</p>
+    ${kept.gains.length > 0 && html`<p class="warning">Even if you keep it private, access is given to <bdi>${namesOf(kept.gains)}</bdi>.</p>`}
+    <${Losers} readers=${shared.loses} />
+    ${kept.loses.length > shared.loses.length && html`<p class="warning">Keeping it private takes the replaced file away from <bdi>${namesOf(kept.loses)}</bdi>.</p>`}
     <div class="buttons">
       <button onClick=${() => close()}>Cancel</button>
-      <button onClick=${() => close(false)}>${always ? "Share only by link" : "Keep it private"}</button>
-      <button class="main" onClick=${() => close(true)}>Share it</button>
+      <button onClick=${() => close(kept)}>Keep it private</button>
+      <button class="main" onClick=${() => close(shared)}>Share it</button>
     </div>
   `);
 
-/** Ask about the users who would gain access through a copy. Resolve to `share`, or to undefined if the user cancels. */
-async function confirmReaders(entries, folder) {
-  const readers = await newReaders(entries, folder);
-  if (!readers.invited) return false;
-  if (await leavesPrivate(entries, folder)) return askToShare(readers);
-  return (await confirm("Share the copy?", sharedText(readers.all), "Copy")) ? false : undefined;
+/** Ask before a copy changes who has access. Resolve to the chosen preview with `share`, or to undefined if the user cancels. */
+async function confirmCopy(sources, directory) {
+  const previewWith = async (share) => ({ ...(await preview("copy", sources, { directory, share })), share });
+  const kept = await previewWith(false);
+  if (kept.private.length) {
+    const shared = await previewWith(true);
+    if (shared.private.length < kept.private.length && shared.gains.some(({ subject }) => subject !== "others")) return askToShare(kept, shared);
+  }
+  if (!changesAccess(kept)) return kept;
+  const title = kept.gains.length ? "Share the copy?" : "Replace with a private copy?";
+  return showForm(title, html`<${AccessChange} change=${kept} />`, { label: "Copy", danger: true, submit: () => kept });
 }
 
 /** Start to copy entries into a folder. The server does the work, and copies.js reports the result. */
 export async function copy(entries, folder) {
   if (entries.every((entry) => isWithin(folder, entry.path))) throw new Error("A folder cannot be copied into itself.");
-  const share = await confirmReaders(entries, folder);
-  if (share === undefined) return;
   const steps = await plan(entries, folder);
   if (!steps) return;
   if (!steps.length) return notify(skippedText(entries, steps).trim());
-  const order = steps.map(({ entry, path, overwrite }) => ({ source: entry.path, name: nameOf(path), overwrite }));
-  const note = steps.some(({ entry }) => isPrivate(entry)) ? " Copies of private items are private." : "";
-  await startCopy({ directory: folder, entries: order, share }, note + skippedText(entries, steps));
+  const chosen = await confirmCopy(sourcesOf(steps), folder);
+  if (!chosen) return;
+  const note = chosen.private.length ? " Copies of private items are private." : "";
+  await startCopy({ directory: folder, entries: sourcesOf(steps), share: chosen.share }, note + skippedText(entries, steps));
 }

@@ -7,6 +7,7 @@ import { isWithin, join, parentOf, withSuffix } from "../common/paths.js";
 import { html } from "../common/preact.js";
 import { notify, notifyError } from "../common/toasts.js";
 import { Field } from "../common/widgets.js";
+import { showRestoredAccess } from "../sharing/deleted.js";
 import { conflictResolver, withFreeName } from "./conflicts.js";
 import { isFolder } from "./kinds.js";
 import { labelOf, markModified, running } from "./operations.js";
@@ -70,6 +71,7 @@ export async function restoreAll(items, options) {
   /** The folders that came back under another path, innermost first. */
   const renamed = [];
   const partial = [];
+  const results = [];
   let isDismissed = false;
   let last;
 
@@ -104,18 +106,29 @@ export async function restoreAll(items, options) {
 
   const done = await runAll(ordered, ["restore", "Restoring"], options, async (item) => {
     last = await restoreItem(item);
+    results.push(last);
     if (isFolder(item) && last.path !== item.path) renamed.unshift({ from: item.path, to: last.path });
     if (last.partial) partial.push(last.path);
   });
+  showRestoredAccess(results);
   if (partial.length) notifyError(new Error("These folders lack some contents, which had been deleted permanently."), partial);
   if (done.length) notify(`Restored ${done.length === 1 ? last.path : labelOf(done)}.${options.isPartial ? ` ${NOT_LOADED}` : ""}`);
 }
 
-/** Delete items permanently. A folder comes last, because the paths of the items from inside it depend on it. */
-export async function purgeAll(items, options) {
-  const done = await runAll(outermostFirst(items).reverse(), ["delete", "Deleting"], options, async ({ path, version, firm }) => {
-    const result = firm ? { protected: 1 } : await call("DELETE", urlOf(path, { version }, "history"));
-    if (!result.purged) throw new Error(result.protected ? "Under firm retention" : "No permission");
+/**
+ * Delete items permanently. The server makes the user's own uploads private instead, if the user may not delete them.
+ * A folder comes last, because the paths of the items from inside it depend on it.
+ */
+export async function purgeAll(items, options, words = ["delete", "Deleting"]) {
+  const [purged, withdrawn] = [[], []];
+  await runAll(outermostFirst(items).reverse(), words, options, async (item) => {
+    const result = await call("DELETE", urlOf(item.path, { version: item.version }, "history"));
+    if (result.purged) purged.push(item);
+    else if (result.withdrawn) withdrawn.push(item);
+    else throw new Error(result.protected ? "Under firm retention" : "No permission");
   });
-  if (done.length) notify(`Deleted ${labelOf(done)} permanently.${options.isPartial ? ` ${NOT_LOADED}` : ""}`);
+  const parts = [];
+  if (purged.length) parts.push(`Deleted ${labelOf(purged)} permanently.`);
+  if (withdrawn.length) parts.push(`Took back ${labelOf(withdrawn)}: still in the trash, but now private.`);
+  if (parts.length) notify(`${parts.join(" ")}${options.isPartial ? ` ${NOT_LOADED}` : ""}`);
 }

@@ -11,7 +11,7 @@ import { notifyError } from "../common/toasts.js";
 import { Empty, Loaded, Table, Tool } from "../common/widgets.js";
 import { matcher } from "../common/words.js";
 import { FileIcon } from "./file-icon.js";
-import { isFolder } from "./kinds.js";
+import { isFolder, isPrivate } from "./kinds.js";
 import { labelOf } from "./operations.js";
 import { purgeAll, restoreAll } from "./trash-actions.js";
 
@@ -90,7 +90,7 @@ function EmptyTrash({ me, scope }) {
   `;
 }
 
-function Row({ item, isInFolder, isSelected, onToggle, onRestore, onPurge }) {
+function Row({ item, isInFolder, isSelected, onToggle, onRestore, onPurge, onTakeBack }) {
   const { name, path, version, size } = item;
   const text = html`<bdi class="name">${name}</bdi>`;
   return html`
@@ -99,7 +99,7 @@ function Row({ item, isInFolder, isSelected, onToggle, onRestore, onPurge }) {
       <${FileIcon} entry=${item} />
       <div class="what">
         ${isFolder(item) ? html`<a href=${hrefOf(path, { version }, "trash")}>${text}</a>` : text}
-        <small>${isFolder(item) ? "Folder" : sizeText(size)}${!isInFolder && html` in <bdi>${parentOf(path)}</bdi>`}</small>
+        <small>${isFolder(item) ? "Folder" : sizeText(size)}${isPrivate(item) && " (private)"}${!isInFolder && html` in <bdi>${parentOf(path)}</bdi>`}</small>
       </div>
       <div class="when">
         ${!isInFolder && html`
@@ -108,6 +108,7 @@ function Row({ item, isInFolder, isSelected, onToggle, onRestore, onPurge }) {
         `}
       </div>
       <div class="buttons">
+        ${onTakeBack && html`<button onClick=${onTakeBack}>Take back</button>`}
         <button onClick=${onRestore}>Restore</button>
         ${onPurge && html`<${Tool} class="compact danger" icon="trash" label="Delete permanently" onClick=${onPurge} />`}
       </div>
@@ -163,9 +164,16 @@ function Trash({ me, scope, version }) {
       `${chosen.length === 1 ? chosen[0].path : labelOf(chosen)} will be deleted for good.`,
       count > 0 && chosen.length > 1 && `Other users deleted ${numberText(count)} of them.`,
       "This cannot be undone.",
+      chosen.some(mayTakeBack) && "Uploads of yours that you may not delete become private instead.",
     ];
     if (!(await confirm(title, warning.filter(Boolean).join(" "), "Delete permanently"))) return false;
     await purgeAll(chosen, { isPartial, setStatus });
+    return true;
+  }
+  async function takeBack(item) {
+    const text = `${item.path} becomes private with its versions, so that other members can no longer read or restore it. This works only if you wrote all of it. If you may delete it permanently, that happens instead.`;
+    if (!(await confirm(`Take back ${item.name}?`, text, "Take back"))) return false;
+    await purgeAll([item], { setStatus }, ["take back", "Taking back"]);
     return true;
   }
   async function empty() {
@@ -179,10 +187,12 @@ function Trash({ me, scope, version }) {
   }
 
   const mayPurge = !version && me.level === "manage";
+  const mayTakeBack = (item) => !version && item.owner === me.user && !isPrivate(item) && (item.firm || !manages(item));
   const row = (item) => html`
     <${Row}
       key=${keyOf(item)} item=${item} isInFolder=${Boolean(version)} isSelected=${selection.has(keyOf(item))}
       onToggle=${() => toggle(item)} onRestore=${action(() => restoreItems([item]))}
+      onTakeBack=${mayTakeBack(item) && action(() => takeBack(item))}
       onPurge=${mayPurge && !item.firm && manages(item) && action(() => purgeItems([item], "Delete permanently?"))}
     />
   `;

@@ -6,6 +6,7 @@ import { dateText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { html, useState } from "../common/preact.js";
 import { Action, Field, Form } from "../common/widgets.js";
+import { DeletedAccess } from "./deleted.js";
 import { SubjectPicker, useSubjects } from "./picker.js";
 
 export const LEVELS = { none: "No access", read: "Can view", append: "Can view and add", write: "Can edit", manage: "Can manage" };
@@ -18,10 +19,10 @@ export function subjectText(subject) {
   return subject.replace(/^user:/, "").replace(/^group:(.*)/s, "$1 (group)");
 }
 
-const setGrant = (path, subject, level) => call("PATCH", urlOf(path, {}, "grants"), { grants: { [subject]: level } });
+export const setGrant = (path, subject, level) => call("PATCH", urlOf(path, {}, "grants"), { grants: { [subject]: level } });
 
 /** List every way in: owners, grants, links and other users. A manager can remove a folder's own grants, and a writer a file's ACL. */
-export function AccessList({ access, mayManage, mayWrite, onChanged }) {
+export function AccessList({ access, mayManage, mayShare, mayWrite, onChanged }) {
   const line = (who, level, note, button, index) => html`
     <li key=${`${who} ${note} ${index}`}><span><bdi>${who}</bdi><small>${LEVELS[level] ?? `Can ${level}`}${note && ` · ${note}`}</small></span>${button}</li>
   `;
@@ -29,11 +30,14 @@ export function AccessList({ access, mayManage, mayWrite, onChanged }) {
     const isOwn = directory === access.path;
     const revoke = () => setGrant(directory, subject, null);
     const endsAll = subject === "anyone" && access.type === "directory" && access.grants.some((each) => each.source && each.directory === directory);
-    async function remove() {
+    function ask() {
+      if (!endsAll) return confirm("Remove this access?", `${subjectText(subject)} will lose this access to ${directory}.`, "Remove", revoke);
       const text = `This removes every row for anyone from ${directory}, including its bucket policy and the ACLs of all its objects. An application must publish them again.`;
-      if (await (endsAll ? confirm("End public access?", text, "End public access", revoke) : revoke())) onChanged();
+      return confirm("End public access?", text, "End public access", revoke);
     }
-    const mayRemove = isOwn && (access.type === "directory" ? mayManage : mayWrite);
+    const remove = async () => (await ask()) && onChanged();
+    const mayRevoke = mayManage || (mayShare && level !== "manage" && subject !== "anyone");
+    const mayRemove = isOwn && (access.type === "directory" ? mayRevoke : mayWrite);
     const button = mayRemove && html`<${Action} aria-label="Remove ${subjectText(subject)}" run=${remove}>Remove<//>`;
     if (blocked) return line(subjectText(subject), "none", `the grant on ${directory} is blocked, because ${blocked.path} is private`, button);
     if (isSuspended && description) return line(subjectText(subject), "none", `suspended by the bucket's settings: ${description}`, button);
@@ -60,29 +64,34 @@ export function AccessList({ access, mayManage, mayWrite, onChanged }) {
       ${line("Administrators", "manage")}
       ${line("Other users", access.others_level, hidden ? (hidden.path === access.path ? "private" : `${hidden.path} is private`) : "unless they are restricted")}
     </ul>
+    ${access.type === "directory" && html`<${DeletedAccess} path=${access.path} mayManage=${mayManage} />`}
   `;
 }
 
-/** A form that grants a level on a folder to a user or group, or changes the level that they have. */
-export function GrantForm({ path, onChanged }) {
+/**
+ * A form that grants a level on a folder to a user or group, or changes the level that they have.
+ * `grant(subject, level, values)` replaces that request, and `children` are further fields.
+ */
+export function GrantForm({ path, mayManage, onChanged, children, label = "Grant access", grant = (subject, level) => setGrant(path, subject, level) }) {
   const subjects = useSubjects(path);
   const [subject, setSubject] = useState({ name: "" });
-  async function submit({ level }) {
+  async function submit({ level, ...values }) {
     const name = subject.name.trim();
     const kind = subject.kind ?? (subjects.groups.includes(name) && !subjects.users.includes(name) ? "group" : "user");
     // The server's advice is for the command line.
-    await setGrant(path, `${kind}:${name}`, level).catch((error) => {
+    await grant(`${kind}:${name}`, level, values).catch((error) => {
       throw error.status === 400 && /^there is no|not a valid subject/.test(error.message) ? new Error(`There is no ${kind} named ${name}.`) : error;
     });
     setSubject({ name: "" });
     onChanged();
   }
   return html`
-    <${Form} label="Grant access" submit=${submit}>
+    <${Form} label=${label} submit=${submit}>
       <div class="field-row">
         <${SubjectPicker} label="Add a person or group" subjects=${subjects} value=${subject} onChange=${setSubject} />
-        <${Field} label="Access level" name="level" options=${GRANTED_LEVELS} />
+        <${Field} label="Access level" name="level" options=${GRANTED_LEVELS.filter(([level]) => mayManage || level !== "manage")} />
       </div>
+      ${children}
     <//>
   `;
 }

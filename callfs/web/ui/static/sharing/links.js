@@ -6,15 +6,18 @@ import { confirm, showDialog } from "../common/dialogs.js";
 import { countText, dateText } from "../common/format.js";
 import { useEvent, useLoad, useTitle } from "../common/hooks.js";
 import { usePages } from "../common/pages.js";
+import { isWithin, parentOf } from "../common/paths.js";
 import { html, useState } from "../common/preact.js";
-import { Action, Copyable, Empty, Field, Form, Loaded, Table } from "../common/widgets.js";
+import { Action, Check, Copyable, Empty, Field, Form, Loaded, Table } from "../common/widgets.js";
 import { modified } from "../files/operations.js";
 import { order } from "../files/preferences.js";
+import { sharingIn } from "./policy.js";
 
 const UNLIMITED = 0;
 // Without write permission, a link has at most this many uses and lasts at most a day.
 const MAX_USES = 10_000;
 const MAX_MARKED_LINKS = 500;
+const HOMES = "/home";
 const DAY = 86_400;
 const LIFETIMES = [[3600, "1 hour"], [DAY, "1 day"], [7 * DAY, "1 week"], [30 * DAY, "30 days"], [365 * DAY, "1 year"]];
 const USES = [[UNLIMITED, "without limit"], [MAX_USES, "10,000 times"], [50, "50 times"], [5, "5 times"], [1, "once"]];
@@ -24,7 +27,7 @@ function usesText({ uses, max_uses: max }) {
   return max === UNLIMITED ? "Unlimited" : `${uses} of ${countText(max, "use")}`;
 }
 
-const purposeText = (link) => `${link.kind === "upload" ? "Uploads" : "Downloads"}${link.has_password ? ", with a password" : ""}`;
+const purposeText = (link) => `${link.kind === "upload" ? "Uploads" : "Downloads"}${link.has_password ? ", with a password" : ""}${link.include_private ? ", including private items" : ""}`;
 const expiryText = (link) => dateText(link.expires_at, true);
 const SUMMARY = ["Your links", (link) => html`${purposeText(link)}<small>${usesText(link)}, until ${expiryText(link)}</small>`];
 
@@ -53,7 +56,7 @@ async function showAddress(link) {
 
 function LinkTable({ links, columns, onRevoked, empty }) {
   async function revoke(link) {
-    const text = `The link to ${link.path ?? "this item"} stops working. This cannot be undone.`;
+    const text = `The link to ${link.path ?? link.deleted_path ?? "this item"} stops working. This cannot be undone.`;
     if (await confirm("Revoke this link?", text, "Revoke", () => call("DELETE", `links/${link.id}`))) onRevoked();
   }
   const buttons = (link) => html`
@@ -67,7 +70,7 @@ function LinkTable({ links, columns, onRevoked, empty }) {
 /** The caller's usable links, or with `all` those of every user. */
 export function LinkList({ all = false }) {
   const result = useLinks(all);
-  const columns = [["Item", (link) => link.path ?? "Deleted or no longer accessible"]];
+  const columns = [["Item", (link) => link.path ?? (link.deleted_path ? html`${link.deleted_path}<small>In the trash</small>` : "Deleted or no longer accessible")]];
   if (all) columns.push(["Created by", (link) => link.created_by]);
   columns.push(["Allows", purposeText], ["Uses", usesText], ["Expires", expiryText]);
   const empty = html`<${Empty} icon="link" title="No links">To send something to a person without an account, choose Share in its menu.<//>`;
@@ -84,17 +87,31 @@ export function LinksPage() {
   return html`<div class="page"><h1>Your links</h1><${LinkList} /></div>`;
 }
 
+/** Ask before a download link serves a whole home folder. */
+function confirmExtent(path, includesPrivate) {
+  if (parentOf(path) !== HOMES && !(includesPrivate && isWithin(HOMES, path))) return true;
+  const text = `Anyone with the link can read ${path}, including everything that is added later. To share less, create a link to a folder inside it.`;
+  return confirm("Link to a whole home folder?", text, "Create link");
+}
+
 /** A form for a new link to an entry, and the caller's existing links to it. */
 export function EntryLinks({ entry, onChanged }) {
   const [created, setCreated] = useState();
+  const [kind, setKind] = useState("download");
   const result = useLinks(false);
+  const showsFolder = entry.type === "directory" && kind === "download";
   const existing = result.data?.filter((link) => link.path === entry.path) ?? [];
   const canWrite = entry.actions.includes("write");
   const lifetimes = LIFETIMES.filter(([seconds]) => canWrite || seconds <= DAY);
   const uses = USES.filter(([count]) => canWrite || count !== UNLIMITED);
 
-  async function create({ kind = "download", lifetime, count, password }) {
+  async function create({ lifetime, count, password, includesPrivate }) {
     const terms = { path: entry.path, kind, expiry_seconds: Number(lifetime), max_uses: Number(count) };
+    if (showsFolder) {
+      if (await sharingIn(entry.path)) terms.include_private = includesPrivate;
+      else if (!includesPrivate) throw new Error("Until all nodes are upgraded, a link to a folder must include your private items.");
+      if (!(await confirmExtent(entry.path, includesPrivate))) return;
+    }
     const { url } = await call("POST", "links/generate", password ? { ...terms, password } : terms);
     setCreated(addressOf(url, { type: entry.type, kind }));
     result.reload();
@@ -116,11 +133,12 @@ export function EntryLinks({ entry, onChanged }) {
           <${Form} label="Create link" submit=${create}>
             <p class="hint">Anyone with the link can use it without signing in.</p>
             <div class="field-row">
-              ${entry.actions.includes("create") && html`<${Field} label="Others can" name="kind" options=${KINDS} />`}
+              ${entry.actions.includes("create") && html`<${Field} label="Others can" options=${KINDS} initial=${kind} onChange=${({ target }) => setKind(target.value)} />`}
               <${Field} label="Expires in" name="lifetime" options=${lifetimes} initial=${DAY} />
               <${Field} label="Can be used" name="count" options=${uses} />
               <${Field} label="Password" name="password" placeholder="None" autocomplete="off" maxlength="1000" />
             </div>
+            ${showsFolder && html`<${Check} name="includesPrivate" label="Include my private items in this folder" />`}
           <//>
         `}
     ${existing.length > 0 && html`<${LinkTable} links=${existing} columns=${[SUMMARY]} onRevoked=${onRevoked} />`}

@@ -1,7 +1,7 @@
 // The Share dialog.
 
 import { call, urlOf } from "../common/api.js";
-import { showDialog } from "../common/dialogs.js";
+import { showDialog, showForm } from "../common/dialogs.js";
 import { html } from "../common/preact.js";
 import { Action, Loaded } from "../common/widgets.js";
 import { isFolder, may, modeWith } from "../files/kinds.js";
@@ -9,39 +9,52 @@ import { markModified } from "../files/operations.js";
 import { stat } from "../files/stat.js";
 import { AccessList, GrantForm, useAccess } from "./access.js";
 import { EntryLinks } from "./links.js";
+import { Losers, preview } from "./preview.js";
+import { FileGrantForm, hideFile } from "./single-file.js";
 
-function People({ entry, result }) {
-  const canGrant = isFolder(entry) && may("manage", entry);
+/** Ask before people lose access to an entry that becomes private. */
+async function confirmPrivacy({ path, name }) {
+  const { loses } = await preview("make_private", [{ source: path }]);
+  return !loses.length || showForm(`Make ${name} private?`, html`<${Losers} readers=${loses} />`, { label: "Make private", danger: true });
+}
+
+function People({ entry, result, onMoved }) {
+  const mayManage = isFolder(entry) && may("manage", entry);
   function onChanged() {
     result.reload();
     markModified();
   }
   async function setPrivate(wanted) {
+    if (wanted && !(await confirmPrivacy(entry))) return;
     await call("PATCH", urlOf(entry.path), { mode: modeWith(await stat(entry.path), wanted) });
     onChanged();
   }
   function content(access) {
     const isPrivate = access.private.some((each) => each.path === entry.path);
     const canChangeMode = entry.path !== "/" && may("write", entry) && (access.owner === access.user || access.level === "manage");
+    const isMovableFile = !isFolder(entry) && may("delete", entry);
     return html`
-      ${canGrant && html`<${GrantForm} path=${entry.path} onChanged=${onChanged} />`}
-      <${AccessList} access=${access} mayManage=${canGrant} mayWrite=${may("write", entry)} onChanged=${onChanged} />
-      ${canChangeMode && html`<${Action} run=${() => setPrivate(!isPrivate)}>${isPrivate ? "Stop being private" : "Make private"}<//>`}
-      ${!isFolder(entry) && html`<p class="hint">To share a file with a user or group, share its folder.</p>`}
+      ${(mayManage || access.may_share) && html`<${GrantForm} path=${entry.path} mayManage=${mayManage} onChanged=${onChanged} />`}
+      ${isMovableFile && html`<${FileGrantForm} file=${entry} access=${access} onMoved=${onMoved} />`}
+      <${AccessList} access=${access} mayManage=${mayManage} mayShare=${access.may_share} mayWrite=${may("write", entry)} onChanged=${onChanged} />
+      <div class="buttons">
+        ${canChangeMode && html`<${Action} run=${() => setPrivate(!isPrivate)}>${isPrivate ? "Stop being private" : "Make private"}<//>`}
+        ${isMovableFile && access.owner === access.user && html`<${Action} run=${async () => (await hideFile(entry)) && onMoved()}>Hide in a private folder<//>`}
+      </div>
     `;
   }
   return html`<h3>People</h3><${Loaded} result=${result}>${content}<//>`;
 }
 
-function Sharing({ entry }) {
+function Sharing({ entry, onMoved }) {
   const access = useAccess(entry.path);
   return html`
     <section><${EntryLinks} entry=${entry} onChanged=${() => (access.reload(), markModified())} /></section>
-    <section><${People} entry=${entry} result=${access} /></section>
+    <section><${People} entry=${entry} result=${access} onMoved=${onMoved} /></section>
   `;
 }
 
 export function share(entry) {
-  const content = () => html`<${Sharing} entry=${entry} />`;
+  const content = (close) => html`<${Sharing} entry=${entry} onMoved=${close} />`;
   return showDialog(`Share ${entry.name || "all files"}`, content, { class: "two-column" });
 }

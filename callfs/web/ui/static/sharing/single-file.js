@@ -1,0 +1,126 @@
+// Shares or hides one file by moving it into a new folder, because only a folder has grants and covers temporary files.
+
+import { call, ifPrivate, request, urlOf } from "../common/api.js";
+import { showForm } from "../common/dialogs.js";
+import { useLoad } from "../common/hooks.js";
+import { join, parentOf } from "../common/paths.js";
+import { html } from "../common/preact.js";
+import { notify } from "../common/toasts.js";
+import { Field } from "../common/widgets.js";
+import { isPrivate, modeWith } from "../files/kinds.js";
+import { checkedName, createNewFolder, markModified } from "../files/operations.js";
+import { stat } from "../files/stat.js";
+import { GrantForm, setGrant, subjectText } from "./access.js";
+import { sharingIn } from "./policy.js";
+import { Losers, preview } from "./preview.js";
+
+/**
+ * @typedef {{path: string, name: string}} File
+ * @typedef {{subject: string, level: string}} Grant
+ * @typedef {{user: string, owner: string, level: string, private: {path: string}[]}} Access
+ */
+
+/**
+ * Remove a new folder that has stayed empty.
+ * @param {string} folder
+ * @param {Grant} [grant] a grant that the folder has, and would otherwise take to the trash
+ */
+async function discard(folder, grant) {
+  if (grant) await setGrant(folder, grant.subject, null);
+  await call("DELETE", urlOf(`${folder}/`, { permanent: true })).catch((error) => {
+    if (error.status !== 403 && error.status !== 409) throw error;
+    return call("DELETE", urlOf(`${folder}/`));
+  });
+}
+
+/**
+ * Move a file into a new folder. The move comes last, so a failure leaves only an empty folder to remove.
+ * @param {File} file
+ * @param {string} folder
+ * @param {boolean} isClosed whether the folder is private
+ * @param {Grant} [grant]
+ */
+async function enclose(file, folder, isClosed, grant) {
+  const destination = join(folder, file.name);
+  // A private folder takes over from the file's own mode, which would keep the folder's grantees out.
+  const current = await stat(file.path);
+  const mode = isClosed && isPrivate(current) ? modeWith(current, false) : undefined;
+  if (!isClosed && isPrivate(current)) throw new Error(`${file.name} has become private. Open Share again.`);
+  await createNewFolder(folder, isClosed ? { "X-CallFS-Create-Mode": "0700" } : {});
+  let granted;
+  try {
+    if (grant) await setGrant(folder, grant.subject, grant.level);
+    granted = grant;
+    await request("PATCH", urlOf(file.path), { json: { destination, mode }, headers: ifPrivate(isClosed && folder) });
+  } catch (error) {
+    // The move may have succeeded although its response was lost.
+    if (granted === grant && (await stat(destination).catch(() => false))) return;
+    await discard(folder, granted).catch(() => {
+      throw new Error(`${/** @type {Error} */ (error).message} The new folder ${folder} could not be removed. Check it, and delete it if it is empty.`);
+    });
+    throw error;
+  } finally {
+    markModified();
+  }
+}
+
+/** @param {File} file */
+const losersOf = async (file) => (await preview("make_private", [{ source: file.path }])).loses;
+
+/**
+ * @param {File} file
+ * @param {string} suffix
+ */
+const folderField = (file, suffix) => html`
+  <${Field} label="New folder" name="folder" initial="${file.name.replace(/(?<=.)\.[^.]*$/, "")} (${suffix})" required autocomplete="off" />
+`;
+
+/**
+ * Offer to move a file into a new private folder. Resolve to a true value if it has moved.
+ * @param {File} file
+ */
+export async function hideFile(file) {
+  const fields = html`
+    <p>The file moves into a new private folder beside it. That also hides its name, and the temporary files of editors.</p>
+    <${Losers} readers=${await losersOf(file)} />
+    ${folderField(file, "private")}
+  `;
+  /** @param {{folder: string}} values */
+  async function submit(values) {
+    const folder = join(parentOf(file.path), checkedName(values.folder));
+    await enclose(file, folder, true);
+    notify(`Moved ${file.name} to the private folder ${folder}.`);
+  }
+  return showForm(`Hide ${file.name}`, fields, { label: "Hide", submit });
+}
+
+/**
+ * The form that shares a file with a user or group.
+ * @param {{file: File, access: Access, onMoved: () => void}} properties
+ */
+export function FileGrantForm({ file, access, onMoved }) {
+  const parent = parentOf(file.path);
+  const manages = access.level === "manage";
+  // Without manage, only the owner of a private folder can grant, and only under explicit sharing.
+  const isClosed = !manages || access.private.some(({ path }) => path === file.path);
+  const { data: losers, error } = useLoad(async () => {
+    if (!isClosed) return [];
+    if (access.owner !== access.user || !(manages || (await sharingIn(parent)) === "explicit")) return null;
+    return losersOf(file);
+  }, [isClosed]);
+  if (error || losers === null) return html`<p class="hint">To share this file with a person, copy it to your own folder and share the copy.</p>`;
+
+  /** @type {(subject: string, level: string, values: {folder: string}) => Promise<void>} */
+  async function grant(subject, level, values) {
+    const folder = join(parent, checkedName(values.folder));
+    await enclose(file, folder, isClosed, { subject, level });
+    notify(`Moved ${file.name} to ${folder}, and shared that folder with ${subjectText(subject)}.`);
+  }
+  return losers && html`
+    <${GrantForm} path=${file.path} label="Move and share" mayManage=${false} grant=${grant} onChanged=${onMoved}>
+      ${folderField(file, "shared")}
+      <p class="hint">The file moves into this new ${isClosed && "private "}folder beside it, which is then shared.${!manages && " You can choose only members of this share."}</p>
+      <${Losers} readers=${losers} />
+    <//>
+  `;
+}

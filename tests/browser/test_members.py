@@ -1,0 +1,217 @@
+"""The web UI of a restricted member of a share with explicit sharing."""
+
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+from playwright.sync_api import expect
+
+from callfs.client import Client
+from tests.acceptance.conftest import ROOMY_LIMITS
+from tests.browser.test_sharing import share
+from tests.browser.test_trash import open_trash, row
+from tests.support.accessibility import assert_accessible
+from tests.support.browser import button, dialog, entry, sign_in, wait_for
+from tests.support.daemon import Daemon
+
+MEMBERS = ("dana", "erin", "fred")
+
+
+@pytest.fixture(scope="module")
+def office(tmp_path_factory):
+    with closing(Daemon(tmp_path_factory.mktemp("members"), {"limits": ROOMY_LIMITS})) as daemon:
+        daemon.start()
+        with Client(daemon.origin, daemon.keys["carol"]) as admin:
+            admin.set_sharing("/", "explicit")
+            admin.set_policy("/", history={"keep": 86_400, "overwrites": True})
+            keys = {name: admin.add_user(name, restricted=True).key for name in MEMBERS}
+            with Client(daemon.origin, keys["dana"]) as dana, Client(daemon.origin, keys["erin"]) as erin:
+                yield SimpleNamespace(daemon=daemon, key=keys["dana"], admin=admin, dana=dana, erin=erin)
+
+
+@pytest.fixture
+def team(office):
+    path = f"/team-{len(list(office.admin.list('/')))}"
+    office.admin.create_share(path, {f"user:{name}": "write" for name in MEMBERS})
+    return path
+
+
+@pytest.fixture
+def page(blank, office, team):
+    sign_in(blank, office.daemon.origin, office.key, team)
+    return blank
+
+
+def readers(office, path):
+    return [name for name in MEMBERS if office.admin.access(path, user=name).level != "none"]
+
+
+def tree(office, top):
+    return [each.path.removeprefix(top) for each in office.admin.list(top, recursive=True)]
+
+
+def move_home(page, name):
+    entry(page, name).drag_to(page.locator("#files"))
+
+
+def grant(page, name):
+    page.get_by_label("Add a person or group").fill(name)
+    page.keyboard.press("Enter")
+
+
+def test_moving_out_asks(page, office, team):
+    office.dana.write(f"{team}/<b>mine", b"")
+    office.erin.write(f"{team}/photos/2026/a.jpg", b"photo")
+    move_home(page, "<b>mine")
+    expect(dialog(page)).to_contain_text("takes access away from erin, fred,")
+    button(dialog(page), "Move").click()
+    page.wait_for_selector("text=Moved <b>mine.")
+    expect(entry(page, "<b>mine")).to_have_count(0)
+    move_home(page, "photos")
+    expect(dialog(page)).to_contain_text("Only a manager can move photos")
+    assert_accessible(page)
+    button(page, "Copy and delete").click()
+    page.wait_for_selector("text=Copied photos, and deleted the original.")
+    assert (tree(office, team), office.dana.read("/home/dana/photos/2026/a.jpg")) == ([], b"photo")
+    assert f"{team}/photos/2026/a.jpg" in [each.entry.path for each in office.erin.history(team, recursive=True)]
+
+
+def test_only_what_was_copied_is_deleted(page, office, team):
+    for name in ("busy/changed", "busy/same", "partial/open"):
+        office.erin.write(f"{team}/{name}", b"old")
+    office.erin.write(f"{team}/partial/secret", b"", private=True)
+    held = []
+    page.route("**/v1/directories/home/dana/busy?*", lambda route: held.append(route))
+    entry(page, "partial").wait_for()
+    move_home(page, "busy")
+    button(page, "Copy and delete").click()
+    (after_the_copy,) = wait_for(page, lambda: held)
+    for name in ("added", "changed"):
+        office.erin.write(f"{team}/busy/{name}", b"new")
+    after_the_copy.continue_()
+    expect(page.get_by_role("alert")).to_contain_text("busy/changed: it stays")
+    assert tree(office, f"{team}/busy") == ["/added", "/changed"]
+    move_home(page, "partial")
+    button(page, "Copy and delete").click()
+    page.wait_for_selector("text=the copy is incomplete, so nothing was deleted")
+    assert tree(office, f"{team}/partial") == ["/open", "/secret"]
+    page.reload()
+    button(page.locator("#copies"), "Dismiss").click()
+    expect(page.locator("#copies")).to_have_count(0)
+
+
+def test_sharing_one_file(page, office, team):
+    office.dana.write(f"{team}/list.txt", b"", private=True)
+    share(page, "list.txt")
+    grant(page, "nobody")
+    dialog(page).get_by_role("alert").wait_for()
+    assert tree(office, team) == ["/list.txt"]
+    page.route("**/list.txt", lambda route: route.abort() if route.request.method == "PATCH" else route.continue_())
+    grant(page, "erin")
+    expect(dialog(page).get_by_role("alert")).to_have_text("Cannot reach the server.")
+    assert (tree(office, team), readers(office, f"{team}/list.txt")) == (["/list.txt"], ["dana"])
+    page.unroute_all()
+    assert_accessible(page)
+    button(page, "Move and share").click()
+    page.wait_for_selector("text=shared that folder with erin")
+    assert readers(office, f"{team}/list (shared)/list.txt") == ["dana", "erin"]
+
+    office.dana.write("/home/dana/plan.txt", b"")
+    page.click("#files")
+    share(page, "plan.txt")
+    grant(page, "fred")
+    page.wait_for_selector("text=shared that folder with fred")
+    assert readers(office, "/home/dana/plan (shared)/plan.txt") == ["dana", "fred"]
+
+
+def test_hiding_a_file_and_sharing_its_folder(page, office, team):
+    office.dana.write(f"{team}/gifts.txt", b"")
+    hidden = f"{team}/gifts (private)/gifts.txt"
+    share(page, "gifts.txt")
+    button(page, "Hide in a private folder").click()
+    expect(page.get_by_role("dialog", name="Hide gifts.txt")).to_contain_text("away from erin, fred,")
+    button(page, "Hide").click()
+    expect(entry(page, "gifts.txt")).to_have_count(0)
+    assert readers(office, hidden) == ["dana"]
+    share(page, "gifts (private)")
+    expect(page.get_by_label("Access level")).not_to_contain_text("Can manage")
+    grant(page, "erin")
+    button(page, "Remove erin").click()
+    assert readers(office, hidden) == ["dana", "erin"]
+    button(page, "Remove").click()
+    expect(button(page, "Remove erin")).to_have_count(0)
+    assert readers(office, hidden) == ["dana"]
+
+
+def test_a_link_to_a_home(page, office):
+    office.dana.write("/home/dana/diary", b"", private=True)
+    page.click("#files")
+    entry(page, "diary").wait_for()
+    for includes_private, status in ((False, 404), (True, 200)):
+        button(page, "Share").click()
+        page.get_by_label("Include my private items").set_checked(includes_private)
+        button(page, "Create link").click()
+        button(page.get_by_role("dialog", name="Link to a whole home folder?"), "Create link").click()
+        token = page.get_by_label("Link address").input_value().rpartition("/")[2]
+        assert office.daemon.client(None).request("GET", f"/download/{token}/diary").status == status
+        button(page, "Close").click()
+
+
+def test_taking_back_an_upload(page, office, team):
+    for client, name in ((office.dana, "mine"), (office.erin, "hers")):
+        client.write(f"{team}/{name}", b"")
+        client.remove(f"{team}/{name}")
+    open_trash(page, team)
+    button(page, "Take back").click()
+    button(dialog(page), "Take back").click()
+    page.wait_for_selector("text=Took back mine")
+    expect(row(page, "mine")).to_contain_text("private")
+    assert [each.entry.name for each in office.erin.history(team, recursive=True)] == ["hers"]
+
+
+def test_the_ways_in_to_a_deleted_folder(page, office):
+    office.dana.write("/home/dana/old/a", b"")
+    office.dana.set_grants("/home/dana/old", {"user:erin": "write", "user:fred": "read"})
+    office.dana.remove("/home/dana/old", recursive=True)
+    page.click("#files")
+    page.wait_for_url("**/home/dana")
+    button(page, "Share").click()
+    of_fred = page.get_by_label("Access to deleted items").get_by_role("listitem").filter(has_text="fred")
+    of_fred.get_by_role("button").click()
+    button(page, "Remove").click()
+    expect(of_fred).to_have_count(0)
+    open_trash(page, "/home/dana")
+    button(row(page, "old"), "Restore").click()
+    expect(page.get_by_label("In effect again")).to_contain_text("user:erin")
+    assert readers(office, "/home/dana/old/a") == ["dana", "erin"]
+
+
+def test_the_administrator(blank, office, team):
+    office.erin.write("/home/erin/letter", b"")
+    office.erin.write(f"{team}/agenda", b"")
+    sign_in(blank, office.daemon.origin, office.daemon.keys["carol"], "recent")
+    entry(blank, "agenda").wait_for()
+    assert entry(blank, "letter").count() == 0
+    button(blank, "Other users' homes").click()
+    entry(blank, "letter").wait_for()
+
+    blank.goto(f"{office.daemon.origin}/#admin/policies{team}")
+    for choice, text, expected in (("modes", "By file modes", "modes"), ("", "Explicit", "explicit")):
+        button(blank, "Edit sharing").click()
+        expect(dialog(blank)).to_contain_text("SFTP's chmod no longer make anything private")
+        blank.get_by_label("Sharing policy").select_option(choice)
+        button(blank, "Save").click()
+        expect(row(blank, "Sharing policy")).to_contain_text(text)
+        assert office.admin.policy(team).sharing == expected
+
+    office.admin.add_user("alex")
+    office.admin.set_grants(team, {"user:alex": "read"})
+    blank.goto(f"{office.daemon.origin}/#admin/users")
+    button(row(blank, "alex"), "Remove").click()
+    button(dialog(blank), "Remove").click()
+    warnings = blank.locator(".toast.error").filter(has_text=team)
+    expect(warnings).to_have_count(1)
+    button(blank, "Add user").click()
+    blank.get_by_label("User name").fill("alex")
+    button(blank, "Add").click()
+    expect(warnings).to_have_count(2)
