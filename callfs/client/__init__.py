@@ -30,6 +30,7 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 ``accounts.py``          Users, groups and keys: :class:`Account`, :class:`Key` and their methods
 ``sign_in.py``           Signing in: :class:`Login`, :class:`Invitation`, :class:`Session` and their methods
 ``grants.py``            :class:`Access`, :class:`Grant` and their methods
+``moves.py``             :class:`Moved` and :class:`Reader`: the effects of a move on access
 ``shares.py``            The method that sets up a directory for a team
 ``arguments.py``         Validates paths, modes and times
 ``errors.py``            Exceptions: one class for each API error code
@@ -103,6 +104,7 @@ from callfs.client.errors import (
 )
 from callfs.client.grants import Access, AccessLink, Grant, Owner, PrivateEntry, SharedDirectory
 from callfs.client.history import HistoryItem, Loss, Purged, Restored, Retention, Rollback, RollbackStep, WayIn
+from callfs.client.moves import Moved, Reader
 from callfs.client.policies import Policy, PolicyPreview
 from callfs.client.servers import connect
 from callfs.client.sign_in import Invitation, Login, Session
@@ -155,6 +157,7 @@ __all__ = [
     "Me",
     "MetadataUnavailable",
     "MethodNotAllowed",
+    "Moved",
     "NewUser",
     "NotADirectory",
     "NotAFile",
@@ -175,6 +178,7 @@ __all__ = [
     "QuotaExceeded",
     "RangeNotSatisfiable",
     "RateLimited",
+    "Reader",
     "RequestTimeout",
     "ResourceLocked",
     "Restored",

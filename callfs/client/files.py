@@ -19,6 +19,7 @@ from callfs.client.connections import Request, Response
 from callfs.client.downloads import Download, Fetch
 from callfs.client.errors import ApiError, FileNotFound, NotADirectory
 from callfs.client.history import HISTORY, Retention, parse_retention
+from callfs.client.moves import Moved, parse_moved
 from callfs.client.readers import ReaderMethods
 from callfs.client.values import READERS_HEADER, Entry, Stored, from_headers, from_listing
 
@@ -219,8 +220,12 @@ class FileMethods(ReaderMethods):
 
     def move(self, source: ServerPath, path: ServerPath, *, overwrite: bool = False) -> None:
         """Move or rename a file or a directory tree, creating any missing parent directories."""
+        self.move_and_report(source, path, overwrite=overwrite)
+
+    def move_and_report(self, source: ServerPath, path: ServerPath, *, overwrite: bool = False) -> Moved:
+        """Like :meth:`move`, but return who has gained or lost access, and how many links have ended."""
         fields = {"destination": path_text(path), "overwrite": overwrite, "create_parents": True}
-        self._patch(source, fields, {}, False)
+        return parse_moved(self._json(json_request("PATCH", path_target(source), fields)))
 
     def change(
         self,

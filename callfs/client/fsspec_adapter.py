@@ -330,7 +330,9 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 raise FileAlreadyExists(f"{target} would be replaced before it is moved; move it first")
         for client, source, _, target in moves:
             if source != target:
-                client.move(source, target, overwrite=not client.stat(source).is_directory)
+                moved = client.move_and_report(source, target, overwrite=not client.stat(source).is_directory)
+                if moved.links_ended:
+                    _log.warning("%s: the links to the replaced file have ended (%d)", target, moved.links_ended)
 
     def _moves(self, source: Any, target: Any, recursive: bool) -> list[tuple[str, str]]:
         """Return each entry to rename with its new path, which is where :meth:`copy` would put it."""

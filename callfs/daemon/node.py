@@ -120,6 +120,7 @@ from callfs.web.rest.accounts.users import UserResource
 from callfs.web.rest.changes import ChangeResource
 from callfs.web.rest.files.copies import CopyResource
 from callfs.web.rest.files.directories import DirectoryResource
+from callfs.web.rest.files.readers import ReaderResource
 from callfs.web.rest.files.recent import RecentResource
 from callfs.web.rest.files.resource import FileResource
 from callfs.web.rest.files.search import SearchResource
@@ -675,6 +676,7 @@ def _resources(
         DirectoryResource(filesystem, instance_id),
         SearchResource(filesystem, instance_id),
         RecentResource(filesystem, instance_id),
+        ReaderResource(filesystem),
         CopyResource(filesystem),
         LinkResource(filesystem, external_url=config.external_url, limits=link_limits, metrics=metrics),
         DownloadResource(filesystem, limits=link_limits, metrics=metrics, base_path=base_path),

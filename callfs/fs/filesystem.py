@@ -21,6 +21,7 @@ from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.policies import Policies
 from callfs.fs.publishing import Publishing
+from callfs.fs.readers.previews import Previews
 from callfs.fs.session import Session
 from callfs.fs.sync_targets import SyncTargets
 from callfs.fs.thumbnails.service import Thumbnails
@@ -49,6 +50,7 @@ class Filesystem:
     :ivar copies: the copies that run in the background.
     :ivar imports: the operations of ``callfs import``.
     :ivar grants: the access settings of directories.
+    :ivar previews: the predictions of who gains and loses access by an operation.
     :ivar publishing: the policies and ACLs that make buckets and objects public.
     :ivar history: the deleted and overwritten content that is retained.
     :ivar trash_access: the grants and links of deleted entries.
@@ -81,6 +83,7 @@ class Filesystem:
         self.links = SharedLinks(context, tokens)
         self.copies = BackgroundCopies(context)
         self.grants = Grants(context)
+        self.previews = Previews(context, self.links)
         self.publishing = Publishing(context)
         self.buckets = Buckets(context)
         self.history = History(context, self.links, lambda: tokens.derived_key(b"history cursors"))

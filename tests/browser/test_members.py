@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from playwright.sync_api import expect
 
-from callfs.client import Client
+from callfs.client import Client, PermissionDenied
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.browser.test_sharing import share
 from tests.browser.test_trash import open_trash, row
@@ -166,7 +166,9 @@ def test_taking_back_an_upload(page, office, team):
     button(dialog(page), "Take back").click()
     page.wait_for_selector("text=Took back mine")
     expect(row(page, "mine")).to_contain_text("private")
-    assert [each.entry.name for each in office.erin.history(team, recursive=True)] == ["hers"]
+    (item,) = office.dana.history(f"{team}/mine")
+    with pytest.raises(PermissionDenied):
+        office.erin.read(f"{team}/mine", version=item.version)
 
 
 def test_the_ways_in_to_a_deleted_folder(page, office):

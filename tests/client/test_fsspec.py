@@ -56,6 +56,14 @@ class TestConformance(
         return posixpath.join
 
 
+def test_a_move_warns_of_ended_links(fs, files, home, top, caplog):
+    fs.pipe({f"{top}/{name}": b"" for name in "abc"})
+    files.share(f"{home}/c")
+    fs.mv(f"{top}/a", f"{top}/b")
+    fs.mv(f"{top}/b", f"{top}/c")
+    assert caplog.messages == [f"{home}/c: the links to the replaced file have ended (1)"]
+
+
 def test_servers_and_logins(fs, daemon, home, top, monkeypatch):
     fs.pipe(f"{top}/secret", b"secret", private=True)
     with pytest.raises(PermissionError):

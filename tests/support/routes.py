@@ -26,6 +26,7 @@ from callfs.web.messages import BlobBody, Request, Response
 from callfs.web.query import query_parameters
 from callfs.web.rest.files.copies import CopyResource
 from callfs.web.rest.files.directories import DirectoryResource
+from callfs.web.rest.files.readers import ReaderResource
 from callfs.web.rest.files.recent import RecentResource
 from callfs.web.rest.files.resource import FileResource
 from callfs.web.rest.files.search import SearchResource
@@ -145,6 +146,7 @@ class RouteCase(EngineCase):
                 DirectoryResource(self.filesystem, NODE),
                 SearchResource(self.filesystem, NODE),
                 RecentResource(self.filesystem, NODE),
+                ReaderResource(self.filesystem),
                 CopyResource(self.filesystem),
                 LinkResource(
                     self.filesystem,

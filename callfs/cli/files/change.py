@@ -24,6 +24,7 @@ from callfs.client import (
     FileAlreadyExists,
     FileNotFound,
     InvalidPath,
+    Moved,
     NotADirectory,
     PermissionDenied,
     Retention,
@@ -98,7 +99,8 @@ def mv(sources: tuple[str, ...], target: str | None, force: bool) -> None:
     Move or rename files and directories on a server.
 
     Each move is atomic, regardless of the size of the directory. If TARGET is a directory or ends with '/', the
-    sources are moved into it. Otherwise TARGET is the new name.
+    sources are moved into it. Otherwise TARGET is the new name. Notes on standard error say who gains or loses
+    access, and whether links end.
     """
     with report_failures("mv") as failures:
         servers = Servers()
@@ -113,7 +115,17 @@ def mv(sources: tuple[str, ...], target: str | None, force: bool) -> None:
                 if normpath(source.path) == normpath(destination.path):
                     raise UsageFailure(f"{source.path} is already there; choose another target")
                 with hint(() if force else FileAlreadyExists, FORCE_HINT), _hint_if_local(source, sources):
-                    servers.client(source).move(source.path, destination.path, overwrite=force)
+                    moved = servers.client(source).move_and_report(source.path, destination.path, overwrite=force)
+                _note_access(destination.path, moved, failures)
+
+
+def _note_access(path: str, moved: Moved, failures: Failures) -> None:
+    if moved.gains:
+        failures.note(f"{path} is now shared with {', '.join(map(str, moved.gains))}")
+    if moved.loses:
+        failures.note(f"{path} is no longer shared with {', '.join(map(str, moved.loses))}")
+    if moved.links_ended:
+        failures.note(f"{path}: the links to the replaced file have ended ({moved.links_ended})")
 
 
 def _note_local_paths(servers: Servers, sources: tuple[str, ...], target: str, failures: Failures) -> None:

@@ -333,3 +333,19 @@ def test_share_prints_addresses_again(run, home):
     assert run("share", home, "--list", "--addresses").stdout.split()[-1] == url
     assert json.loads(run("share", home, "--list", "--addresses", "--json").stdout)["url"] == url
     run("share", home, "--end", "--addresses", status=2)
+
+
+def test_mv_reports_changes_of_access(run: Run, files: Client, home: str) -> None:
+    for name in ("a", "team/a"):
+        files.write(f"{home}/{name}", b"")
+    files.change(f"{home}/team", mode=0o700)
+    files.set_grants(f"{home}/team", {"user:bob": "read"})
+    files.share(f"{home}/team/a")
+    moved = run("mv", "--force", f"{home}/a", f"{home}/team/")
+    assert moved.stdout == ""
+    assert [line.partition("/team/a")[2] for line in moved.stderr.splitlines()] == [
+        " is now shared with user:bob",
+        " is no longer shared with unrestricted users",
+        ": the links to the replaced file have ended (1)",
+    ]
+    assert run("mv", f"{home}/team/a", f"{home}/team/inner/").stderr == ""

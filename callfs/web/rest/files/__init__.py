@@ -5,6 +5,7 @@ Routes for the tree: ``/v1/files``, ``/v1/directories``, ``/v1/search`` and ``/v
 - ``download``: preconditions, ranges and headers of a download
 - ``thumbnail``: thumbnails of images
 - ``patch``: the JSON body of a PATCH request
+- ``readers``: the preview of who gains and who loses access
 - ``directories``, ``cursors``: listings and their pagination cursors
 - ``search``: search by name, size, date and tag
 - ``directory_archive``: directory downloads as ZIP archives

@@ -11,6 +11,7 @@ from msgspec import UNSET, Struct, UnsetType
 from callfs import paths
 from callfs import permissions as access
 from callfs.errors import BadRequest, NotADirectory, PermissionDenied
+from callfs.fs.readers.previews import Reader
 from callfs.fs.types import MoveRequest
 from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges
@@ -71,10 +72,14 @@ class Changed(Struct):
 
     :param path: the new canonical path.
     :param links_ended: the number of links to the replaced entry that no longer work, if there are any.
+    :param gains: the new readers after a move to another directory, if there are any. See /v1/readers/preview.
+    :param loses: likewise, the former readers.
     """
 
     path: str
     links_ended: int | UnsetType = UNSET
+    gains: list[Reader] | UnsetType = UNSET
+    loses: list[Reader] | UnsetType = UNSET
 
 
 async def read_change(request: Request) -> Change:

@@ -22,6 +22,7 @@ from callfs.errors import (
     PermissionDenied,
 )
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.readers.previews import Preview
 from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
@@ -269,11 +270,19 @@ class FileResource:
             move = dataclasses.replace(move, destination_inside=confined.inside, readers=readers)
         elif readers is not None:
             raise BadRequest("X-CallFS-Readers applies only to a move; set the mode instead")
+        preview = Preview()
+        if paths.parent(move.destination) != paths.parent(move.source):
+            preview = await self._filesystem.previews.of_move(request.principal, move)
         try:
             moved = await session.move(move)
         except FileAlreadyExists as error:
             raise await self._conflict(error) from error
-        changed = file_patch.Changed(moved.inode.path, moved.links_ended or UNSET)
+        changed = file_patch.Changed(
+            moved.inode.path,
+            moved.links_ended or UNSET,
+            sorted(preview.gains) or UNSET,
+            sorted(preview.loses) or UNSET,
+        )
         return json_response(request, changed, headers={} if moved.inode.is_directory else validators(moved.inode))
 
     @route(

@@ -70,10 +70,11 @@ export function AccessList({ access, mayManage, mayShare, mayWrite, onChanged })
 
 /**
  * A form that grants a level on a folder to a user or group, or changes the level that they have.
- * `grant(subject, level, values)` replaces that request, and `children` are further fields.
+ * `grant(subject, level, values)` replaces that request, `suggestions` replace the server's, and `children` are further fields.
  */
-export function GrantForm({ path, mayManage, onChanged, children, label = "Grant access", grant = (subject, level) => setGrant(path, subject, level) }) {
-  const subjects = useSubjects(path);
+export function GrantForm({ path, mayManage, onChanged, suggestions, children, label = "Grant access", grant = (subject, level) => setGrant(path, subject, level) }) {
+  const offered = useSubjects(path);
+  const subjects = suggestions ?? offered;
   const [subject, setSubject] = useState({ name: "" });
   async function submit({ level, ...values }) {
     const name = subject.name.trim();

@@ -17,7 +17,7 @@ import { Losers, preview } from "./preview.js";
 /**
  * @typedef {{path: string, name: string}} File
  * @typedef {{subject: string, level: string}} Grant
- * @typedef {{user: string, owner: string, level: string, private: {path: string}[]}} Access
+ * @typedef {{user: string, owner: string, level: string, private: {path: string}[], grants: Grant[]}} Access
  */
 
 /**
@@ -95,6 +95,17 @@ export async function hideFile(file) {
 }
 
 /**
+ * Return the other users and the groups with a grant above a file. The server suggests names only to its managers.
+ * @param {Access} access
+ */
+function granteesOf({ user, grants }) {
+  const subjects = [...new Set(grants.map(({ subject }) => subject))].filter((subject) => subject !== `user:${user}`);
+  /** @param {string} prefix */
+  const named = (prefix) => subjects.filter((subject) => subject.startsWith(prefix)).map((subject) => subject.slice(prefix.length));
+  return { users: named("user:"), groups: named("group:") };
+}
+
+/**
  * The form that shares a file with a user or group.
  * @param {{file: File, access: Access, onMoved: () => void}} properties
  */
@@ -117,7 +128,7 @@ export function FileGrantForm({ file, access, onMoved }) {
     notify(`Moved ${file.name} to ${folder}, and shared that folder with ${subjectText(subject)}.`);
   }
   return losers && html`
-    <${GrantForm} path=${file.path} label="Move and share" mayManage=${false} grant=${grant} onChanged=${onMoved}>
+    <${GrantForm} path=${file.path} label="Move and share" suggestions=${manages ? undefined : granteesOf(access)} grant=${grant} onChanged=${onMoved}>
       ${folderField(file, "shared")}
       <p class="hint">The file moves into this new ${isClosed && "private "}folder beside it, which is then shared.${!manages && " You can choose only members of this share."}</p>
       <${Losers} readers=${losers} />
