@@ -137,6 +137,7 @@ def test_hiding_a_file_and_sharing_its_folder(page, office, team):
     expect(page.get_by_label("Access level")).not_to_contain_text("Can manage")
     grant(page, "erin")
     button(page, "Remove erin").click()
+    expect(page.get_by_label("Access", exact=True)).not_to_contain_text("erinNo access")
     assert readers(office, hidden) == ["dana", "erin"]
     button(page, "Remove").click()
     expect(button(page, "Remove erin")).to_have_count(0)

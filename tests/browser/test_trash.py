@@ -168,7 +168,12 @@ def test_empty_trash(blank, start_daemon):
             admin.set_policy(path, history={"keep": WEEK, "overwrites": True, "firm": firm})
         admin.change("/private", mode=0o700)
         with Client(daemon.origin, key) as dana:
-            for client, path in ((admin, "/private/team/a"), (dana, "/firm/b"), (dana, "/home/dana/old/c")):
+            for client, path in (
+                (admin, "/private/team/a"),
+                (admin, "/firm/b"),
+                (dana, "/firm/own"),
+                (dana, "/home/dana/old/c"),
+            ):
                 client.write(path, b"")
                 client.remove(path)
             dana.move("/home/dana/old", "/home/dana/renamed")
@@ -176,15 +181,15 @@ def test_empty_trash(blank, start_daemon):
             for content in (b"1", b"2"):
                 dana.write("/home/dana/live", content)
         sign_in(blank, daemon.origin, key, "trash")
-        expect(names(blank)).to_have_text(["renamed", "c", "b", "a"])
+        expect(names(blank)).to_have_text(["renamed", "c", "own", "b", "a"])
         button(blank, "Empty trash").click()
-        expect(dialog(blank)).to_contain_text("4 items will be deleted for good. Other users deleted 1 of them.")
+        expect(dialog(blank)).to_contain_text("5 items will be deleted for good. Other users deleted 2 of them.")
         button(dialog(blank), "Delete permanently").click()
-        blank.wait_for_selector("text=Deleted 2 items permanently.")
+        blank.wait_for_selector("text=Deleted 2 items permanently. Took back own")
         expect(blank.get_by_role("alert")).to_contain_text("Under firm retention: /firm/b")
         expect(blank.get_by_role("alert")).to_contain_text("No permission: /private/team/a")
         left = [item.entry.path for item in admin.history("/", recursive=True)]
-        assert left == ["/firm/b", "/home/dana/live", "/private/team/a"]
+        assert left == ["/firm/b", "/firm/own", "/home/dana/live", "/private/team/a"]
 
 
 def test_purged_items_are_named(page, daemon, admin):

@@ -108,8 +108,8 @@ function Row({ item, isInFolder, isSelected, onToggle, onRestore, onPurge, onTak
         `}
       </div>
       <div class="buttons">
-        ${onTakeBack && html`<button onClick=${onTakeBack}>Take back</button>`}
         <button onClick=${onRestore}>Restore</button>
+        ${onTakeBack && html`<button class="take-back" onClick=${onTakeBack}>Take back</button>`}
         ${onPurge && html`<${Tool} class="compact danger" icon="trash" label="Delete permanently" onClick=${onPurge} />`}
       </div>
     </li>
@@ -171,7 +171,7 @@ function Trash({ me, scope, version }) {
     return true;
   }
   async function takeBack(item) {
-    const text = `${item.path} becomes private with its versions, so that other members can no longer read or restore it. This works only if you wrote all of it. If you may delete it permanently, that happens instead.`;
+    const text = `${item.path} becomes private with its versions, so that other members can no longer read it. Its name stays visible. This works only if you wrote all of it. If you may delete it permanently, that happens instead.`;
     if (!(await confirm(`Take back ${item.name}?`, text, "Take back"))) return false;
     await purgeAll([item], { setStatus }, ["take back", "Taking back"]);
     return true;

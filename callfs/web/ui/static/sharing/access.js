@@ -54,11 +54,13 @@ export function AccessList({ access, mayManage, mayShare, mayWrite, onChanged })
   const otherOwners = access.owners.filter((each) => each.user !== access.owner && each.level !== "none");
   // An owner's first grant also records one for the owner.
   const repeatsOwner = ({ subject, level }) => subject === `user:${access.owner}` && level === ownerLevel;
+  // A member with whom a private folder is shared must not also appear as having no access.
+  const isSuperseded = ({ subject, blocked_by: blocked }) => blocked && access.grants.some((each) => each.subject === subject && !each.blocked_by && !each.source);
   return html`
     <ul class="items" aria-label="Access">
       ${line(access.owner, ownerLevel, "owner")}
       ${otherOwners.map(({ user, level, path }) => line(user, level, `owner of ${path}`))}
-      ${access.grants.filter((each) => !repeatsOwner(each)).map(grant)}
+      ${access.grants.filter((each) => !repeatsOwner(each) && !isSuperseded(each)).map(grant)}
       ${access.public_below?.map((path) => line(subjectText("anyone"), "read", `only ${path}`))}
       ${access.links.map(link)}
       ${line("Administrators", "manage")}

@@ -81,7 +81,7 @@ const folderField = (file, suffix) => html`
  */
 export async function hideFile(file) {
   const fields = html`
-    <p>The file moves into a new private folder beside it. That also hides its name, and the temporary files of editors.</p>
+    <p>The file moves into a new private folder beside it, which also covers the temporary files of editors. Others still see the folder's name.</p>
     <${Losers} readers=${await losersOf(file)} />
     ${folderField(file, "private")}
   `;
