@@ -38,6 +38,7 @@ def test_rest_api(node):
         *blocks("rest", section="Avoid overwriting other changes"),
         *blocks("rest", section="Create and list directories"),
         *blocks("rest", section="Copy, move and change attributes"),
+        *blocks("rest", section="Preview who gains or loses access"),
         *blocks("rest", section="List recent files"),
         block("policies", "requires a bucket"),
         *blocks("rest", section="Download a ZIP archive"),
