@@ -22,8 +22,8 @@ def refused_overwrite_changes_nothing(case, result):
 
 
 def move_over_ones_private_file_does_not_open_it(case, result):
-    if case.operation == "move" and case.target == "600a":
-        return RELEASED[case._replace(front_end="webdav")]
+    if case.operation == "move" and case.target == "600a" and result != UNCHANGED:
+        return case.target
     return result
 
 
