@@ -58,6 +58,7 @@ def _create_document(office, situation):
     return path
 
 
+@pytest.mark.full_if(team="modes", situation=["shared", "colleague"])
 @pytest.mark.parametrize(("program", "transport", "situation"), list(_cases()))
 def test_a_trace(office, program, transport, situation):
     owner, other = office.users[:2]
