@@ -47,8 +47,8 @@ def upload_with_an_intent(office):
     assert answer.get("x-callfs-readers") == result, f"rule 5: the response does not say {result}"
     if is_new:
         oracle.entries.append(file)
+    file.is_private |= closes  # as after a chmod, the replaced content becomes a private version
     oracle.write(file, user)
-    file.is_private |= closes
     return {file: oracle.readers(file)}
 
 
