@@ -147,7 +147,7 @@ def _change(write: CreateFile | PutFile, changes: AttributeChanges, conditions: 
 
 
 async def _move(store: IMetadataStore, command: Move, apply: Apply) -> Any:
-    if command.save_began is None and command.readers is Intent.KEEP:
+    if command.save_began is None and command.readers is Intent.KEEP and not command.overwrite:
         return await apply(without_intent(command))
     for _ in range(_MAX_MOVE_RETRIES if command.overwrite else 0):
         with suppress(FileAlreadyExists, PreconditionFailed):  # another client has changed the destination
@@ -168,13 +168,17 @@ async def _decided_move(store: IMetadataStore, command: Move) -> Move:
     old = replaced or await _backup_for(store, command)
     if old is None or old.id == inode.id:
         predecessor = None
+    elif command.save_began is None:
+        is_own_file = not old.is_directory and owns(command.principal, old.owner)
+        keeps_privacy = is_own_file and changes.mode is None and store.enforces_mode
+        predecessor = Predecessor(old.mode, inode.owner, Relation.NAMESAKE) if keeps_privacy else None
     elif inode.is_directory or old.is_directory or (replaced and is_backup_of(old.path, inode.path)):
         predecessor = None if replaced is None else Predecessor(old.mode, inode.owner, Relation.NAMESAKE)
     else:
         predecessor = Predecessor(old.mode, old.owner, Relation.SAVE, passes_mode=True)
         command = replace(command, succeeds=old.id)
     readers = decide_readers(command.principal, (), command.destination, command.readers, source, predecessor)
-    if command.succeeds is None:
+    if command.succeeds is None and command.save_began is not None:
         changes = _with_marker(command, inode)
     if readers.mode != source.mode:  # repeating the mode would undo a concurrent change
         changes = replace(changes, mode=readers.mode)

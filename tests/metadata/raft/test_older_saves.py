@@ -52,6 +52,13 @@ class TestFormat4(SingleLogBinding, SaveSteps, TestCase):
             assert await self.play(after)
             assert await self.inheritance() == ("alice", True, True), before
 
+    async def test_a_plain_move_keeps_a_file_private(self):
+        await self.team(None)
+        await self.document(0o600)
+        await self.apply(self.make.put("/team/a", principal=ALICE))
+        moved = await self.apply(self.make.move("/team/a", self.doc, overwrite=True, readers=Intent.KEEP))
+        assert moved.inode.mode == 0o600
+
     async def test_an_intent_is_never_dropped(self):
         await self.team(None)
         await self.document(0o644)
