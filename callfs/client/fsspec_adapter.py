@@ -240,7 +240,13 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             and self._copy_on_server(path1, path2)
         ):
             return
-        super().copy(*self._pair_up(path1, path2, self.isdir, recursive, maxdepth), recursive, maxdepth, **options)
+        super().copy(
+            *self._pair_up(path1, path2, self.isdir, recursive, maxdepth),
+            recursive,
+            maxdepth,
+            _closed=set(),
+            **options,
+        )
 
     def _copy_on_server(self, path1: str, path2: str) -> bool:
         """Have the server copy a directory to a new path. Return false if it must be copied file by file."""
@@ -261,7 +267,11 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if not is_started:
             return False
         result = copy.wait()
-        if result.problems:
+        if result.is_unfinished:
+            sources, top = self.expand_path(path1, recursive=True), self._strip_protocol(path1)
+            targets = [top.removesuffix(source) + target + each.removeprefix(top) for each in sources]
+            super().copy(sources, targets, recursive=True, _closed={(client, each) for each in result.private})
+        elif result.problems:
             raise result.problems[0][1]
         if result.private:
             _report(client, result.private[0], is_private=True, more=result.private_count - 1)
@@ -282,15 +292,29 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         pairs = self._pair_up(rpath, stringify_path(lpath), os.path.isdir, recursive, maxdepth)
         super().get(*pairs, recursive, callback, maxdepth, **options)
 
-    def cp_file(self, path1: str, path2: str) -> None:
-        """Copy a file. Within one server, the content does not pass through this machine."""
+    def cp_file(self, path1: str, path2: str, *, _closed: set[tuple[Client, str]] | None = None) -> None:
+        """
+        Copy a file. Within one server, the content does not pass through this machine.
+
+        :param _closed: the private directories that :meth:`copy` has created. They protect their entries.
+        """
         (origin, source), (client, target) = self._locate(path1), self._locate(path2)
-        entry = origin.stat(source)
+        entry, above = origin.stat(source), directory_of(target)
+        closed = set() if _closed is None else _closed
+        while above != "/" and (client, above) not in closed:
+            above = directory_of(above)
+        if above != "/" and origin is client:
+            if entry.is_directory:
+                client.mkdir(target, private=entry.is_private, if_private=above)
+            else:
+                client.copy(source, target, overwrite=True, readers=KEEP, if_private=above)
+            return
         intent = client._copy_intent(source, target) if origin is client else None
         if intent is None:
             intent = PRIVATE if origin._is_copy_private(entry, target if origin is client else None) else KEEP
         if entry.is_directory:
-            self._copy_directory(path2, intent)
+            if self._copy_directory(path2, intent):
+                closed.add((client, target))
             return
         if origin is client:
             is_private = client.copy(source, target, overwrite=True, readers=SOURCE).readers != DIRECTORY
@@ -300,17 +324,18 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if intent != KEEP:
             _report(client, target, is_private)
 
-    def _copy_directory(self, path: str, intent: str) -> None:
-        """Create the copy of a directory without its contents, unless it exists."""
+    def _copy_directory(self, path: str, intent: str) -> bool:
+        """Create the empty copy of a directory, unless it exists. Return whether it is new and private."""
         if self.isdir(path):
-            return
+            return False
         if intent == KEEP:
             self.mkdir(path)
-            return
+            return False
         client, remote = self._locate(path)
         is_private = intent == PRIVATE or client._sharing(directory_of(remote)) != EXPLICIT
         self.mkdir(path, private=is_private)
         _report(client, remote, is_private)
+        return is_private
 
     def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Rename files or trees on their server. A pattern matches directories only if ``recursive`` is set."""
@@ -395,18 +420,20 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             elif not self.isdir(rpath):
                 self.mkdir(rpath, private=options.get("private", False))
             return
-        readers = LOCAL if is_closed and not self.exists(rpath) else None
+        (client, remote), readers = self._locate(rpath), None
+        if is_closed and not self.exists(rpath):
+            # With ``local``, a file that has just appeared in a share would keep its readers.
+            readers = LOCAL if client._sharing(directory_of(remote)) == EXPLICIT else PRIVATE
         if self._intrans:
             super().put_file(lpath, rpath, callback, mode, readers=readers, **options)
             return
-        client, remote = self._locate(rpath)
         callback.set_size(os.path.getsize(lpath))
         options = _write_options(options)
         with _writing(remote, mode) as overwrite:
             stored = client.upload(
                 lpath, remote, overwrite=overwrite, readers=readers, progress=callback.relative_update, **options
             )
-        if readers == LOCAL:
+        if readers is not None:
             _report(client, remote, stored.readers != DIRECTORY)
 
     def get_file(
@@ -462,7 +489,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         def publish(content: Content) -> None:
             with _writing(remote, "create" if mode == "xb" else "overwrite") as overwrite:
                 stored = client.write(remote, content, overwrite=overwrite, readers=readers, **options)
-            if readers == LOCAL:
+            if readers is not None:
                 _report(client, remote, stored.readers != DIRECTORY)
 
         return Writer(path, publish, autocommit)

@@ -15,11 +15,12 @@ from callfs.client.errors import (
     BadRequest,
     CallFSError,
     Conflict,
+    FileAlreadyExists,
     PermissionDenied,
-    ServiceUnavailable,
     parse_error_response,
 )
 from callfs.client.readers import ReaderMethods, directory_of
+from callfs.client.retries import GATEWAY_STATUSES
 from callfs.client.values import READERS_HEADER
 
 COPIES = "/v1/copies"
@@ -35,12 +36,14 @@ class Result:
 
     :ivar problems: the first of the ``skipped`` entries, each with its error.
     :ivar private: the first of the ``private_count`` private copies that are not inside another one.
+    :ivar is_unfinished: whether an outage or a new entry got in the way. The caller then continues file by file.
     """
 
     skipped: int
     problems: Sequence[tuple[str, ApiError]]
     private_count: int
     private: Sequence[str]
+    is_unfinished: bool
 
 
 class TreeCopy:
@@ -94,13 +97,20 @@ class TreeCopy:
                     break
         finally:
             self.remove()
-        if copy["state"] == "interrupted":
-            raise ServiceUnavailable(f"the server stopped during the copy; {self._path} may be incomplete")
         problems = [
             (each["path"], parse_error_response(each["status"], "", {}, json.dumps(each).encode()))
             for each in copy["problems"]
         ]
-        return Result(copy["skipped"], problems, copy["private_count"], [each["path"] for each in copy["private"]])
+        is_unfinished = copy["state"] == "interrupted" or any(
+            error.status in GATEWAY_STATUSES or isinstance(error, FileAlreadyExists) for _, error in problems
+        )
+        return Result(
+            copy["skipped"],
+            problems,
+            copy["private_count"],
+            [each["path"] for each in copy["private"]],
+            is_unfinished,
+        )
 
     def remove(self) -> None:
         """Stop the copy if it is running, and remove it from the user's list. A failure is ignored."""

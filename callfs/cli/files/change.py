@@ -40,7 +40,8 @@ from callfs.client import (
     "--share",
     is_flag=True,
     help="Give new copies the readers of TARGET, unless the source's own mode is private. Existing files and "
-    "directories keep their readers; 'callfs chmod o+r' shares a private one.",
+    "directories keep their readers; 'callfs chmod o+r' shares a private one. With explicit sharing, a private "
+    "source closes the file that it replaces.",
 )
 @jobs_option
 def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: bool, share: bool, jobs: int) -> None:
@@ -65,13 +66,18 @@ def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: boo
                         raise UsageFailure(f"{source.path} is a directory; use -r to copy it")
                     if root.is_directory and _is_inside(servers, destination, source):
                         raise UsageFailure(f"cannot copy {source.path} into itself")
-                    if root.is_directory and copy_on_server(
-                        servers, source, destination, pool, share=share, jobs=jobs
-                    ):
+                    result = None
+                    if root.is_directory:
+                        result = copy_on_server(servers, source, destination, pool, share=share, jobs=jobs)
+                    if result is not None and not result.is_unfinished:
                         continue
                     inherited = None if share else servers.copy_intent(source, destination)
                     copier = RemoteCopier(tree, servers.target_tree(destination), force, share)
-                    options = SyncOptions(skip_unchanged=False, keep_readers=share, share=share)
+                    if result is not None:
+                        copier.target.new_private_directories.update(result.private)
+                    options = SyncOptions(
+                        skip_unchanged=False, resumes=result is not None, keep_readers=share, share=share
+                    )
                     Synchronizer(copier, pool, options).run(
                         root, inherited=inherited, merge=destination.path.endswith("/")
                     )

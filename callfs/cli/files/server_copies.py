@@ -17,11 +17,11 @@ from callfs.client.tree_copies import Result, TreeCopy
 
 def copy_on_server(
     servers: Servers, source: RemotePath, target: RemotePath, pool: TransferPool, *, share: bool, jobs: int
-) -> bool:
-    """Copy a directory. Return false if it must be copied file by file, for example because the target exists."""
+) -> Result | None:
+    """Copy a directory. Return ``None`` if the server cannot, for example because the target exists."""
     client, directory = servers.client(source), directory_of(target.path)
     if client is not servers.client(target) or pool.is_aborted or client.exists(target.path):
-        return False
+        return None
     leaves_home_or_share = not share and client._copy_intent(source.path, target.path) == SOURCE
     copy = TreeCopy(client, source.path, target.path)
     start = partial(copy.start, KEEP if share else SOURCE, stop_on_error=False, jobs=jobs)
@@ -31,7 +31,7 @@ def copy_on_server(
         client.mkdir(directory, if_private=servers.target_tree(target).private_above(""))
         is_started = start()
     if not is_started:
-        return False
+        return None
     with cleanup_on_signal(copy.remove):
         result = copy.wait(partial(_count, pool.meter))
     is_shared = leaves_home_or_share and client.exists(target.path) and not client.stat(target.path).is_private
@@ -43,8 +43,9 @@ def copy_on_server(
         for path in result.private:
             notices.add(path, readers)
         notices.finish(unnamed=result.private_count - len(result.private))
-    _report_problems(result, pool)
-    return True
+    if not result.is_unfinished:
+        _report_problems(result, pool)
+    return result
 
 
 def _count(meter: ProgressMeter, files: int, size: int) -> None:

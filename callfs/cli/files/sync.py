@@ -43,6 +43,7 @@ class SyncOptions:
     :param dry_run: whether to only report what would be done.
     :param report_root: whether the copy of the source's root is reported like that of any other entry.
     :param skip_unchanged: whether to leave identical files alone instead of copying them.
+    :param resumes: whether a file that already has the source's content counts as copied.
     :param keep_private: whether the copy of a private entry is made private.
     :param keep_readers: whether an existing file inside a private directory of the target keeps its mode. An
         existing directory there always does. If false, an existing directory that is shared does not count as
@@ -63,6 +64,7 @@ class SyncOptions:
     dry_run: bool = False
     report_root: bool = False
     skip_unchanged: bool = True
+    resumes: bool = False
     keep_private: bool = True
     keep_readers: bool = False
     may_be_download: bool = False
@@ -246,6 +248,8 @@ class Synchronizer:
             self._plan_replacement(pair, pair.target)
         elif source.is_directory:
             return self._visit_directory(pair, keeps_mode)
+        elif self._options.resumes and self._is_copied(pair):
+            self.totals.add("same")
         elif pair.target is None or pair.target.size != source.size or not self._options.skip_unchanged:
             self._copy(pair, is_new=target is None)
         elif self._may_differ(source, pair.target) or (not pair.target.private and self._is_private(pair)):
@@ -397,8 +401,8 @@ class Synchronizer:
         private, intent, result = self._is_private(pair), self._intent(pair), None
         if not self._options.keep_private or self._keeps_readers(pair):
             intent = KEEP
-        elif private and pair.target is not None:
-            intent = PRIVATE  # the server would take a directory that this run has closed for a share
+        elif private:
+            intent = PRIVATE  # with ``local``, a file that has just appeared in a share would keep its readers
         if not self._options.dry_run:
             result = self._copier.copy(pair.source, pair.destination, progress, intent=intent, is_new=is_new)
             private = result in (PRIVATE, CLOSED)
@@ -409,7 +413,7 @@ class Synchronizer:
             self._report_chmod(pair.target)
         if is_private:
             self._note_private(pair.destination, self._is_shared(pair))
-        elif result == DIRECTORY and intent is not None:
+        elif (result == DIRECTORY and intent is not None) or (self._options.share and pair.source.private):
             self._note_shared(pair.destination)
         elif result is None and self._has_stayed_private(pair):
             self._warn_if_unshared(pair.destination)
@@ -423,6 +427,9 @@ class Synchronizer:
             with suppress(ApiError):  # the copy has succeeded, even if the key cannot read it
                 return self._target.stat(pair.destination).private
         return False
+
+    def _is_copied(self, pair: Pair) -> bool:
+        return pair.target is not None and self._source.sha256(pair.source) == self._target.sha256(pair.target)
 
     def _may_differ(self, source: Item, target: Item) -> bool:
         """Return whether two files of the same size need a closer look."""
@@ -473,6 +480,8 @@ class Synchronizer:
         return not pair.target.private and self._target.is_in_private(pair.destination)
 
     def _keeps_readers(self, pair: Pair) -> bool:
+        if self._options.share and pair.source.private and self._target.is_explicit(pair.destination, False):
+            return False
         return self._options.keep_readers and self._is_shared(pair)
 
     def _note_private(self, path: str, was_shared: bool = False) -> None:

@@ -21,11 +21,15 @@ from callfs.errors import (
     CallFSError,
     Conflict,
     ContentLost,
+    FileAlreadyExists,
     FileNotFound,
     InsufficientShards,
     InvalidPath,
+    PayloadTooLarge,
     PeerUnavailable,
     PermissionDenied,
+    PreconditionFailed,
+    ResourceLocked,
 )
 from callfs.fs import namespace
 from callfs.fs.access import check_may_change_new
@@ -45,6 +49,9 @@ from callfs.runtime.deferreds import gather_all
 from callfs.sharing import Intent, is_private
 
 _ERRORS_OF_ONE_ENTRY = (
+    FileAlreadyExists,
+    PayloadTooLarge,
+    ResourceLocked,
     PermissionDenied,
     FileNotFound,
     InvalidPath,
@@ -268,7 +275,10 @@ class TreeCopier:
     ) -> Inode:
         """Create the copy of a file, or of a directory without its contents."""
         if original.inode.is_directory:
-            copy = await self._create_directory(principal, original, path, conditions, is_covered)
+            try:
+                copy = await self._create_directory(principal, original, path, conditions, is_covered)
+            except PreconditionFailed:
+                raise FileAlreadyExists(f"{path} already exists", existing_path=path) from None
             self._directories[original.path] = _Directory(path, copy.id, is_covered or is_private(copy.mode))
         else:
             spec = WriteSpec(create_only=True, preconditions=conditions)

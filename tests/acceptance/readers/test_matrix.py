@@ -151,6 +151,8 @@ def test_released_clients_differ_only_in_moves(released_code, policy):
 
 @pytest.mark.full
 def test_a_released_server_gives_the_released_results(released_code):
-    check(
-        table_between(ROOT, released_code, "modes"), lambda case: expected(case, [fsspec_reports_private_results])
-    )
+    def expect(case):
+        result = expected(case, [fsspec_reports_private_results])
+        return result.replace("a/600/600/600", "a/644/600/644")  # fsspec closes only the top, as the CLI does
+
+    check(table_between(ROOT, released_code, "modes"), expect)

@@ -127,3 +127,24 @@ def test_a_merge_out_of_a_home_follows_the_policy_of_each_directory(run, team, o
         team.ann.write(f"{team.home}/docs/{name}", b"x", private=name == "own")
     run("cp", "-r", f"{team.home}/docs", server + team.share, user="ann")
     assert remote_private(team.admin, f"{team.share}/docs") == private
+
+
+def test_a_private_upload_does_not_fill_a_file_that_has_just_appeared(run, team, folder, monkeypatch):
+    create(folder, "key").joinpath("key").chmod(0o600)
+    upload = Client.upload
+
+    def create_first(*arguments, **options):
+        team.ben.write(f"{team.share}/key", b"bens")
+        return upload(*arguments, **options)
+
+    monkeypatch.setattr(Client, "upload", create_first)
+    run("put", "key", team.share, user="ann", status=4)
+    assert team.ben.read(f"{team.share}/key") == b"bens"
+
+
+@pytest.mark.parametrize(("policy", "notice"), [("modes", "has the readers"), ("explicit", "is private")])
+def test_share_with_a_private_source_over_a_shared_file(run, team, policy, notice):
+    team.admin.set_sharing(team.share, policy)
+    team.ann.write(f"{team.home}/plan", b"secret", private=True)
+    assert notice in run("cp", "-f", "--share", f"{team.home}/plan", f"{team.share}/docs", user="ann").stderr
+    assert team.ann.stat(f"{team.share}/docs/plan").is_private == (policy == "explicit")

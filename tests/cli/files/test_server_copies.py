@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 
 from callfs.cli import interrupt
+from callfs.client import Client
 from callfs.client.fsspec_adapter import CallFSFileSystem
 from callfs.client.tree_copies import TreeCopy
 from tests.cli.files.test_team import team
@@ -80,3 +81,35 @@ def test_a_signal_cancels_the_copy_which_is_then_no_success(run, files, home, mo
     wait = TreeCopy.wait
     monkeypatch.setattr(TreeCopy, "wait", lambda copy, progress: interrupt._cleanups[-1]() or wait(copy, progress))
     assert "may be incomplete" in run("cp", "-r", f"{home}/box", f"{home}/copy", status=1).stderr
+
+
+@pytest.mark.parametrize(
+    "outcome",
+    [
+        {"state": "interrupted"},
+        {"problems": [{"path": "/", "code": "METADATA_UNAVAILABLE", "message": "", "status": 503}]},
+    ],
+)
+def test_after_an_outage_the_client_finishes_the_copy(copy, team, monkeypatch, outcome):
+    for name in ("a", "sub/b"):
+        team.ann.write(f"{team.home}/box/{name}", b"x")
+    request = Client._json
+
+    def with_outage(client, sent):
+        body = request(client, sent)
+        if (sent.method, sent.target) == ("GET", "/v1/copies") and body["items"][0]["state"] == "done":
+            team.ann.remove(f"{team.share}/copy/sub", recursive=True)
+            body["items"][0] |= outcome
+        return body
+
+    monkeypatch.setattr(Client, "_json", with_outage)
+    copy(f"{team.home}/box", f"{team.share}/copy")
+    assert [each.mode for each in team.ann.list(f"{team.share}/copy", recursive=True)] == [0o644, 0o755, 0o644]
+    assert team.ann.stat(f"{team.share}/copy").is_private
+
+
+def test_a_merge_closes_only_the_top_of_a_new_directory(copy, team):
+    team.ann.write(f"{team.home}/docs/new/script", b"x")
+    team.ann.change(f"{team.home}/docs/new/script", mode=0o755)
+    copy(f"{team.home}/docs", team.share)
+    assert [team.ann.stat(f"{team.share}/docs/{name}").mode for name in ("new", "new/script")] == [0o700, 0o755]

@@ -145,6 +145,14 @@ class TestCopies(RouteCase):
         assert copy["private"] == [{"path": "/to/box/sub", "closed": False}, {"path": "/to/file", "closed": True}]
         assert (copy["private_count"], copy["files"]) == (2, 3)
 
+    async def test_a_name_that_is_taken_meanwhile_costs_one_entry(self):
+        await self.held("/from/box", in_place=True)
+        await self.send("POST", "/v1/files/to/box/sub/")
+        self.store.steps.release("CreateFile")
+        assert [(each["path"], each["status"]) for each in (await self.result())["problems"]] == [
+            ("/from/box/sub", 409)
+        ]
+
     async def test_stop_on_error(self):
         await self.put("/from/box/private", principal=BOB, mode=0o600)
         for in_place, left in ((False, []), (True, ["/box", "/box/a"])):
