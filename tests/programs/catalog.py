@@ -79,7 +79,7 @@ cat papers/doc.txt >> $DOC
 """
 
 _GIO = """
-export GIO_USE_VOLUME_MONITOR=unix GVFS_DISABLE_FUSE=1
+export GIO_USE_VOLUME_MONITOR=unix GVFS_REMOTE_VOLUME_MONITOR_IGNORE=1 GVFS_DISABLE_FUSE=1
 dbus-run-session -- sh -ec 'echo $KEY | gio mount $URL; gio copy papers/doc.txt $URL/papers/; gio mount -u $URL'
 """
 
