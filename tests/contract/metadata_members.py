@@ -12,7 +12,7 @@ from callfs.metadata.commands import SetDirectory
 from callfs.metadata.decisions.namespace.grants import SHARED, SetAccess
 from callfs.metadata.decisions.namespace.retained_access import RevokeRetained, Withdraw
 from callfs.metadata.quotas import charged_user
-from callfs.model import Level, Principal
+from callfs.model import HISTORY_ID, Level, Principal
 from callfs.publishing import AccessBlock
 from callfs.sharing import Sharing
 from tests.contract.history_model import check_indexes, restore, set_history
@@ -124,6 +124,13 @@ class MemberContract(SaveSteps):
         item = await self.trashed("/team/f")
         await self.refused(restore(self.make, item, principal=BEN, destination="/team/bens/f"), Conflict)
         await self.apply(restore(self.make, item, principal=BEN, destination="/team/g"))
+
+    async def test_a_member_closes_no_file_by_restoring_a_private_version(self):
+        await self.team()
+        await self.document(0o600)
+        await self.play("put doc; chmod doc 644")
+        (version,) = await self.store.list_children(HISTORY_ID)
+        await self.refused(restore(self.make, version, principal=BOB, overwrite=True), PermissionDenied)
 
     async def test_restoring_a_draft_keeps_the_owner_of_its_document(self):
         async def restoring_first_draft(script):

@@ -57,6 +57,7 @@ from callfs.metadata.decisions.history.protection import check_not_versioned
 from callfs.metadata.decisions.namespace.restore import (
     NEEDS_SINGLE_FILES,
     check_private_ancestors,
+    check_stays_shared,
     file_to_succeed,
     with_owner_of_document,
 )
@@ -525,6 +526,8 @@ class Rollback:
                 if has_left:
                     check_stays_private(item, planned)
                 check_private_ancestors(item.path, item.place, planned)
+            if live is not None:
+                check_stays_shared(self._principal, item.inode, (*item.place.slot[:-1], live))
             if live and item.place.file and item.place.file[-1].id == live.id != item.retained.file_id:
                 with_owner_of_document(metadata.rules, item.inode, item.place.file)  # only for its refusal
             return not (is_directory and await has_versions_below(metadata, item.path))

@@ -48,8 +48,8 @@ from callfs.metadata.records import SEPARATOR
 from callfs.metadata.storage.policy import policy_of
 from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
 from callfs.metadata.system_attributes import INHERITED_STORAGE, LINEAGE, LOCKED, RETAINED, with_attribute
-from callfs.model import FIRM_ID, NO_PRECONDITIONS, Inode, Level
-from callfs.permissions import OTHERS_MAY_READ, Access
+from callfs.model import FIRM_ID, NO_PRECONDITIONS, Inode, Level, Principal
+from callfs.permissions import OTHERS_MAY_READ, Access, owns
 from callfs.sharing import is_explicit, is_private
 
 NEEDS_COPY = "needs_copy"
@@ -99,6 +99,8 @@ def restore(command: Restore, facts: Facts) -> Decision:
         # Replaced content is retained even if the policy has since been turned off.
         min_keep=max(1, (retained.expires_at - retained.at) // SECOND),
     )
+    if lookup.inode is not None:
+        check_stays_shared(command.principal, inode, lookup.chain)
     file = None if lookup.inode is None else file_to_succeed(facts.rules, access, retained, lookup.access)
     if file is not None and facts.rules >= 4 and file.id != retained.file_id:
         # One inode must not get the content of another that existed at the same time. A rollback needs both.
@@ -283,6 +285,15 @@ def file_to_succeed(rules: int, access: ItemAccess, retained: Retained, existing
     # The links of an unrelated file must not serve this content. An editor's save passes them to a successor.
     is_predecessor = retained.kind is Kind.OVERWRITTEN and source.id == retained.file_id
     return file if file.id == retained.file_id or (is_predecessor and file.owner == source.owner) else None
+
+
+def check_stays_shared(principal: Principal, item: Inode, chain: Sequence[Inode]) -> None:
+    """Under explicit sharing, refuse to replace a shared file with another user's private version."""
+    closes = is_private(item.mode) and not is_private(chain[-1].mode) and not item.is_directory
+    if closes and not owns(principal, item.owner) and is_explicit(chain):
+        raise PermissionDenied(
+            f"this version is private to {item.owner}, so restoring it would lock others out of {chain[-1].path}"
+        )
 
 
 def with_owner_of_document(rules: int, version: Inode, chain: Sequence[Inode]) -> Inode:
