@@ -142,7 +142,8 @@ class FilesystemMachine(RuleBasedStateMachine):
         expected = self.tree.move(user, source, destination, overwrite=overwrite, create_parents=create_parents)
         self.answered(answer, expected)
         if answer.status == 200:
-            assert answer.json() == {"path": destination}
+            ended = sum(at == destination for _, at in self.links)
+            assert answer.json() == {"path": destination} | ({"links_ended": ended} if ended else {})
             self.links = [(token, self.followed(at, source, destination)) for token, at in self.links]
 
     @staticmethod

@@ -177,7 +177,7 @@ def test_the_ways_in_to_a_deleted_folder(page, office):
     office.dana.set_grants("/home/dana/old", {"user:erin": "write", "user:fred": "read"})
     office.dana.remove("/home/dana/old", recursive=True)
     page.click("#files")
-    page.wait_for_url("**/home/dana")
+    expect(page.get_by_role("heading", level=1)).to_have_text("Files")
     button(page, "Share").click()
     of_fred = page.get_by_label("Access to deleted items").get_by_role("listitem").filter(has_text="fred")
     of_fred.get_by_role("button").click()

@@ -6,6 +6,7 @@ from unittest import mock
 from msgspec.structs import replace
 
 from callfs.fs.grants import change_grants
+from callfs.fs.types import MoveRequest
 from callfs.metadata.commands import SetDirectory
 from callfs.model import Level, Principal
 from callfs.sharing import Sharing
@@ -147,6 +148,8 @@ class TestPreviews(RouteCase):
         assert await self.preview("copy", "/own", "/team/his", "/team/his/f") == NOTHING
         assert await self.preview("make_private", None, "/team/his", "/team/his/f") == NOTHING
         assert await self.preview("move", "/team/his", "/open") == 403
+        into_it = MoveRequest(source="/open", destination="/team/his/open")
+        assert not (await self.filesystem.previews.of_move(ALICE, into_it)).gains
         await self.put("/own/his")
         assert (await self.preview("move", "/team", "/own/his", overwrite=True))["links_ended"] == 0
 
