@@ -278,6 +278,8 @@ class TreeCopier:
             try:
                 copy = await self._create_directory(principal, original, path, conditions, is_covered)
             except PreconditionFailed:
+                if original is self._top:
+                    raise
                 raise FileAlreadyExists(f"{path} already exists", existing_path=path) from None
             self._directories[original.path] = _Directory(path, copy.id, is_covered or is_private(copy.mode))
         else:
