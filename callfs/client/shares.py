@@ -44,13 +44,21 @@ class ShareMethods(FileMethods, GrantMethods, PolicyMethods):
             )
         try:
             # The grants come last, so that nobody else can write before versions are kept.
-            keep = {} if self.policy(path).effective_history["keep"] else {"keep": _KEEP_SECONDS}
-            self.set_policy(path, history={"overwrites": True, **keep})
+            self._keep_versions(path)
             self.set_grants(path, grants)
         except BaseException as error:
             error.add_note(self._undo(missing))
             raise
         return True
+
+    def _keep_versions(self, path: str) -> None:
+        inherited = self.policy(path).effective_history
+        keep = {} if inherited["keep"] else {"keep": _KEEP_SECONDS}
+        try:
+            self.set_policy(path, history={"overwrites": True, **keep})
+        except PermissionDenied:  # a member can share a private directory, but cannot set its policy
+            if keep or not inherited["overwrites"]:
+                raise
 
     def _missing(self, path: str) -> list[str]:
         """Return the path and its ancestors as far as they do not exist, deepest first."""

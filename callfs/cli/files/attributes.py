@@ -14,7 +14,7 @@ from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import Servers
 from callfs.cli.files.remote_tree import RemoteTree
-from callfs.client import CallFSError, Client, Entry, NotAFile, NotFound
+from callfs.client import CallFSError, Client, Entry, NotAFile, NotFound, PermissionDenied
 
 _CLAUSE = re.compile(r"([ugoa]*)([-+=])([rwxX]*)")
 _CLASSES = {"u": 0o700, "g": 0o070, "o": 0o007, "a": 0o777}
@@ -32,7 +32,7 @@ def chmod(mode: str, paths: tuple[str, ...], recursive: bool) -> None:
     Change the mode of files and directories on a server.
 
     MODE is octal, such as 600, or symbolic, such as o-r or u=rwX,go=. Only the "others may read" bit affects
-    access: 'chmod o-r' makes a file or directory private, and 'chmod o+r' lets all users read it.
+    access: 'chmod o-r' makes a file or directory private, and 'chmod o+r' gives it the readers of its directory.
     """
     with report_failures("chmod") as failures:
         new_mode = _parse_mode(mode)
@@ -40,17 +40,26 @@ def chmod(mode: str, paths: tuple[str, ...], recursive: bool) -> None:
             with failures.continuing(entry.path):
                 if new_mode(entry) != entry.mode:
                     client.change(entry.path, mode=f"{new_mode(entry):04o}")
-                if entry.is_directory and not new_mode(entry) & 0o004 and _is_published(client, entry.path):
-                    failures.note(f"warning: anyone can still read in {entry.path}; 'callfs access' shows why")
+                if not new_mode(entry) & 0o004 and (entry.is_directory or not (recursive or entry.is_private)):
+                    for warning in _privacy_warnings(client, entry):
+                        failures.note(f"warning: {warning}")
 
 
-def _is_published(client: Client, directory: str) -> bool:
-    """Return whether a directory has public access of its own, which making it private does not end."""
+def _privacy_warnings(client: Client, entry: Entry) -> Iterator[str]:
+    """Yield who can still read an entry that was made private, or that the user no longer can."""
     try:
-        grants = client.access(directory, links=False).grants
-    except CallFSError:  # the change has succeeded, even on an older server or if the user can no longer read it
-        return False
-    return any(each.subject == "anyone" and not (each.blocked_by or each.is_suspended) for each in grants)
+        grants = client.access(entry.path, links=False).grants
+    except PermissionDenied:
+        yield f"{entry.path} is now private to {entry.owner}, so you can neither read it nor share it again"
+        return
+    except CallFSError:  # the change has succeeded, even on an older server
+        return
+    subjects = {each.subject for each in grants if not (each.blocked_by or each.is_suspended)}
+    if entry.is_directory and "anyone" in subjects:
+        yield f"anyone can still read in {entry.path}; 'callfs access' shows why"
+    own = {each.subject for each in grants if each.directory == entry.path} - {"anyone", f"user:{entry.owner}"}
+    if own:
+        yield f"{', '.join(sorted(own))} can still read {entry.path}; 'callfs revoke' ends a grant"
 
 
 def _parse_mode(text: str) -> Callable[[Entry], int]:

@@ -215,6 +215,10 @@ def empty(path: str, version: str | None, yes: bool, as_json: bool) -> None:
             failures.note(
                 f"your upload {remote.path} was withdrawn: it and its versions are private until they expire"
             )
+        elif result.denied and not result.purged:
+            failures.note(
+                "nothing was hidden; to take back an upload, name a deleted file that only you have written"
+            )
         if result.protected:
             left = count_text(result.protected, "item")
             failures.add(PermissionDenied(f"left {left} under firm retention, which ends only on expiry"))

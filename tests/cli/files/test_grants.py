@@ -138,6 +138,17 @@ def test_revoking_names_the_grants_further_down(run, home):
     assert f"a grant on {home}/share/presents" in run("revoke", f"{home}/share", "bob", user="carol").stderr
 
 
+def test_a_member_creates_a_share_and_chmod_names_the_readers(run, files, home, folder):
+    run("mkdir", share := f"{home}/share", "--share-with", "bob")
+    assert "user:bob can still read" in run("chmod", "o-r", share).stderr
+    create(folder, "notes")
+    run("put", "notes", f"{share}/", user="bob")
+    assert "private to bob" in run("chmod", "o-r", f"{share}/notes").stderr
+    run("policy", "set", share, "--sharing", "explicit", user="carol")
+    run("mkdir", f"{share}/gift", "--share-with", "alice=read", user="bob")
+    assert files.access(f"{share}/gift").level == "read"
+
+
 def test_taking_back_an_upload(run, files, home, folder):
     run("mkdir", share := f"{home}/share", "--share-with", "bob")
     create(folder, "payslip")

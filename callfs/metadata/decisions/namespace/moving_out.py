@@ -41,6 +41,6 @@ def check_may_move_out(source: Access, destination: Sequence[Inode], foreign_ent
         subject = f"something in {inode.path}" if inode.owner == principal.user else inode.path
         raise PermissionDenied(
             f"{subject} belongs to another user, so moving it to {destination[-1].path} needs manage; "
-            "copy it there and delete the original, which then stays in the trash",
+            "ask a manager, or copy what you can read and delete the original, which stays in the trash",
             needs=Level.MANAGE.label,
         )
