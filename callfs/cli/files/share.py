@@ -102,6 +102,8 @@ def share(
                     with failures.continuing(own.path or own.id):
                         url = client.link_address(own.id)
                 _show(own, as_json, all_users, url)
+            if end and links and not all_users and link_id is None and _has_links(client, remote.path):
+                failures.note(f"warning: other links remain; 'callfs access {quoted(remote)}' lists them")
             if end and not links:
                 failures.note(f"nothing was revoked because {_explain_no_links(remote, all_users)}")
             return
@@ -123,6 +125,15 @@ def share(
             click.echo(f"The link is valid {uses_text}until {local_time(link.expires_at)}.", err=True)
             if uses is None and not upload and _is_directory(client, remote.path):
                 click.echo("That allows one download and no previews. For a gallery, add --uses 0.", err=True)
+
+
+def _has_links(client: Client, path: str) -> bool:
+    with suppress(CallFSError):  # the path may be deleted, or the server too old
+        if client.access(path).links:
+            return True
+    with suppress(CallFSError):
+        return any(way.kind == "link" for way in client.trash_access(path))
+    return False
 
 
 def _is_directory(client: Client, path: str) -> bool:

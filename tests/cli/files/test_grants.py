@@ -149,6 +149,14 @@ def test_a_member_creates_a_share_and_chmod_names_the_readers(run, files, home, 
     assert files.access(f"{share}/gift").level == "read"
 
 
+def test_ending_ones_links_warns_of_those_of_others(run, home):
+    run("mkdir", share := f"{home}/share", "--share-with", "bob")
+    for user in ("alice", "bob"):
+        run("share", share, user=user)
+    assert "other links remain" in run("share", share, "--end").stderr
+    assert "other links remain" not in run("share", share, "--end", user="bob").stderr
+
+
 def test_taking_back_an_upload(run, files, home, folder):
     run("mkdir", share := f"{home}/share", "--share-with", "bob")
     create(folder, "payslip")
