@@ -143,6 +143,14 @@ def test_hiding_a_file_and_sharing_its_folder(page, office, team):
     expect(button(page, "Remove erin")).to_have_count(0)
     assert readers(office, hidden) == ["dana"]
 
+    office.dana.write(f"{team}/pay", b"", private=True)
+    page.reload()
+    share(page, "pay")
+    for name in ("Hide in a private folder", "Hide"):
+        button(page, name).click()
+    page.wait_for_selector("text=Moved pay to the private folder")
+    assert office.dana.stat(f"{team}/pay (private)/pay").mode == 0o600
+
 
 def test_a_link_to_a_home(page, office):
     office.dana.write("/home/dana/diary", b"", private=True)

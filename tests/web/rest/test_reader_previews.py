@@ -175,6 +175,12 @@ class TestPreviews(RouteCase):
         with mock.patch.object(self.filesystem, "previews", None):
             assert (await self.patch("/team/f", {"name": "g"})).json() == {"path": "/team/g"}
 
+    async def test_a_private_file_that_is_renamed_over_a_shared_one(self):
+        await self.put("/team/doc")
+        await self.put("/team/secret", mode=0o600)
+        moved = (await self.patch("/team/secret", {"name": "doc", "overwrite": True})).json()
+        assert (subjects(moved["loses"]), await self.readers("/team/doc")) == (["group:team", "user:bob"], set())
+
     async def test_invalid_requests(self):
         for arguments in (
             ("move", None, "/own"),

@@ -73,7 +73,7 @@ class Changed(Struct):
     :param path: the new canonical path.
     :param links_ended: the number of links to the replaced entry that no longer work, if there are any.
     :param gains: the new readers after a move to another directory, if there are any. See /v1/readers/preview.
-    :param loses: likewise, the former readers.
+    :param loses: likewise, the former readers. They are also reported if a private entry is renamed over another.
     """
 
     path: str

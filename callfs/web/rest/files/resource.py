@@ -27,6 +27,7 @@ from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.model import Inode, Preconditions
+from callfs.sharing import is_private
 from callfs.web import write_options
 from callfs.web.bodies import reject_body
 from callfs.web.messages import Request, Response
@@ -271,7 +272,8 @@ class FileResource:
         elif readers is not None:
             raise BadRequest("X-CallFS-Readers applies only to a move; set the mode instead")
         preview = Preview()
-        if paths.parent(move.destination) != paths.parent(move.source):
+        may_close_replaced = move.overwrite and move.destination != move.source and is_private(inode.mode)
+        if may_close_replaced or paths.parent(move.destination) != paths.parent(move.source):
             preview = await self._filesystem.previews.of_move(request.principal, move)
         try:
             moved = await session.move(move)

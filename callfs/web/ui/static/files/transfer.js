@@ -71,6 +71,7 @@ async function confirmMove(moves, refused, change) {
     const text = html`
       <p>Only a manager can move <bdi>${labelOf(refused)}</bdi> there, because other people's files would leave their shared folder.</p>
       <p>You can copy them and delete the originals. Links, versions and grants are not copied. ${await describeDeletion(refused)}</p>
+      ${refused.some(isFolder) && html`<p>A folder is deleted file by file. To bring it back, restore all of its items.</p>`}
       ${effects}
       <p class="hint">Keep this tab open until the originals are deleted.${refused.length < moves.length && " The other items are moved."}</p>
     `;

@@ -44,7 +44,7 @@ async function enclose(file, folder, isClosed, grant) {
   const destination = join(folder, file.name);
   // A private folder takes over from the file's own mode, which would keep the folder's grantees out.
   const current = await stat(file.path);
-  const mode = isClosed && isPrivate(current) ? modeWith(current, false) : undefined;
+  const mode = grant && isClosed && isPrivate(current) ? modeWith(current, false) : undefined;
   if (!isClosed && isPrivate(current)) throw new Error(`${file.name} has become private. Open Share again.`);
   await createNewFolder(folder, isClosed ? { "X-CallFS-Create-Mode": "0700" } : {});
   let granted;
