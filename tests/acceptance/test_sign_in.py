@@ -173,6 +173,41 @@ def enable_factor(node, key, password=PASSWORD):
     return app, call(node, "POST", "me/second-factor/enable", key, **order)
 
 
+def test_a_session_of_the_web_ui_needs_a_confirmation_for_every_credential(node, admin):
+    session_of(node, admin, "boss")
+    admin.add_user("clerk")
+    assert call(node, "PATCH", "users/boss", node.keys["carol"], is_admin=True).status == 200
+    credentials = json.dumps({"user": "boss", "password": PASSWORD}).encode()
+    headers = {
+        "X-CallFS-Require-Confirmation": "true",
+        "X-Forwarded-For": next(ADDRESSES),
+        "X-Forwarded-Proto": "https",
+    }
+    with closing(Client(node.address, None)) as client:
+        first = client.request("POST", "/v1/login", credentials, headers).json()["key"]
+    enabled = enable_factor(node, first)[1].json()
+    key = enabled["session"]["key"]
+    requests = (
+        ("POST", "keys", {"level": "read"}),
+        ("POST", "users", {"user": "recruit"}),
+        ("POST", "users/boss/rotate", {"now": False}),
+        ("POST", "users/boss/invitation", {"expiry_seconds": 60}),
+        ("PUT", "users/clerk/password", {"password": PASSWORD}),
+        ("PUT", "users/clerk/identity", {"subject": "of clerk"}),
+        ("POST", "me/second-factor/recovery-codes", {"current_password": PASSWORD}),
+        ("POST", "me/second-factor/disable", {"current_password": PASSWORD}),
+    )
+    for method, route, body in requests:
+        refused = call(node, method, route, key, **body)
+        assert (refused.status, refused.json().get("needs")) == (403, "password"), route
+    assert (
+        call(node, "POST", "me/confirmation", key, password=PASSWORD, code=enabled["recovery_codes"][0]).status
+        == 204
+    )
+    for method, route, body in requests:
+        assert call(node, method, route, key, **body).status < 300, route
+
+
 def on_node(node, *arguments):
     return callfs("user", *arguments, "-c", str(node.config_path))
 

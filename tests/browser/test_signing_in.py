@@ -69,14 +69,19 @@ def test_an_invitation(browser, blank, daemon, admin):
 
 def test_a_user_with_a_password_and_a_step_that_fails(blank, daemon, admin):
     admin.add_to_group("jons")
-    sign_in(blank, daemon.origin, daemon.keys["carol"], "admin/users")
+    admin.add_user("joy", admin=True)
+    admin.set_password("joy", PASSWORD)
+    blank.goto(f"{daemon.origin}/#admin/users")
+    enter_password(blank, "joy")
     button(blank, "Add user").click()
     dialog(blank).get_by_label("User name").fill("jon")
     dialog(blank).get_by_label("Signs in with").select_option("password")
     dialog(blank).get_by_label("Password", exact=True).fill(PASSWORD)
     dialog(blank).get_by_label("jons").check()
     dialog(blank).get_by_label("Add to a new group").fill("not a name")
-    submit(blank, "Add")
+    button(blank, "Add").click()
+    blank.get_by_label("Your password").fill(PASSWORD)
+    button(blank, "Confirm").click()
     expect(blank.get_by_role("alert")).to_contain_text("Group not a name: a group name must be")
     assert admin.account("jon").groups == ["jons"]
     assert admin.sign_in("jon", PASSWORD)
@@ -164,10 +169,13 @@ def test_a_second_factor(browser, blank, daemon, admin):
     page.get_by_label("Six-digit code").fill(pyotp.TOTP(page.inner_text("#totp-secret").replace(" ", "")).now())
     page.get_by_label("Current password").fill("the second one")
     submit(page, "Turn on")
+    codes = page.get_by_role("textbox", name="Recovery codes").input_value().split()
     submit(page, "Done")
     button(page, "Turn off").click()
     page.get_by_label("Current password").fill("the second one")
-    submit(page, "Turn off")
+    button(dialog(page), "Turn off").click()
+    enter_code(page, codes[0])
+    page.wait_for_selector("text=The second factor is off.")
     assert not admin.login_of("kim").has_second_factor
 
 

@@ -88,6 +88,7 @@ class InvitationResource:
             raise Conflict("an invitation needs the web UI, which is disabled on this node")
         name = request.captured["name"]
         await self._accounts.keys.check_lifetime(request.principal, None)
+        await self._accounts.sessions.check_confirmed(request.principal)
         token, invitation = await self._accounts.invitations.issue(
             name, body.expiry_seconds, request.principal.user
         )

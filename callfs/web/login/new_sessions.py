@@ -19,7 +19,7 @@ from callfs.web.semantics.dates import rfc3339
 # This is a header because older nodes refuse an unknown field, and may answer the web UI during an upgrade.
 CONFIRM = Parameter(
     "X-CallFS-Require-Confirmation",
-    "true: the session can create a key or set a first password only soon after a proof of identity.",
+    "true: the session can create keys and other credentials only soon after a proof of identity.",
     bool,
 )
 

@@ -131,6 +131,7 @@ class OidcResource:
     @Operation("attachIdentity", "sign-in", "The identity is attached.", errors=(404, 409))
     async def attach(self, request: Request, body: _Subject) -> None:
         """Let a person at the provider sign in as this user."""
+        await self._accounts.sessions.check_confirmed(request.principal)
         await self._set_identity(request.captured["name"], Identity(self._configured().issuer, body.subject))
 
     @route(router, _IDENTITY, methods=("DELETE",), access=Access.ADMIN, action=_MANAGE, subject="user")

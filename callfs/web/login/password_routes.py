@@ -160,8 +160,8 @@ class PasswordResource:
             if body.current_password is None:
                 raise PermissionDenied("changing your password requires the current one as current_password")
             await self._attempts.check_current_password(request.client_address, name, before, body.current_password)
-        elif name == principal.user:
-            # Otherwise a stolen session could choose the password with which it then confirms itself.
+        else:
+            # Otherwise a stolen session could choose a password, and then confirm itself or sign in with it.
             await self._accounts.sessions.check_confirmed(principal)
         new = await self._passwords.hash(body.password)
 

@@ -113,13 +113,16 @@ class SecondFactorResource:
     @Operation("disableSecondFactor", "sign-in", "It is turned off.", errors=_ERRORS, description=TLS_RULE)
     async def disable(self, request: Request, body: _Confirmation) -> None:
         """Turn off the caller's second factor."""
-        await self._factors.disable(request.principal.user, await self._verified(request, body))
+        verified = await self._verified(request, body)
+        await self._accounts.sessions.check_confirmed(request.principal)
+        await self._factors.disable(request.principal.user, verified)
 
     @route(router, f"{_OWN}/recovery-codes", methods=("POST",), precheck=require_unlimited)
     @Operation("replaceRecoveryCodes", "sign-in", errors=_ERRORS, description=TLS_RULE, returns=_RecoveryCodes)
     async def replace_recovery_codes(self, request: Request, body: _Confirmation) -> Response:
         """Replace the caller's recovery codes."""
         verified = await self._verified(request, body)
+        await self._accounts.sessions.check_confirmed(request.principal)
         recovery_codes = await self._factors.replace_recovery_codes(request.principal.user, verified)
         return json_response(request, _RecoveryCodes(recovery_codes), 200, NO_STORE)
 

@@ -206,6 +206,7 @@ class UserResource:
         record_subject(request, "user", body.user)
         if body.is_restricted is UNSET and body.is_admin is not True:
             body = replace(body, is_restricted=self._accounts.restricts_new_users)
+        await self._accounts.sessions.check_confirmed(request.principal)
         new = await self._accounts.add(body.user, body.apply, with_key=body.create_key)
         account = self._describe(body.user, new.user)
         return NewUser(**asdict(account), key=new.token or "", home=new.home, warning=new.warning)
@@ -257,6 +258,7 @@ class UserResource:
     @Operation("rotateKey", "users", errors=CHANGE_ERRORS, description=SETTLED)
     async def rotate(self, request: Request, body: Rotation) -> NewKey:
         """Give a user's first key a new secret."""
+        await self._accounts.sessions.check_confirmed(request.principal)
         return describe_new_key(await self._accounts.keys.rotate(request.captured["name"], body.now))
 
     def _is_admin(self, name: str, user: UserRecord) -> bool:

@@ -9,14 +9,15 @@ import { codeField, goToProvider } from "./sign-in.js";
 
 const TITLE = "Confirm that it is you";
 
-async function askForPassword() {
+/** @param {string} [password] */
+async function askForPassword(password) {
   const login = await get(`users/${session.value.me.user}/login`);
   const fields = html`
-    <${Field} label="Your password" name="password" type="password" autocomplete="current-password" required />
+    ${!password && html`<${Field} label="Your password" name="password" type="password" autocomplete="current-password" required />`}
     ${login.has_second_factor && codeField()}
   `;
-  /** @param {{password: string, code?: string}} proof */
-  const submit = (proof) => call("POST", "me/confirmation", proof);
+  /** @param {{password?: string, code?: string}} proof */
+  const submit = (proof) => call("POST", "me/confirmation", { password, ...proof });
   return showForm(TITLE, fields, { label: "Confirm", submit });
 }
 
@@ -29,16 +30,17 @@ function offerProvider() {
  * Send a request. If the server demands a proof of identity, ask for it and send the request again.
  * @template T
  * @param {() => Promise<T>} send
+ * @param {string} [password] the user's password, if they have just entered it
  * @returns {Promise<T>}
  */
-export async function withConfirmation(send) {
+export async function withConfirmation(send, password) {
   try {
     return await send();
   } catch (error) {
     const needs = /** @type {{details?: {needs?: string}}} */ (error).details?.needs;
     if (needs === "provider") await offerProvider();
     else if (needs !== "password") throw error;
-    else if (await askForPassword()) return send();
+    else if (await askForPassword(password)) return send();
     throw new Error("Nothing was changed, because you have not confirmed that it is you.");
   }
 }

@@ -6,6 +6,7 @@ import { countText } from "../common/format.js";
 import { html } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
 import { Action, Copyable, Field, Form } from "../common/widgets.js";
+import { withConfirmation } from "./confirmation.js";
 import { RevocationFields, revokeChosen } from "./revocation.js";
 import { replacingSession } from "./session.js";
 
@@ -79,7 +80,7 @@ async function setUp(user, onChanged) {
 export function SecondFactor({ user, login, onChanged }) {
   async function replaceCodes() {
     const fields = html`<p>Your current recovery codes stop working.</p>${passwordField()}`;
-    const submit = (values) => call("POST", `${ROUTE}/recovery-codes`, values);
+    const submit = (values) => withConfirmation(() => call("POST", `${ROUTE}/recovery-codes`, values), values.current_password);
     const replaced = await showForm("New recovery codes", fields, { label: "Create", submit });
     if (!replaced) return;
     onChanged();
@@ -87,7 +88,7 @@ export function SecondFactor({ user, login, onChanged }) {
   }
   async function turnOff() {
     const fields = html`<p>Your password alone will sign you in.</p>${passwordField()}`;
-    const submit = (values) => call("POST", `${ROUTE}/disable`, values);
+    const submit = (values) => withConfirmation(() => call("POST", `${ROUTE}/disable`, values), values.current_password);
     if (!(await showForm("Turn off the second factor?", fields, { label: "Turn off", danger: true, submit }))) return;
     notify("The second factor is off.");
     onChanged();

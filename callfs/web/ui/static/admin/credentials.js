@@ -1,5 +1,6 @@
 // The password, invitation, second factor, sessions and keys of any user.
 
+import { withConfirmation } from "../account/confirmation.js";
 import { Keys } from "../account/keys.js";
 import { RevocationFields, revokeChosen } from "../account/revocation.js";
 import { Sessions } from "../account/sessions.js";
@@ -11,7 +12,7 @@ import { html, useState } from "../common/preact.js";
 import { Action, Field, Loaded } from "../common/widgets.js";
 import { showSecret } from "./widgets.js";
 
-export const invite = (user) => call("POST", `users/${user}/invitation`, {});
+export const invite = (user) => withConfirmation(() => call("POST", `users/${user}/invitation`, {}));
 
 export function showInvitation(title, { user, url, expires_at: expiresAt }) {
   const note = `Send this link to ${user}, who chooses a password there. It works once, until ${dateText(expiresAt, true)}.`;
@@ -30,7 +31,7 @@ function SignInMethods({ user, login, onChanged }) {
       <${RevocationFields} user=${user} />
     `;
     async function submit({ password, ...choices }) {
-      await call("PUT", `users/${user}/password`, { password });
+      await withConfirmation(() => call("PUT", `users/${user}/password`, { password }));
       await revokeChosen(user, choices);
     }
     if (await showForm(`Set the password of ${user}`, fields, { label: "Save", submit })) onChanged();

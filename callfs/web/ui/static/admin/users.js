@@ -1,5 +1,6 @@
 // The users page: roles, groups, and usage against the quota.
 
+import { withConfirmation } from "../account/confirmation.js";
 import { usageText } from "../account/quota.js";
 import { call, get } from "../common/api.js";
 import { confirm, showDialog, showForm } from "../common/dialogs.js";
@@ -88,7 +89,7 @@ async function addAccount(onAdded) {
     const quota = changedSettings(QUOTA_SETTINGS, {}, values);
     // An administrator cannot be restricted, so that choice overrides the preselected restriction.
     const is_restricted = values.is_restricted && !is_admin;
-    const { key, home, warning } = await call("POST", "users", { user, is_admin, is_restricted, quota, create_key: method === "key" }).catch((error) => {
+    const { key, home, warning } = await withConfirmation(() => call("POST", "users", { user, is_admin, is_restricted, quota, create_key: method === "key" })).catch((error) => {
       // The server's advice is for the command line.
       throw error.message.startsWith(`user ${user} already exists`) ? new Error(`User ${user} already exists. Choose another name.`) : error;
     });
@@ -99,7 +100,7 @@ async function addAccount(onAdded) {
     for (const group of [...groups.filter((each) => values[`group ${each}`]), newGroup].filter(Boolean)) {
       await attempt(`Group ${group}`, addMembers(group, [user]));
     }
-    if (method === "password") await attempt("Password", call("PUT", `users/${user}/password`, { password }));
+    if (method === "password") await attempt("Password", withConfirmation(() => call("PUT", `users/${user}/password`, { password })));
     const invitation = method === "invitation" && (await attempt("Invitation", invite(user)));
     onAdded();
     if (problems.length) notifyError({ message: `${user} was added, but not completely. Use Edit or Credentials to finish.` }, problems);
