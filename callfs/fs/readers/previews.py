@@ -37,6 +37,8 @@ from callfs.permissions import Access
 from callfs.sharing import Intent, closed, intent_of_copy, is_private
 
 _REFUSALS = (Conflict, FileNotFound, NotADirectory, PermissionDenied)
+_NO_INODE = "f" * 32
+"""The ID of a parent that does not exist yet. It must be well-formed, because the store is asked for its links."""
 
 
 class Reader(Struct, frozen=True, order=True, omit_defaults=True):
@@ -237,7 +239,14 @@ class Previews:
 def _placed(principal: Principal, inode: Inode, path: str, readers: Readers, lookup: PathLookup) -> Sequence[Inode]:
     """Return the chain that an entry would have at a path, with the parents that would be created."""
     parents = [
-        replace(lookup.nearest_ancestor, id="", path=each, mode=DIRECTORY_MODE, owner=principal.user, headers=None)
+        replace(
+            lookup.nearest_ancestor,
+            id=_NO_INODE,
+            path=each,
+            mode=DIRECTORY_MODE,
+            owner=principal.user,
+            headers=None,
+        )
         for each in lookup.missing
     ]
     return (*lookup.ancestors, *parents, replace(inode, path=path, mode=readers.mode, owner=readers.owner))
