@@ -32,6 +32,7 @@ _LIBRARY_HEADERS = ("baggage", "traceparent", "tracestate", "X-Request-ID", "X-R
 VOCABULARY = Vocabulary(
     methods=("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"),
     request_headers=(
+        "X-CallFS-Require-Confirmation",
         "Accept",
         "Authorization",
         "If-Modified-Since",
