@@ -104,17 +104,17 @@ class Write:
 
     async def store(self, source: Source) -> Written:
         """Write the content of a source."""
-        context, spec = self.context, self._publisher.spec
+        context, publisher, spec = self.context, self._publisher, self._publisher.spec
         size = len(source.body) if source.size is None and isinstance(source.body, bytes) else source.size
-        self._publisher.max_size = source.max_size
+        publisher.max_size = source.max_size
         if spec.size is None:
-            self._publisher.size = size
+            publisher.size = size
         elif size not in (None, spec.size):
             raise BadRequest(
                 f"the body has {size} bytes, but {spec.size} were declared; "
                 "check that your proxy forwards chunked uploads"
             )
-        self._source = source if self._publisher.recheck is None else replace(source, body=source.chunks())
+        self._source = source if publisher.recheck is None else replace(source, body=source.chunks())
         body, request, failed = self._source.body, self._placement_request(), None
         is_inline = fits_inline(context, request) and context.has_inline_space()
         # Writes with preconditions are admitted first, because they are often rejected and each would waste a blob.
@@ -123,23 +123,21 @@ class Write:
             or (_is_unconditional(spec.preconditions) and may_guess(context, request, await recent_root(context)))
         ):
             try:
-                self._publisher.check_options()
-                if not (
-                    self._publisher.may_be_plaintext or is_inline
-                ):  # inline content is checked when it is published
-                    await self._publisher.check_encryption()
+                publisher.check_options()
+                if not (publisher.may_be_plaintext or is_inline):  # inline content is checked when published
+                    await publisher.check_encryption()
                 written = await context.background.run(
                     self._store_inline(body) if is_inline else self._store_guess(body)
                 )
             except (CancelledError, OutcomeUnknown, MetadataUnavailable):
                 raise
             except Exception as error:
-                if self._publisher.has_command and isinstance(error, InternalError):
+                if publisher.has_command and isinstance(error, InternalError):
                     raise
                 failed = error
             else:
-                return written if spec.mtime is None else await self._publisher.ensure_mtime(written)
-        return await self._publisher.ensure_mtime(await self._admit_and_store(is_inline, failed))
+                return written if spec.mtime is None else await publisher.ensure_mtime(written)
+        return await publisher.ensure_mtime(await self._admit_and_store(is_inline, failed))
 
     async def adopt(self, make_copy: MakeCopy) -> Written | None:
         """

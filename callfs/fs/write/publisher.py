@@ -193,12 +193,17 @@ class Publisher:
             await self.recheck()
         self.principal = await self.context.users.current(self.principal)
 
-    async def publish(self, content: StoredContent, needs_lock: bool, /) -> Written:
+    def publish(self, content: StoredContent, needs_lock: bool, /) -> Awaitable[Written]:
         """
         Make the file reference the content. The write deletes the content after any error but an unknown outcome.
 
         :param needs_lock: whether to take the path's lock, which only avoids conflicts in the store.
         """
+        if self.may_be_plaintext and not needs_lock:
+            return self.apply(content)  # a small write saves a coroutine
+        return self._check_and_apply(content, needs_lock)
+
+    async def _check_and_apply(self, content: StoredContent, needs_lock: bool) -> Written:
         if not (self.may_be_plaintext or content.blob.is_encrypted()):
             await self.check_encryption(content.blob)
         if not needs_lock:
