@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "d79eeb6f1f0f498a8c1592ee604f56dd4a1d9b01ff375d9ec6f78171920b4f22"
+WIRE_FORMAT = "c100b0dedaacd6194bd583214607cd0f10513325848de934902d9c33df8785e7"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by
