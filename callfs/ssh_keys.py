@@ -33,6 +33,8 @@ _DAMAGED = "the SSH public key is incomplete or damaged; copy the whole .pub fil
 # The last alternative is the start of an OpenSSH private key that was copied without its first line.
 _PRIVATE = re.compile(r"BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY|PuTTY-User-Key-File-|b3BlbnNzaC1rZXktdjE")
 _START = re.compile(r"---- BEGIN SSH2 PUBLIC KEY ----|(?<!\S)(?P<type>(?:ssh|ecdsa|sk)-[\w@.-]{1,60})\s+(?=AAAA)")
+_BLOB_START = re.compile(r"AAAA[B-Z][3HXn]N[zr]|AAAA[B-Z][2GWm]Vj")
+"""The length of a key type, followed by "ss", "sk" or "ec", in base64."""
 
 
 class SshPublicKey(NamedTuple):
@@ -112,16 +114,28 @@ def _parse_line(key_type: str, body: str) -> tuple[bytes, str]:
 def _parse_rfc_4716(body: str) -> tuple[bytes, str]:
     """Return the blob and the comment."""
     lines = body.partition("---- END SSH2 PUBLIC KEY ----")[0].replace("\\\n", "").splitlines()
+    if len(lines) == 1:
+        lines = _split_joined(lines[0])
     headers = {name.lower(): value for name, colon, value in (line.partition(":") for line in lines) if colon}
     encoded = "".join(line for line in lines if ":" not in line)
     try:
         key_type = _type_of(base64.b64decode(encoded, validate=True))
     except ValueError:
         raise BadRequest(_DAMAGED) from None
+    if not key_type:
+        raise BadRequest(_DAMAGED)
     _check_type(key_type)
     if (blob := _load(key_type, encoded)) is None:
         raise BadRequest(_DAMAGED)
     return blob, headers.get("comment", "").strip().removeprefix('"').removesuffix('"')
+
+
+def _split_joined(line: str) -> list[str]:
+    """Return the comment and the key of an RFC 4716 body that has lost its line breaks, as in a text field."""
+    if (start := _BLOB_START.search(line)) is None:
+        raise BadRequest(_DAMAGED)
+    comment = line[: start.start()].partition("Comment:")[2]
+    return [f"Comment:{comment}", "".join(line[start.start() :].split())]
 
 
 def _type_of(blob: bytes) -> str:

@@ -50,6 +50,9 @@ FORMS = {
     "wrapped and joined": textwrap.fill(LINE, 72, break_on_hyphens=False).replace("\n", " "),
     "control characters": LINE + "\x1b\x7f",
     "PuTTYgen": rfc_4716(LINE, f'Comment: "{COMMENT}"\n').replace("\n", "\r\n").encode(),
+    "RFC 4716 joined by spaces": rfc_4716(LINE, f'Comment: "{COMMENT}"\n').replace("\n", " "),
+    "RFC 4716 joined": rfc_4716(LINE, f'Comment: "{COMMENT}"\n').replace("\n", ""),
+    "RFC 4716 joined without quotes": rfc_4716(LINE, f"Subject: AAAA\nComment: {COMMENT}\n").replace("\n", " "),
     "continued header": rfc_4716(LINE, "Subject: me\ncomment: Jörg's lap\\\ntop\n"),
 }
 REFUSED = {
@@ -75,6 +78,7 @@ REFUSED = {
     "truncated": (LINE[:200], "damaged"),
     "truncated RFC 4716": (rfc_4716(LINE)[:161], "damaged"),
     "RFC 4716 without base64": (rfc_4716("a ü"), "damaged"),
+    "RFC 4716 with only a header": (rfc_4716("a b:c"), "damaged"),
     "wrong type": (LINE.replace("ssh-rsa", "ssh-ed25519"), "damaged"),
     "not on the curve": (line_of("ecdsa-sha2-nistp256", NS("nistp256") + NS(b"\4" + bytes(64))), "damaged"),
     "compressed point": (line_of("ecdsa-sha2-nistp256", NS("nistp256") + NS(b"\2" + bytes(32))), "damaged"),
