@@ -39,6 +39,7 @@ def add_sftp_listener(
         host_keys=host_keys,
         background=context.background,
         clock=context.clock,
+        now=context.now,
         metrics=context.metrics,
         token_bytes=context.token_bytes,
         is_ready=lambda: site.ready,

@@ -271,7 +271,7 @@ class Requests:
         if opened.error is not None:
             raise opened.error
         entries, opened.pending = opened.pending, []
-        return packets.listing(entries, int(self._server.clock.seconds() * packets.MICROSECONDS))
+        return packets.listing(entries, self._server.now())
 
     async def _create_directory(self, request: Reader) -> Reply:
         path, given = self._path(request), request.attributes()

@@ -46,6 +46,7 @@ class Server:
     The SFTP server of one process.
 
     :param background: runs the sessions, so that a shutdown waits for the requests that they have received.
+    :param now: returns the current timestamp. ``clock`` measures only durations.
     :param is_ready: returns whether the node has started.
     :param max_file_bytes: ``server.max_upload_bytes``.
     """
@@ -55,6 +56,7 @@ class Server:
     host_keys: HostKeys
     background: BackgroundTasks
     clock: IReactorTime
+    now: Callable[[], int]
     metrics: Metrics
     token_bytes: TokenBytes
     is_ready: Callable[[], bool]

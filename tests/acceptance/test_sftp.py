@@ -9,6 +9,7 @@ import signal
 import socket
 import stat
 import struct
+import time
 from contextlib import ExitStack, closing
 
 import paramiko
@@ -423,6 +424,7 @@ def test_names_and_listings(sftp, alice, home):
     listed = {entry.filename: entry for entry in sftp.listdir_attr()}
     assert sorted(sftp.listdir()) == sorted([*names, "directory"])
     assert listed["a b"].longname.split()[:5] == ["-rw-r--r--", "1", "alice", "alice", "5"]
+    assert listed["a b"].longname.split()[7] == time.strftime("%H:%M", time.gmtime(listed["a b"].st_mtime))
     assert stat.S_ISDIR(listed["directory"].st_mode)
     for name, problem in ((b"\xff", "UTF-8"), ("a\nb", "forbidden character"), ("x" * 256, "255 bytes")):
         with pytest.raises(OSError, match=problem):
