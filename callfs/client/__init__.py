@@ -15,6 +15,7 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 ``base.py``              Sends requests, retries them and decodes the responses
 ``files.py``             The methods that list, read, move, change and delete files
 ``writes.py``            The methods that upload content
+``appends.py``           Appends to a file, for the fsspec adapter
 ``copies.py``            The methods that copy a file
 ``tree_copies.py``       Has the server copy a directory
 ``readers.py``           The intents that say who should read a result

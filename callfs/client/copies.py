@@ -16,7 +16,7 @@ from callfs.client.errors import CallFSError, ConnectionFailed, ContentChanged, 
 from callfs.client.files import FileMethods, parse_stored, private_headers
 from callfs.client.readers import KEEP, PRIVATE, SOURCE, check_intent
 from callfs.client.values import READERS_HEADER, Entry, Stored
-from callfs.client.writes import WriteMethods, write_conditions
+from callfs.client.writes import WriteMethods, encode_stored_headers, write_conditions
 
 
 class CopyMethods(WriteMethods):
@@ -123,7 +123,7 @@ class CopyMethods(WriteMethods):
                 return Body(partial(chunks, offset), entry.size - offset, progress=progress, sha256=digest)
 
             headers = self._attribute_headers(entry.tags, entry.metadata) | private_headers(if_private)
-            headers |= {name: value.encode().decode("latin-1") for name, value in entry.headers.items()}
+            headers |= encode_stored_headers(entry.headers)
             media_type, mtime = entry.content_type or content_type_of(path), entry.mtime if keep_mtime else None
 
             def send(path: str, conditions: Mapping[str, str]) -> Stored:

@@ -24,17 +24,20 @@ from fsspec.compression import compr
 from fsspec.core import get_compression
 from fsspec.utils import isfilelike, other_paths, stringify_path
 
-from callfs.client.bodies import Content
+from callfs.client.appends import append
+from callfs.client.bodies import Content, body_of
 from callfs.client.client import Client
 from callfs.client.errors import (
     ContentChanged,
     FileAlreadyExists,
     FileNotFound,
     NotADirectory,
+    NotAFile,
     PreconditionFailed,
     RangeNotSatisfiable,
 )
-from callfs.client.fsspec_files import CompressingWriter, Reader, Writer
+from callfs.client.fsspec_files import Appender, CompressingWriter, Reader, Writer
+from callfs.client.older_servers import find
 from callfs.client.readers import DIRECTORY, EXPLICIT, KEEP, LOCAL, PRIVATE, SOURCE, directory_of
 from callfs.client.servers import DEFAULT_NAME, NAME, Server, find_login
 from callfs.client.tree_copies import TreeCopy
@@ -149,8 +152,9 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Walk a tree. By default only a missing directory is omitted, so that no result is silently incomplete."""
         return super().walk(path, maxdepth, topdown, **{"on_error": _raise_unless_missing, **options})
 
-    def mkdir(self, path: str, create_parents: bool = True, *, private: bool = False) -> None:
-        """Create a directory that does not exist yet."""
+    def mkdir(self, path: str, create_parents: bool = True, *, private: bool = False, mode: int = 0o777) -> None:
+        """Create a directory that does not exist yet. A mode that does not let others read makes it private."""
+        private = private or not mode & stat.S_IROTH
         client, remote = self._locate(path)
         if not create_parents:
             client.stat(remote.rpartition("/")[0])
@@ -400,6 +404,10 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def pipe_file(self, path: str, value: Content, mode: str = "overwrite", **options: Any) -> None:
         """Write a file in one step, or at the end of the current transaction."""
+        if mode == "append":
+            with self.open(path, "ab", **options) as file:
+                file.writelines(body_of(value))
+            return
         client, remote = self._locate(path)
         with _writing(remote, mode) as overwrite:
             if self._intrans:
@@ -412,6 +420,8 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self, lpath: str, rpath: str, callback: Any = DEFAULT_CALLBACK, mode: str = "overwrite", **options: Any
     ) -> None:
         """Upload a file. See :meth:`callfs.client.Client.upload`."""
+        if mode == "append" and not os.path.isdir(lpath):  # in a transaction, fsspec would overwrite the file
+            raise NotImplementedError(f"cannot upload {rpath} in mode append; open it in mode ab")
         options = self._defaults | options
         is_closed = not os.stat(lpath).st_mode & stat.S_IROTH and "private" not in options
         if os.path.isdir(lpath):
@@ -462,8 +472,8 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         compression: str | None = None,
         **options: Any,
     ) -> Any:
-        """Open a file in the mode ``r``, ``w`` or ``x``."""
-        if mode not in ("wb", "xb") or (codec := get_compression(path, compression)) is None:
+        """Open a file in the mode ``r``, ``w``, ``x`` or ``a``."""
+        if mode not in ("wb", "xb", "ab") or (codec := get_compression(path, compression)) is None:
             return super().open(path, mode, block_size, cache_options, compression, **options)
         writer = super().open(path, mode, **options)
         return CompressingWriter(writer, compr[codec](writer, mode="w"))
@@ -477,9 +487,15 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             reader = Reader(self, path, client._open_entry(entry), **options)
             reader.details = self._describe(path, entry)
             return reader
+        if mode == "ab":
+            existing = find(client, remote)
+            if existing is not None and existing.is_directory:
+                raise NotAFile(f"{remote} is a directory")
+            add = partial(append, client, remote, **_write_options(self._defaults | options))
+            return Appender(path, add, autocommit, existing.size if existing else 0)
         if mode not in ("wb", "xb"):
             raise NotImplementedError(
-                f"cannot open {path} in mode {mode}: a file is written as a whole; use r, w or x"
+                f"cannot open {path} in mode {mode}: a file is written as a whole; use r, w, x or a"
             )
         if mode == "xb" and client.exists(remote):
             raise FileAlreadyExists(f"{remote} already exists")

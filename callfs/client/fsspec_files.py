@@ -149,6 +149,29 @@ class Writer(io.BufferedIOBase):
         self.close()
 
 
+class Appender(Writer):
+    """
+    A :class:`Writer` that collects only the bytes to add to a file.
+
+    It counts as seekable, because ``io.TextIOWrapper`` would otherwise write another byte order mark.
+
+    :param start: the size of the stored file when it was opened.
+    """
+
+    mode = "ab"
+
+    def __init__(self, path: str, publish: Callable[[BinaryIO], object], autocommit: bool, start: int) -> None:
+        super().__init__(path, publish, autocommit)
+        self._start = start
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
+        """Return the position, which cannot leave the end of the file."""
+        end = self._start + self._spool.tell()
+        if offset != (end if whence == io.SEEK_SET else 0):
+            raise io.UnsupportedOperation(f"cannot seek in {self.path}, because it is open for appending")
+        return end
+
+
 class CompressingWriter(io.BufferedIOBase):
     """A compressor that also closes its :class:`Writer`. fsspec leaves that to the garbage collector."""
 

@@ -22,13 +22,20 @@ def may_retry(error: CallFSError, *, idempotent: bool) -> bool:
 
     :param idempotent: whether executing the request twice has the same effect as executing it once.
     """
+    if may_have_executed(error):
+        return idempotent
+    if isinstance(error, ApiError):
+        return error.retry_after_seconds is not None
+    return isinstance(error, ConnectionFailed)
+
+
+def may_have_executed(error: CallFSError) -> bool:
+    """Return whether the server may have executed a request, and only its response was lost."""
     if isinstance(error, ConnectionFailed):
-        return idempotent or not error.sent
+        return error.sent
     if isinstance(error, ApiError):
         # Retry-After indicates that the server did not execute the request.
-        return error.retry_after_seconds is not None or (
-            idempotent and not error.code and error.status in GATEWAY_STATUSES
-        )
+        return error.retry_after_seconds is None and not error.code and error.status in GATEWAY_STATUSES
     return False
 
 

@@ -277,6 +277,11 @@ def _intent(private: bool, readers: str | None) -> str | None:
     return PRIVATE if private else readers
 
 
+def encode_stored_headers(headers: Mapping[str, str]) -> dict[str, str]:
+    """Return the request headers that store an entry's ``headers`` again."""
+    return {name: value.encode().decode("latin-1") for name, value in headers.items()}
+
+
 def write_conditions(overwrite: bool, etag: str | None) -> dict[str, str]:
     """Return the precondition headers of a write."""
     return match_headers(etag) if overwrite else {"If-None-Match": "*", **match_headers(etag)}

@@ -13,7 +13,8 @@ import fsspec
 import pytest
 from fsspec.tests import abstract
 
-from callfs.client import CallFSError, ContentChanged, InvalidLogin, servers
+from callfs.client import CallFSError, ConnectionFailed, ContentChanged, InvalidLogin, servers
+from callfs.client.connections import ConnectionPool
 
 CONTENT = random.Random(1).randbytes(1_000_000)
 
@@ -205,8 +206,8 @@ def test_modes_and_options(fs, files, home, top):
     first.close()
     with pytest.raises(FileExistsError):
         second.close()
-    for mode in ("a", "ab", "r+b", "w+b"):
-        with pytest.raises(NotImplementedError, match="use r, w or x"):
+    for mode in ("a+b", "r+b", "w+b"):
+        with pytest.raises(NotImplementedError, match="use r, w, x or a"):
             fs.open(path, mode)
     with pytest.raises(TypeError, match="unknown option acl"):
         fs.open(path, "wb", acl="private")
@@ -236,10 +237,11 @@ def test_a_write_needs_little_memory(fs, top):
         with fs.open(f"{top}/f", "wb") as file:
             for _ in range(50):
                 file.write(CONTENT)
+        fs.pipe_file(f"{top}/f", CONTENT, mode="append")
         assert tracemalloc.get_traced_memory()[1] < 20_000_000
     finally:
         tracemalloc.stop()
-    assert (fs.size(f"{top}/f"), fs.tail(f"{top}/f", 9)) == (50 * len(CONTENT), CONTENT[-9:])
+    assert (fs.size(f"{top}/f"), fs.tail(f"{top}/f", 9)) == (51 * len(CONTENT), CONTENT[-9:])
 
 
 def test_directories(fs, top):
@@ -422,3 +424,145 @@ def test_a_key_without_its_url_is_not_replaced_by_the_saved_one(fs, top, monkeyp
     for use in (servers.connect, lambda: fs.ls(top)):
         with pytest.raises(InvalidLogin, match="CALLFS_CLIENT_URL is not"):
             use()
+
+
+def test_appending(fs, top):
+    for line in ("one\n", "", "two\n"):
+        for name, options in (("f", {"encoding": "utf-16"}), ("f.gz", {"compression": "infer"})):
+            with fs.open(f"{top}/{name}", "a", **options) as file:
+                file.write(line)
+    assert fs.cat(f"{top}/f") == "one\ntwo\n".encode("utf-16")
+    assert gzip.decompress(fs.cat(f"{top}/f.gz")) == b"one\ntwo\n"
+    with fs.transaction, pytest.raises(NotImplementedError, match="mode ab"):
+        fs.put_file(__file__, f"{top}/f", mode="append")
+    with pytest.raises(IsADirectoryError):
+        fs.open(top, "ab")
+
+
+def test_an_append_cannot_change_stored_bytes(fs, top):
+    fs.pipe(f"{top}/f", b"old")
+    with fs.open(f"{top}/f", "ab") as file:
+        assert file.tell() == 3
+        with pytest.raises(OSError, match="appending"):
+            file.seek(0)
+        file.write(b"new")
+        assert (file.tell(), fs.cat(f"{top}/f")) == (6, b"old")
+    assert fs.cat(f"{top}/f") == b"oldnew"
+
+
+def test_an_append_keeps_the_attributes(fs, files, home, top):
+    files.write(f"{home}/f", b"old", private=True, content_type="text/x-log", tags={"a": "é"}, metadata={"b": "c"})
+    files.change(f"{home}/f", headers={"Content-Language": "de"})
+    before = files.stat(f"{home}/f")
+    fs.pipe_file(f"{top}/f", b"", mode="append")
+    assert files.stat(f"{home}/f") == before
+    fs.pipe_file(f"{top}/f", b"new", mode="append", tags={"d": "e"})
+    after = files.stat(f"{home}/f")
+    assert (after.size, after.tags) == (6, {"a": "é", "d": "e"})
+    for name in ("mode", "content_type", "metadata", "headers"):
+        assert getattr(after, name) == getattr(before, name)
+
+
+@pytest.fixture
+def around_next_put(monkeypatch):
+    """A function that installs a wrapper, which is called with a function that sends the request."""
+    send, wrappers = ConnectionPool.send, []
+
+    def wrapped(pool, request):
+        if request.method == "PUT" and wrappers:
+            return wrappers.pop()(lambda: send(pool, request))
+        return send(pool, request)
+
+    monkeypatch.setattr(ConnectionPool, "send", wrapped)
+    return wrappers.append
+
+
+@pytest.mark.parametrize("old", [b"", b"old "])
+@pytest.mark.parametrize("server", ["daemon", "old_server"])
+def test_an_append_keeps_a_concurrent_one(fs, top, around_next_put, old, server, request):
+    request.getfixturevalue(server)
+    fs = type(fs)(skip_instance_cache=True)  # a client remembers what its server supports
+
+    def overtake(send):
+        fs.pipe_file(f"{top}/f", b"line ", mode="append")
+        return send()
+
+    if old:
+        fs.pipe(f"{top}/f", old)
+    around_next_put(overtake)
+    fs.pipe_file(f"{top}/f", b"line ", mode="append", private=True)
+    assert fs.cat(f"{top}/f") == old + b"line line "
+
+
+def test_an_append_is_not_applied_twice(fs, top, around_next_put):
+    def lose_response(send):
+        send().read()
+        raise ConnectionFailed("the line is down", sent=True)
+
+    fs.pipe(f"{top}/f", b"old")
+    around_next_put(lose_response)
+    with pytest.raises(ConnectionFailed, match="may have been appended"):
+        fs.pipe_file(f"{top}/f", b"new", mode="append")
+    assert fs.cat(f"{top}/f") == b"oldnew"
+
+
+def test_an_append_that_did_not_arrive_is_repeated(fs, top, around_next_put):
+    def lose_request(send):
+        raise ConnectionFailed("the line is down", sent=True)
+
+    fs.pipe(f"{top}/f", b"old")
+    around_next_put(lose_request)
+    fs.pipe_file(f"{top}/f", b"new", mode="append")
+    assert fs.cat(f"{top}/f") == b"oldnew"
+
+
+@pytest.mark.tools
+@pytest.mark.parametrize(("name", "compression"), [("t.csv", None), ("t.csv.gz", "gzip")])
+def test_dask_writes_one_file(fs, top, name, compression):
+    import dask.dataframe as dd
+    import pandas as pd
+
+    table, url = pd.DataFrame({"n": range(20)}), f"callfs://{top}/{name}"
+    dd.from_pandas(table, npartitions=3).to_csv(url, single_file=True, index=False, compression=compression)
+    assert pd.read_csv(url).equals(table)
+    table.to_csv(url, mode="a", header=False, index=False)
+    assert list(pd.read_csv(url)["n"]) == 2 * list(range(20))
+
+
+@pytest.mark.tools
+@pytest.mark.filterwarnings("ignore:UPath 'callfs' filesystem not explicitly implemented")
+def test_universal_pathlib(fs, files, home, top):
+    from upath import UPath
+
+    root = UPath(f"callfs://{top}")
+    directory, file = root / "a/b", root / "a/b/f #1.txt"
+    with pytest.raises(FileNotFoundError):
+        directory.mkdir()
+    directory.mkdir(parents=True)
+    directory.mkdir(exist_ok=True)
+    with pytest.raises(FileExistsError):
+        directory.mkdir()
+    (root / "secret").mkdir(mode=0o700)
+    assert [files.stat(f"{home}/{name}").is_private for name in ("a/b", "secret")] == [False, True]
+
+    file.touch()
+    file.write_text("one")
+    with file.open("a", buffering=4096) as opened:
+        opened.write(" two")
+    file.touch()
+    assert (file.read_text(), file.stat().st_size) == ("one two", 7)
+    assert (file.is_file(), file.is_dir(), file.is_symlink(), (file / "x").exists()) == (True, False, False, False)
+    assert list(directory.iterdir()) == list(root.rglob("*.txt")) == list(root.glob("a/*/f*")) == [file]
+    assert [name for _, _, names in root.walk() for name in names] == [file.name]
+    assert file.samefile((directory / ".." / "b" / file.name).resolve())
+
+    copy = file.copy(root / "copy").rename(root / "renamed").move_into(directory)
+    assert copy.read_bytes() == b"one two"
+    assert not copy.samefile(file)
+    copy.unlink()
+    copy.unlink(missing_ok=True)
+    directory.copy(root / "tree").rename(root / "moved")
+    with pytest.raises(OSError, match="not empty"):
+        directory.rmdir(recursive=False)
+    directory.rmdir(recursive=True)
+    assert fs.find(top) == [f"{top}/moved/{file.name}"]
