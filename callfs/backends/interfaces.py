@@ -522,6 +522,9 @@ class IScratchSpace(Interface):
     def check_space(size: int) -> Deferred[None]:
         """Raise :class:`callfs.errors.InsufficientStorage` unless ``size`` bytes fit on the disk."""
 
+    def has_space(size: int) -> Deferred[bool]:
+        """Return whether ``size`` bytes fit on the disk without purging any history."""
+
 
 class IPeers(Interface):
     """Access to the blobs on other nodes."""

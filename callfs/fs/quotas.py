@@ -17,6 +17,7 @@ from callfs.fs.usage.reader import Accuracy, Reading
 from callfs.locks.interfaces import QUOTA_PREFIX
 from callfs.metadata.buckets.multipart import CompleteUpload, PutPart
 from callfs.metadata.commands import Command, CreateFile, Move, PutFile, Restore
+from callfs.metadata.decisions.history.unfinished import KeepUnfinished
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS, check_demands, write_demands
 from callfs.metadata.quotas import NO_QUOTA, Totals, Usage, limits_of, own_quota, user_account
 from callfs.model import Inode, Principal, Quota
@@ -126,7 +127,7 @@ async def _check_history(
 
 def _expected_accounts(context: FileContext, command: Command[Any]) -> Collection[str]:
     """Return the accounts that a write probably needs. A correct guess saves a rejected command."""
-    if not isinstance(command, CreateFile | PutFile):
+    if not isinstance(command, CreateFile | PutFile) or isinstance(command, KeepUnfinished):
         return ()
     hints, quota = context.usage.hints, command.principal.quota
     if not hints and quota is None:

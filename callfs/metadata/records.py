@@ -21,12 +21,14 @@ Key                              Exported  Value
 ``lock/<path>``, ``locks-of/``   yes       A WebDAV lock, by path and by user
 ``node/<ID>``                    no        A node's free space, and whether it has checked its disk
 ``recovery/hold``                yes       The hold on the blobs that predate a restore or a salvage
-``replacing/<user>``             yes       The files that a user has lately started to replace over SFTP
+``replacing/<user>``             yes       What nodes before format 5 have in place of ``resume/``
+``resume/<hash>/<hash>``         yes       The mark of an SFTP upload that has not finished
 ``session/<ID>``                 no        A session
 ``shared/<subject>``             rebuilt   The index of grants
 ``sync/<inode ID>``              yes       The progress of ``callfs sync`` into a directory
 ``takeover/<ID>``                yes       A moved tree whose files are yet to be charged to its mover
 ``trace/``, ``trace-end/``       yes       An entry that was moved away or destroyed, by path and by expiry
+``unfinished/<version>``         rebuilt   The index of the unfinished uploads in the history
 ``upload/<bucket ID>/<key>``     rebuilt   The index of multipart uploads
 ``usage/<account>``              rebuilt   The totals of directories and users
 ``user/<name>``, ``key/<ID>``    yes       Accounts, with ``group/``, ``removed-user/`` and ``identity/``
@@ -120,7 +122,19 @@ def key_problem(key: str) -> str | None:
     return f"a record's key is longer than {MAX_KEY_BYTES} bytes" if len(key.encode()) > MAX_KEY_BYTES else None
 
 
-_NOT_EXPORTED = ("change", "expiry", "history", "job", "layout", "node", "session", "shared", "upload", "usage")
+_NOT_EXPORTED = (
+    "change",
+    "expiry",
+    "history",
+    "job",
+    "layout",
+    "node",
+    "session",
+    "shared",
+    "unfinished",
+    "upload",
+    "usage",
+)
 """The kinds that an export omits, in key order: the store's own progress, derived data, and sessions."""
 
 _BOUNDS = ("a", *(bound for kind in _NOT_EXPORTED for bound in prefix_range(kind + "/")), "{")

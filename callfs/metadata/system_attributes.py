@@ -39,6 +39,8 @@ LINEAGE = ":lineage"
 """The former paths and the predecessors of an inode; see :mod:`callfs.metadata.history.lineage`."""
 WITHDRAWN = ":withdrawn"
 """Marks an upload that its author has taken back. While it is private, no link to a directory shows it."""
+UNFINISHED = ":unfinished"
+"""Marks an item with the content of an unfinished upload. It has the ID of the file to replace, or else its own."""
 INHERITED_STORAGE = ":inherited"
 """The storage policy that a retained item had from its former ancestors, apart from the root."""
 
@@ -74,10 +76,11 @@ _OF_INODE = frozenset(
     {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE}
     | {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY, ENCRYPTION}
     | {HISTORY_POLICY, KEPT_SINCE, RETAINED, RESTORED, LINEAGE, INHERITED_STORAGE, SHARING_ATTRIBUTE, WITHDRAWN}
+    | {UNFINISHED}
 )
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""
 OF_FORMAT_4 = frozenset({LINEAGE, KEPT_SINCE, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE, ENCRYPTION})
-OF_FORMAT_5 = frozenset({SHARING_ATTRIBUTE, WITHDRAWN})
+OF_FORMAT_5 = frozenset({SHARING_ATTRIBUTE, WITHDRAWN, UNFINISHED})
 
 
 def has_any(headers: Mapping[str, str] | None) -> bool:

@@ -21,7 +21,7 @@ from callfs.errors import (
     PermissionDenied,
     RateLimited,
 )
-from callfs.fs.handles.file import Entry
+from callfs.fs.handles.state import Entry
 from callfs.fs.handles.table import Handle, OpenMode
 from callfs.sftp import packets
 from callfs.sftp.access_log import AccessLog
@@ -102,7 +102,7 @@ class Requests:
         return self._table.has_changes
 
     async def close(self) -> None:
-        """End the session, and discard its unpublished changes."""
+        """End the session, and put its unpublished changes into the trash."""
         self._server.metrics.sftp_sessions(-1)
         for opened in self._open.values():
             if isinstance(opened, _OpenFile):

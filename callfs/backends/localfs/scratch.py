@@ -45,6 +45,19 @@ class ScratchSpace:
         """See :meth:`IScratchSpace.check_space`."""
         return _run_reserved(self._space, self._jobs, size, partial(self._space.refund, size))
 
+    def has_space(self, size: int) -> Deferred[bool]:
+        """See :meth:`IScratchSpace.has_space`."""
+        return self._jobs.run(self._has_space, size)
+
+    def _has_space(self, size: int) -> bool:
+        try:
+            self._space.reserve(size)
+        except ReservationRefused:
+            return False
+        self._space.refund(size)
+        self._space.release(size)
+        return True
+
 
 @returns_deferred
 async def _run_reserved(space: FreeSpace, jobs: JobRunner, size: int, step: Callable[[], None]) -> None:

@@ -9,7 +9,11 @@ ordinary write.
 - ``modes``: the modes of new entries, which ignore the client's umask
 - ``chmod``: logs the changes of mode that affect readers, or would have
 - ``read_access``: ends reading when the permission has ended
-- ``restarts``: refuses to resume an upload whose start was discarded
+- ``resuming``: what a key sees of its interrupted uploads, and which writes may continue them
+- ``upload``: the progress of one file's changes, and the mark that lets them be resumed
+- ``unfinished``: puts changes that cannot be published into the trash
+- ``restarts``: what older nodes have in place of marks
+- ``state``: what the open files of a session share
 - ``staged``: the content of an open file: changed blocks on top of a stored version
 - ``write``: the write that publishes an open file, and the stream that feeds it
 """

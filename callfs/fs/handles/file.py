@@ -4,43 +4,41 @@ One open file.
 Writes that start at offset 0 and follow each other stream through the write pipeline. Any other access first moves
 the streamed content into the staged copy, from which the file is then published.
 
-A change that fails makes the file unusable, so that closing it cannot publish content with a piece missing.
+A change that fails makes the file unusable, so that closing it cannot publish content with a piece missing. Its
+changes then go to the trash, as do those of a file that is never closed.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 
-import msgspec
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError
 
 from callfs import paths
-from callfs.backends.interfaces import IScratchSpace
 from callfs.errors import Conflict, MetadataUnavailable, PayloadTooLarge
 from callfs.fs.access import access_to
-from callfs.fs.context import FileContext
-from callfs.fs.handles.chmod import log_mode_change
-from callfs.fs.handles.restarts import check_not_resuming, note_replacement
+from callfs.fs.handles.restarts import check_not_resuming
+from callfs.fs.handles.resuming import Interrupted, cannot_continue, cannot_read
 from callfs.fs.handles.staged import MEMORY_BYTES, StagedCopy, Version
-from callfs.fs.handles.write import HandlePublisher, Stream, despite_outage
-from callfs.fs.namespace import move
+from callfs.fs.handles.state import Entry, SessionState
+from callfs.fs.handles.unfinished import Unfinished
+from callfs.fs.handles.upload import Upload
+from callfs.fs.handles.write import HandlePublisher, Stream, despite_outage, store_staged
 from callfs.fs.quotas import check_size
-from callfs.fs.types import MoveRequest
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
-from callfs.fs.write.spec import CHECKSUMS_HEADER, Source, WriteSpec
+from callfs.fs.write.spec import CHECKSUMS_HEADER, WriteSpec
 from callfs.fs.write_locks import check_unlocked
 from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.system_attributes import RENAMED_FROM
-from callfs.model import FILE_MODE, MAX_INLINE_BYTES, Inode, Preconditions, Principal
+from callfs.model import FILE_MODE, Inode, Preconditions
 from callfs.permissions import OTHERS_MAY_READ
-from callfs.sharing import Intent, closed, is_private
+from callfs.sharing import closed, is_private
 from callfs.storage.content.new_content import CopiesPlan
 
 MAX_STREAMS = 4
@@ -48,70 +46,6 @@ MAX_STREAMS = 4
 
 _QUOTA_STEP_BYTES = 4 * 1024 * 1024
 """The growth after which a file under a quota is checked again, because other files grow too."""
-
-OnResult = Callable[[str, int, Exception | None], None]
-"""
-A function that is told the path and size of each file that was published, or the error for which it was not.
-
-The error is a ``CancelledError`` if the session ended while the file was open.
-"""
-
-
-class Entry(msgspec.Struct, frozen=True):
-    """The attributes of a file or directory, as one session sees them."""
-
-    path: str
-    is_directory: bool
-    size: int
-    mode: int
-    mtime: int
-    owner: str
-
-    @classmethod
-    def of(cls, inode: Inode) -> Entry:
-        """Return the attributes of a stored inode."""
-        return cls(inode.path, inode.is_directory, inode.size, inode.mode, inode.mtime, inode.owner)
-
-
-@dataclass
-class SessionState:
-    """
-    The state that the open files of a session share.
-
-    :param principal: the session's user, with their current permissions.
-    :param max_size: the maximum size of a written file.
-    :param files_of_user: returns the open files of all the user's sessions in this process.
-    """
-
-    context: FileContext
-    scratch: IScratchSpace
-    principal: Principal
-    max_size: int
-    on_result: OnResult
-    files_of_user: Callable[[], Collection[File]]
-    files: set[File] = field(default_factory=set)
-
-    async def set_attributes(
-        self,
-        path: str,
-        changes: AttributeChanges,
-        old_mode: int | None,
-        conditions: Preconditions,
-        may_open: bool = False,
-    ) -> Inode:
-        """Set attributes of a stored entry. Under explicit sharing, it keeps its readers unless ``may_open``."""
-        request = MoveRequest(
-            source=path,
-            destination=path,
-            attributes=changes,
-            preconditions=conditions,
-            readers=Intent.KEEP if may_open else Intent.LOCAL,
-            is_save=changes.mode is not None,
-        )
-        inode = (await move(self.context, self.principal, request)).inode
-        if changes.mode is not None and not may_open:
-            log_mode_change(self.principal.user, path, old_mode, changes.mode, inode.mode)
-        return inode
 
 
 class File:
@@ -129,6 +63,7 @@ class File:
     :ivar inherits_privacy: whether the file is new, and takes a name that a private file has left.
     :ivar opened_at: when the file was opened, which is when an upload begins.
     :ivar error: the error that made the file unusable.
+    :ivar upload: the progress of the unpublished changes.
     """
 
     def __init__(self, state: SessionState, path: str, parent_id: str, base: Version | None) -> None:
@@ -141,6 +76,7 @@ class File:
         self.opened_at = state.context.now()
         self.error: Exception | None = None
         self.readers = self.writers = 0
+        self.upload = Upload(state)
         self._state = state
         self._staged = StagedCopy(state.scratch, base)
         self._stream: Stream | None = None
@@ -161,6 +97,10 @@ class File:
 
     def entry(self) -> Entry:
         """Return the file's current attributes."""
+        if (earlier := self.upload.interrupted) is not None and earlier.is_shown:
+            progress = earlier.entry(self._state.principal.user)
+            self.upload.shown_size = progress.size
+            return progress
         if self.inode is not None and not self.is_dirty:
             return replace(Entry.of(self.inode), path=self.path)
         owner = self._state.principal.user if self.inode is None else self.inode.owner
@@ -203,14 +143,24 @@ class File:
 
     async def read(self, offset: int, length: int) -> bytes:
         """Return a range, or fewer bytes if the file ends first."""
+        if self.upload.interrupted is not None and self.upload.shown_size is not None:
+            raise cannot_read(self.path)
         if self._stream is not None or self.error is not None:
             await self._guarded(self._stop_streaming)
         return await self._staged.read(offset, length)
 
-    async def write(self, offset: int, data: bytes) -> None:
-        """Write at any offset. A gap is filled with zeros."""
-        if data:
-            await self._guarded(lambda: self._write(offset, data))
+    async def write(self, offset: int, data: bytes, appends: bool, is_write_only: bool) -> None:
+        """
+        Write at any offset. A gap is filled with zeros.
+
+        :param appends: whether to write at the end. The offset then only tells where the client expects that to be.
+        :param is_write_only: whether the handle cannot read, as is usual for an upload.
+        """
+        if not data:
+            return
+        if not self.upload.has_data:
+            await self._guarded(lambda: self._begin_writing(offset, data, appends, is_write_only))
+        await self._guarded(lambda: self._write(self.size if appends else offset, data))
 
     async def resize(self, size: int) -> None:
         """Truncate the file, or extend it with zeros."""
@@ -233,14 +183,27 @@ class File:
             await self._set_mode(mode)
 
     async def close(self) -> None:
-        """Release the file, and discard its unpublished changes."""
+        """Release the file, and put its unpublished changes into the trash."""
         if self.is_dirty and not self.is_removed:
             self._state.on_result(self.path, self.size, CancelledError())
         self.is_dirty = False
-        stream, self._stream = self._stream, None
-        if stream is not None:
-            await stream.abort()
-        await self._staged.close()
+        await self._release(CancelledError())
+
+    async def _release(self, cause: Exception) -> None:
+        state, upload, stream, staged = self._state, self.upload, self._stream, self._staged
+        self._stream = None
+        if not upload.has_data or self.is_removed:
+            if stream is not None:
+                await stream.abort()
+            await staged.close()
+            return
+        self.upload, self._staged = Upload(state), StagedCopy(state.scratch, None)
+        unfinished = Unfinished(state, self.path, self.parent_id, self.inode, self.mode, upload, stream, staged)
+        keeping = state.context.background.run(unfinished.keep(cause))
+        if isinstance(cause, MetadataUnavailable):
+            keeping.cancel()  # the client gets its error now, and the content waits for the store in the background
+        with suppress(CancelledError):
+            await keeping
 
     async def _guarded(self, change: Callable[[], Awaitable[None]]) -> None:
         if self.error is not None:
@@ -250,8 +213,38 @@ class File:
         except Exception as error:
             self.error, self.is_dirty = error, False
             self._state.on_result(self.path, self.size, error)
-            await self.close()
+            await self._release(error)
             raise
+
+    async def _begin_writing(self, offset: int, data: bytes, appends: bool, is_write_only: bool) -> None:
+        """Find out from the first write whether the client resumes an upload, starts one, or edits the file."""
+        state, upload = self._state, self.upload
+        if upload.interrupted is not None:
+            await self._follow(upload.interrupted, offset, data, appends)
+        elif self.inode is None:
+            if appends and self.size < offset <= state.max_size:  # the start of the upload has been lost
+                raise cannot_continue(self.path)
+            upload.is_whole = not appends
+        elif self.inode.size and not self.is_dirty and (offset or appends):
+            check = partial(check_not_resuming, state.context, state.principal.user, self.inode)
+            await despite_outage(state.context, check)
+        elif not offset and not appends and is_write_only and not self.is_removed:
+            await upload.start(self.path, self.inode)  # scp truncates the file only at the end
+        if not offset:
+            await upload.record_start(self.path, data)
+
+    async def _follow(self, earlier: Interrupted, offset: int, data: bytes, appends: bool) -> None:
+        """Replace the old content with what an interrupted upload has left before an offset."""
+        item = await self.upload.follow(earlier, offset, data, appends)
+        if item is None and not earlier.old_bytes:
+            return
+        await self._staged.close()
+        self._staged = StagedCopy(self._state.scratch, None if item is None else Version(self._state.context, item))
+        self._staged.resize(offset)
+        self._is_edit = False
+        if self.inode is None and not is_private(self.mode):
+            self.mode = earlier.mark.value.mode
+        await self.pin()
 
     async def _write(self, offset: int, data: bytes) -> None:
         state, end = self._state, offset + len(data)
@@ -259,12 +252,8 @@ class File:
         await self._check_change(size)
         is_next = offset == self._sequential_bytes
         is_long_upload = is_next and offset <= MEMORY_BYTES < end
-        if self.inode is not None and self.inode.size:
-            if is_long_upload:
-                await note_replacement(state.context, state.principal.user, self.inode)
-            elif offset and not self.is_dirty:
-                check = partial(check_not_resuming, state.context, state.principal.user, self.inode)
-                await despite_outage(state.context, check)
+        if is_long_upload and not self.upload.is_whole and self._stored_bytes and not self.is_removed:
+            await self.upload.start(self.path, self.inode)
         self._mark_changed()
         self._sequential_bytes = end if is_next else None
         if is_long_upload and self._stream is None and self._may_stream():
@@ -279,8 +268,14 @@ class File:
         else:
             await self._stop_streaming()
             await self._staged.write(end - len(data), data)
+        self.upload.note_write(offset, end, self._changed_at)
 
     async def _resize(self, size: int) -> None:
+        if size and (earlier := self.upload.interrupted) is not None and earlier.is_shown:
+            raise cannot_continue(self.path)
+        if not size and not self.is_removed:
+            await self.upload.start(self.path, self.inode)
+        self.upload.note_resize(size)
         if size == self.size and self.inode is not None and size:
             return
         self._mark_changed()
@@ -364,7 +359,10 @@ class File:
         )
 
     async def _publish(self) -> None:
-        if not self.is_dirty or self.is_removed:
+        if self.is_removed:
+            return
+        self.upload.check_complete(self.path, self.size)
+        if not self.is_dirty:
             return
         state = self._state
         await despite_outage(state.context, self._follow_parent)
@@ -378,6 +376,7 @@ class File:
         else:
             await self._stop_streaming()
             publisher, written = await despite_outage(state.context, self._store_staged)
+        upload, self.upload = self.upload, Upload(state)
         state.on_result(publisher.path, self.size, None)
         if publisher.conflict is not None:
             raise Conflict(
@@ -390,12 +389,12 @@ class File:
         self.inode, self.mode = inode, inode.mode
         await self._staged.close()
         self._staged = StagedCopy(state.scratch, Version(state.context, inode))
+        await upload.note_published()
 
     async def _store_staged(self) -> tuple[HandlePublisher, Written]:
-        state, staged = self._state, self._staged
+        state = self._state
         publisher = HandlePublisher(state.context, state.principal, self.path, self._spec(), None)
-        body = staged.chunks() if staged.size > MAX_INLINE_BYTES else b"".join([c async for c in staged.chunks()])
-        return publisher, await Write(publisher).store(Source(body, state.max_size, staged.size))
+        return publisher, await store_staged(publisher, self._staged, state.max_size)
 
 
 def _headers_after_edit(inode: Inode) -> dict[str, str] | None:

@@ -1,9 +1,8 @@
 """
-Keeps a client from resuming an interrupted upload on top of the content that it was replacing.
+The guard against resuming that nodes before format 5 have in place of :mod:`callfs.metadata.upload_marks`.
 
-Elsewhere, such an upload leaves its start in the file, and clients resume at the file's size. Here it leaves the
-old content, so resuming would join two different files. Each user therefore has a record of their latest
-replacements. An entry is added at the start, because a crash can end the upload, and publishing outdates it.
+Each user has a record of their latest replacements. It is written during a rolling upgrade, and is checked
+afterward too, because the upgrade itself interrupts uploads.
 """
 
 from __future__ import annotations

@@ -175,7 +175,8 @@ class StagedCopy:
     async def _spill(self, index: int) -> None:
         if self._scratch is None:
             self._scratch = self._space.create(BLOCK_BYTES)
-        block = bytes(self._in_memory.pop(index))
+        block = bytes(self._in_memory[index])
         await self._scratch.write_block(index, block)
+        del self._in_memory[index]
         self._on_disk[index] = len(block)
         self._slots.add(index)

@@ -23,10 +23,12 @@ from callfs.errors import (
 from callfs.fs.accounts.homes import HOMES
 from callfs.fs.context import FileContext
 from callfs.fs.handles.chmod import log_mode_change
-from callfs.fs.handles.file import Entry, File, OnResult, SessionState
+from callfs.fs.handles.file import File
 from callfs.fs.handles.modes import CreationModes
 from callfs.fs.handles.read_access import ReadAccess
+from callfs.fs.handles.resuming import Interruptions, cannot_continue, cannot_read
 from callfs.fs.handles.staged import Version
+from callfs.fs.handles.state import Entry, OnResult, SessionState
 from callfs.fs.handles.write import despite_outage
 from callfs.fs.session import Session
 from callfs.fs.types import MoveRequest
@@ -34,6 +36,7 @@ from callfs.fs.write.vacated import inherited_mode
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.namespace.readers import copied_mode
 from callfs.model import Inode, Preconditions, Principal
+from callfs.runtime.deferreds import Signal
 from callfs.sharing import is_explicit, is_private
 
 MAX_FILES_PER_USER = 1024
@@ -76,9 +79,9 @@ class Handle:
         return data
 
     async def write(self, offset: int, data: bytes) -> None:
-        """See :meth:`File.write`. A handle that appends ignores the offset."""
+        """See :meth:`File.write`."""
         self._begin_change()
-        await self.file.write(self.file.size if self._appends else offset, data)
+        await self.file.write(offset, data, self._appends, is_write_only=not self.is_readable)
 
     async def resize(self, size: int) -> None:
         """See :meth:`File.resize`."""
@@ -98,6 +101,7 @@ class Handles:
         self._context = context
         self._scratch = scratch
         self._by_user: dict[str, list[SessionState]] = {}
+        self._keeping: dict[str, Signal] = {}
 
     def begin(self, principal: Principal, max_size: int, on_result: OnResult) -> HandleTable:
         """Return the empty table of a new session. The caller must pass it to :meth:`end`."""
@@ -106,12 +110,14 @@ class Handles:
         def files_of_user() -> list[File]:
             return [file for each in sessions for file in each.files]
 
-        state = SessionState(self._context, self._scratch, principal, max_size, on_result, files_of_user)
+        state = SessionState(
+            self._context, self._scratch, principal, max_size, on_result, files_of_user, self._keeping
+        )
         sessions.append(state)
         return HandleTable(state)
 
     async def end(self, table: HandleTable) -> None:
-        """Discard the unpublished changes of a session."""
+        """Put the unpublished changes of a session into the trash."""
         state = table.state
         while state.files:
             await state.files.pop().close()
@@ -134,6 +140,7 @@ class HandleTable:
     def __init__(self, state: SessionState) -> None:
         self.state = state
         self._modes = CreationModes(state)
+        self._interruptions = Interruptions(state)
 
     @property
     def _session(self) -> Session:
@@ -212,6 +219,8 @@ class HandleTable:
     def _file_of(self, inode: Inode) -> File | None:
         """Return the open file that holds the current content of a stored one."""
         for file in self._usable_files():
+            if file.upload.interrupted is not None:
+                continue
             if file.path == inode.path and file.inode is not None and file.inode.content_id == inode.content_id:
                 file.update(inode)
                 file.parent_id = inode.parent_id
@@ -219,6 +228,10 @@ class HandleTable:
         return None
 
     async def _open_for_reading(self, path: str) -> File:
+        if self._interruptions.shown_size(path) is not None:
+            await self.stat(path)
+            if self._interruptions.shown_size(path) is not None:
+                raise cannot_read(path)
         opened = await self._session.open(path)
         if (file := self._file_of(opened.inode)) is not None:
             opened.reader.close()
@@ -227,29 +240,57 @@ class HandleTable:
         return File(self.state, path, opened.inode.parent_id, version)
 
     async def _open_for_writing(self, path: str, mode: OpenMode, permissions: int | None) -> File:
-        state, file = self.state, self._changed_file(path)
-        inode = None if file is not None else await self._find(path)
-        if (file or inode) is not None and OpenMode.CREATE | OpenMode.EXCLUSIVE in mode:
+        file = self._changed_file(path)
+        if file is None:
+            return await self._open_unchanged(path, mode, permissions)
+        if OpenMode.CREATE | OpenMode.EXCLUSIVE in mode:
             raise FileAlreadyExists(f"{path} already exists")
+        await file.check_writable()
+        if OpenMode.TRUNCATE in mode:
+            await file.resize(0)
+        return file
+
+    async def _open_unchanged(self, path: str, mode: OpenMode, permissions: int | None) -> File:
+        """Open a file for writing that this session has no unpublished changes to."""
+        state, interruptions = self.state, self._interruptions
+        mark, inode = await interruptions.mark_at(path), await self._find(path)
+        is_exclusive = OpenMode.CREATE | OpenMode.EXCLUSIVE in mode
+        if inode is not None and is_exclusive:
+            raise FileAlreadyExists(f"{path} already exists")
+        earlier, shown_size = await interruptions.find(path, inode, mark), interruptions.shown_size(path)
+        seems_to_exist = inode is not None or (earlier is not None and earlier.is_shown)
+        if OpenMode.TRUNCATE in mode or is_exclusive:
+            earlier = None
+        if earlier is None:
+            interruptions.forget(path)
+            if shown_size is not None and not (OpenMode.TRUNCATE in mode or is_exclusive):
+                raise cannot_continue(path)  # the file has changed since the client chose its offset
         if inode is not None:
             if inode.size:
                 self._modes.forget_file(path)
-            file = self._file_of(inode) or File(state, path, inode.parent_id, Version(state.context, inode))
-        is_new = file is None
-        if file is None:
-            if OpenMode.CREATE not in mode:
-                raise FileNotFound(f"{path} does not exist")
-            file = File(state, path, await self._parent_id(path), None)
-            file.is_exclusive = OpenMode.EXCLUSIVE in mode or OpenMode.TRUNCATE not in mode
-            inherited = await inherited_mode(state.context, state.principal, path, file.parent_id)
-            file.mode = self._modes.of_file(path, permissions) if inherited is None else inherited
-            file.inherits_privacy = inherited is not None and is_private(inherited)
-            self._modes.note_file(path, file, is_guarded=inherited is None and is_private(file.mode))
-            await self._modes.protect_copied_directories(self._session, path)
+            shared = self._file_of(inode) if earlier is None else None
+            file = shared or File(state, path, inode.parent_id, Version(state.context, inode))
+        elif OpenMode.CREATE in mode or seems_to_exist:
+            file = await self._new_file(path, mode, permissions)
+        else:
+            raise FileNotFound(f"{path} does not exist")
         await file.check_writable()
-        if is_new or OpenMode.TRUNCATE in mode:
+        file.upload.mark = mark
+        if OpenMode.TRUNCATE in mode or is_exclusive or not seems_to_exist:
             await file.resize(0)
+        file.upload.interrupted, file.upload.shown_size = earlier, shown_size
         await file.pin()
+        return file
+
+    async def _new_file(self, path: str, mode: OpenMode, permissions: int | None) -> File:
+        state = self.state
+        file = File(state, path, await self._parent_id(path), None)
+        file.is_exclusive = OpenMode.EXCLUSIVE in mode or OpenMode.TRUNCATE not in mode
+        inherited = await inherited_mode(state.context, state.principal, path, file.parent_id)
+        file.mode = self._modes.of_file(path, permissions) if inherited is None else inherited
+        file.inherits_privacy = inherited is not None and is_private(inherited)
+        self._modes.note_file(path, file, is_guarded=inherited is None and is_private(file.mode))
+        await self._modes.protect_copied_directories(self._session, path)
         return file
 
     async def close(self, handle: Handle) -> None:
@@ -258,6 +299,7 @@ class HandleTable:
         try:
             if handle.has_changed or (handle.is_writable and file.writers == 1):
                 await file.publish(stays_open=file.writers + file.readers > 1)
+                self._interruptions.forget(file.path)
         finally:
             await self._release(handle)
 
@@ -283,8 +325,22 @@ class HandleTable:
 
     async def stat(self, path: str) -> Entry:
         """Return the attributes of a file or directory."""
-        file = self._changed_file(path)
-        return Entry.of(await self._session.stat(path)) if file is None else file.entry()
+        if (file := self._changed_file(path)) is not None:
+            return file.entry()
+        try:
+            inode = await self._session.stat(path)
+        except FileNotFound:
+            if (progress := await self._progress(path, None)) is None:
+                raise
+            return progress
+        # curl asks for the size of a download after opening it.
+        is_being_read = any(each.readers and each.path == path for each in self._usable_files())
+        if inode.is_directory or is_being_read:
+            return Entry.of(inode)
+        return await self._progress(path, inode) or Entry.of(inode)
+
+    async def _progress(self, path: str, inode: Inode | None) -> Entry | None:
+        return await self._interruptions.progress(path, inode, await self._interruptions.mark_at(path))
 
     async def list(self, path: str, page_size: int) -> AsyncIterator[list[Entry]]:
         """Yield the entries of a directory in pages, at least one. Pages may be empty."""
@@ -294,8 +350,11 @@ class HandleTable:
         own = list(changed.values())
         for start in range(0, len(own), page_size):
             yield own[start : start + page_size]
+        marks = await self._interruptions.marks_in(path)
         while True:
-            yield [Entry.of(inode) for inode in page.entries if inode.path not in changed]
+            yield [
+                await self._interruptions.listed(each, marks) for each in page.entries if each.path not in changed
+            ]
             if page.after is None:
                 return
             page = await self._session.list_page(path, after=page.after, limit=page_size)
@@ -388,10 +447,20 @@ class HandleTable:
         """Remove a file. Its open handles stay usable."""
         file = self._changed_file(path)
         if file is None or file.inode is not None:
-            if (await self._session.stat_for_removal(path)).is_directory:
-                raise NotAFile(f"{path} is a directory")
-            await self._session.remove(path, is_save=True)
+            await self._remove_stored(path)
         self._forget(path)
+        await self._interruptions.abandon(path)
+
+    async def _remove_stored(self, path: str) -> None:
+        try:
+            inode = await self._session.stat_for_removal(path)
+        except FileNotFound:
+            if await self._progress(path, None) is None:
+                raise
+            return
+        if inode.is_directory:
+            raise NotAFile(f"{path} is a directory")
+        await self._session.remove(path, is_save=True)
 
     def _forget(self, path: str) -> None:
         for file in list(self._files_within(path)):
@@ -415,6 +484,8 @@ class HandleTable:
         await self._move(source, destination, overwrite)
         self._forget(destination)
         self._modes.forget(source)
+        await self._interruptions.abandon(source)
+        await self._interruptions.abandon(destination)
         for file in list(self._files_within(source)):
             file.path = destination + file.path[len(source) :]
             if file.path == destination:

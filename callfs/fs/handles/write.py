@@ -5,15 +5,17 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing
 from functools import partial
-from typing import TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from callfs import paths
 from callfs.errors import (
     CallFSError,
+    ContentMoved,
     FileAlreadyExists,
     MetadataUnavailable,
     PeerUnavailable,
@@ -26,22 +28,28 @@ from callfs.fs.write.free_name import FreeNamePublisher
 from callfs.fs.write.pipeline import Write, open_unpublished
 from callfs.fs.write.publisher import Admission, StoredContent
 from callfs.fs.write.spec import Source, WriteSpec
-from callfs.metadata.commands import Written
-from callfs.model import Preconditions, Principal
+from callfs.metadata.commands import CreateFile, PutFile, Written
+from callfs.metadata.decisions.history.unfinished import KeepUnfinished
+from callfs.model import MAX_INLINE_BYTES, Inode, Preconditions, Principal
 from callfs.runtime.deferreds import Signal
 from callfs.storage.content.copy_blob import NewContent, read_source
+from callfs.storage.content.publishing import CommandOutcomeUnknown
 from callfs.storage.content.read import Unreadable
 
 IDLE_SECONDS = 5.0
 """A stream ends after one to two such periods without data, before a peer or S3 would time out."""
 _RETRY_SECONDS = 30.0
+KEEP_RETRY_SECONDS = 3600.0
+"""How long content waits for the metadata store in order to enter the trash."""
 
 T = TypeVar("T")
 
 
-async def despite_outage(context: FileContext, attempt: Callable[[], Awaitable[T]]) -> T:
+async def despite_outage(
+    context: FileContext, attempt: Callable[[], Awaitable[T]], seconds: float = _RETRY_SECONDS
+) -> T:
     """Repeat a step of publishing through a short outage, because the client cannot repeat closing a file."""
-    deadline = context.clock.seconds() + _RETRY_SECONDS
+    deadline = context.clock.seconds() + seconds
     while True:
         try:
             return await attempt()
@@ -62,6 +70,33 @@ class HandlePublisher(FreeNamePublisher):
 
     conflicts = (FileAlreadyExists, PreconditionFailed, ResourceLocked)
     conflict: CallFSError | None = None
+    _is_unfinished = False
+    _target_id = ""
+
+    def aim_at_trash(self, target: Inode | None) -> None:
+        """Keep the content as an unfinished upload instead of publishing it in place of ``target``."""
+        self._is_unfinished, self._target_id = True, "" if target is None else target.id
+
+    async def admit(self) -> Admission:
+        """Admit the write. The trash takes all content that has been accepted."""
+        if self._is_unfinished:
+            return Admission(await self.context.metadata.get_chain(paths.parent(self.path)), None)
+        return await super().admit()
+
+    async def check_sender(self) -> None:
+        """Check the sender if the content is to be published."""
+        if not self._is_unfinished:
+            await super().check_sender()
+
+    def publish(self, content: StoredContent, needs_lock: bool, /) -> Awaitable[Written]:
+        """Apply the command. The trash needs no lock on the path."""
+        return super().publish(content, needs_lock and not self._is_unfinished)
+
+    def command(self, **fields: Any) -> CreateFile | PutFile:
+        """Return the command that publishes or keeps the content."""
+        if self._is_unfinished:
+            return KeepUnfinished(target_id=self._target_id, **fields)
+        return super().command(**fields)
 
     def take_next_name(self, error: CallFSError) -> None:
         """Move on to a new file, unless there is no content to save."""
@@ -73,6 +108,12 @@ class HandlePublisher(FreeNamePublisher):
         super().take_next_name(error)
 
 
+async def store_staged(publisher: HandlePublisher, staged: StagedCopy, limit: int) -> Written:
+    """Write the content of a staged copy."""
+    body = staged.chunks() if staged.size > MAX_INLINE_BYTES else b"".join([c async for c in staged.chunks()])
+    return await Write(publisher).store(Source(body, limit, staged.size))
+
+
 class _NotPublished(Exception):
     """Ends a stream whose content is not to be published."""
 
@@ -81,7 +122,8 @@ class Stream(HandlePublisher):
     """
     The source and publisher of a write that starts at once, and whose content is sent piece by piece.
 
-    It ends with :meth:`finish`, :meth:`stage` or :meth:`abort`. When it is idle, it stages itself.
+    It ends with :meth:`finish`, :meth:`stage`, :meth:`keep` or :meth:`abort`. When it is idle, it stages itself.
+    If finishing or staging fails, it holds its content until one of the other two is called.
 
     :param staged: the copy that receives the content if the stream is staged.
     :param check_staging: raises an error if the staged copy may not take this many bytes.
@@ -104,7 +146,8 @@ class Stream(HandlePublisher):
         self._check_staging = check_staging
         self._chunk: bytes | None = None
         self._is_open = True
-        self._is_aborted = self._is_idle = False
+        self._is_aborted = self._is_idle = self._has_taken = False
+        self._refusal: Failure | None = None
         self._tail: AsyncIterator[bytes] | None = None
         self._outcome: Written | Failure | None = None
         self._has_input, self._has_progressed = Signal(), Signal()
@@ -142,15 +185,29 @@ class Stream(HandlePublisher):
         if isinstance(outcome, Failure) and not outcome.check(_NotPublished):
             outcome.raiseException()
 
+    async def keep(self, path: str, spec: WriteSpec, target: Inode | None) -> Written | None:
+        """Put the content that was sent into the trash. Return ``None`` if the staged copy has it instead."""
+        self.start_over(path, spec)
+        self.aim_at_trash(target)
+        self._refusal = None
+        outcome = await self._end()
+        if not isinstance(outcome, Failure):
+            return outcome
+        if self._has_taken and not outcome.check(_NotPublished):
+            outcome.raiseException()
+        return None
+
     async def abort(self) -> None:
         """Discard the content that was sent."""
-        self._is_aborted = True
+        self._is_aborted, self._refusal = True, None
         await self._end()
 
     async def _end(self) -> Written | Failure:
         self._is_open = False
         self._has_input.fire()
         while self._outcome is None:
+            if self._refusal is not None:
+                return self._refusal
             await self._has_progressed.wait()
         return self._outcome
 
@@ -172,7 +229,7 @@ class Stream(HandlePublisher):
             if (chunk := self._chunk) is None:
                 await self._has_input.wait()
             else:
-                self._chunk = None
+                self._chunk, self._has_taken = None, True
                 self._has_progressed.fire()
                 yield chunk
         if self._is_aborted:
@@ -182,23 +239,43 @@ class Stream(HandlePublisher):
                 yield chunk
 
     async def admit(self) -> Admission:
-        """Admit the write, as soon as the store is available."""
-        return await despite_outage(self.context, super().admit)
+        """Admit the write, as soon as the store is available. The file checks the quotas as it grows."""
+        return (await despite_outage(self.context, super().admit))._replace(quota_bytes=None)
 
     async def check_sender(self) -> None:
-        """Check the sender if the content is to be published."""
-        if self._tail is not None:
-            await despite_outage(self.context, super().check_sender)
+        """Leave the check to :meth:`publish`, because a refusal before the commit would lose the content."""
 
     async def apply(self, content: StoredContent) -> Written:
         """Apply the command, as soon as the store is available."""
-        return await despite_outage(self.context, partial(super().apply, content))
+        seconds = KEEP_RETRY_SECONDS if self._is_unfinished else _RETRY_SECONDS
+        return await despite_outage(self.context, partial(super().apply, content), seconds)
 
-    async def publish(self, content: StoredContent, _needs_lock: bool, /) -> Written:
-        """Publish a finished stream. Move the content of any other into the staged copy."""
-        if self._tail is not None:
-            # The lock only avoids conflicts in the store, and an outage of its service would lose the content.
-            return await super().publish(content, False)
+    async def publish(self, content: StoredContent, needs_lock: bool, /) -> Written:
+        """Publish a finished stream, and put a kept one into the trash. Move any other into the staged copy."""
+        if not self._is_unfinished:
+            try:
+                if self._tail is None:
+                    await self._move_to_staged(content)
+                await despite_outage(self.context, super().check_sender)
+                # The lock only avoids conflicts in the store, and an outage of its service would fail the upload.
+                return await super().publish(content, False)
+            except (_NotPublished, ContentMoved, CommandOutcomeUnknown):
+                raise
+            except Exception as error:
+                await self._hold(Failure(error))
+        return await super().publish(content, needs_lock)
+
+    async def _hold(self, refusal: Failure) -> None:
+        """Report a failure, and return once the content is to be kept."""
+        if not (self._is_unfinished or self._is_aborted):
+            self._refusal = refusal
+            self._has_progressed.fire()
+        while self._refusal is not None:
+            await self._has_input.wait()
+        if self._is_aborted:
+            raise _NotPublished
+
+    async def _move_to_staged(self, content: StoredContent) -> NoReturn:
         # Copies and shards can be read only once they are committed.
         try:
             if not self._is_idle:  # a pause must not cost content that was accepted

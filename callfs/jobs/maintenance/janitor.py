@@ -20,6 +20,7 @@ from callfs.jobs.maintenance.expiry import Expiry
 from callfs.jobs.maintenance.garbage import GarbageQueue
 from callfs.jobs.maintenance.lineages import delete_unused_lineages
 from callfs.jobs.maintenance.orphans import Sweep
+from callfs.jobs.maintenance.upload_marks import delete_outdated_marks
 from callfs.jobs.maintenance.vacancies import delete_expired_vacancies
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import NoteCopy, PurgeLinks, Remove, TakeApart
@@ -293,6 +294,7 @@ class Janitor(Service):
             self._lineages_due_seconds = self._clock.seconds() + _LINEAGE_INTERVAL_SECONDS
             await delete_unused_lineages(self._metadata, self._now, self._history.should_stop)
             await delete_expired_vacancies(self._metadata, self._earliest(), self._history.should_stop)
+            await delete_outdated_marks(self._metadata, self._now(), self._history.should_stop)
 
     async def _delete_expired_locks(self) -> None:
         await write_locks.delete_expired(self._metadata, self._earliest())

@@ -2,7 +2,8 @@
 Finds, counts and purges the files of the ordinary history whose purge would relieve one shortage.
 
 A purge takes the oldest files of the largest *holders*, the users who wrote them. It spares a user who holds less
-than half as much as the largest, so that one user's churn does not destroy the history of the others.
+than half as much as the largest, so that one user's churn does not destroy the history of the others. Unfinished
+uploads go before all other files.
 
 Each scan resumes where it stopped, so repeated calls read only new items. A scan misses what changes behind it,
 such as a piece that moves to this node. The scans therefore start over at times, and less often if they are slow.
@@ -19,7 +20,7 @@ from typing import Literal, NamedTuple, TypeVar
 from twisted.logger import Logger
 
 from callfs.metadata.commands import MAX_PURGE_PATHS, Destroyed, Purge, PurgeReason
-from callfs.metadata.history.items import retained_of
+from callfs.metadata.history.items import UNFINISHED_ITEMS, retained_of
 from callfs.metadata.history.periods import NEVER
 from callfs.metadata.quotas import charged_user
 from callfs.model import HISTORY_ID, Inode
@@ -136,6 +137,7 @@ class Candidates:
         self._counted, self._purged, self._offered = _Scan(), _Scan(), _Scan()
         self._spared: set[str] = set()
         """The holders whose files the scan of the purge passes over."""
+        self._weightless_uploads: set[str] = set()
         self._started_seconds = self._context.clock.seconds()
         self._busy_seconds = 0.0
 
@@ -190,6 +192,8 @@ class Candidates:
         :param until_at: the time after which retained items are spared.
         :return: the purged weight, or ``None`` if the history has no more such files.
         """
+        if self._reason != "quota" and (weight := await self._purge_unfinished(wanted)):
+            return weight
         batch: list[_Entry] = []
         visited = total = 0
         if (holders := await self._choose_holders()) is None:
@@ -222,6 +226,24 @@ class Candidates:
                 del counts[holder]
         self._purged, self._spared = _Scan(), set()
         return 0
+
+    async def _purge_unfinished(self, wanted: int) -> int:
+        """Purge the oldest unfinished uploads, and return their weight."""
+        metadata, batch, total = self._context.metadata, list[_Entry](), 0
+        async for record in UNFINISHED_ITEMS.read_all(metadata):
+            if record.name in self._weightless_uploads or (item := await metadata.get(record.value)) is None:
+                continue
+            (shared,) = await self._find_shared([item])
+            if not (weight := self._weigh(item) - shared):
+                self._weightless_uploads.add(record.name)
+                continue
+            batch.append(_Entry(item, _FINISHED, item, weight))
+            total += weight
+            if total >= wanted or len(batch) == MAX_PURGE_PATHS:
+                break
+        if batch:
+            await self._destroy(batch)
+        return total
 
     async def _choose_holders(self) -> Counter[str] | None:
         """Return each holder's weight once it is known, and rewind the purge if it has spared the now largest."""

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from callfs.fs.history_allowance import is_shared
 from callfs.jobs.purge.candidates import Candidates
 from callfs.metadata.history.early_purges import FRESH_PERIOD
-from callfs.metadata.history.items import retained_of
+from callfs.metadata.history.items import is_unfinished, retained_of
 from callfs.metadata.quotas import NOTHING, Totals, charged_user
 from callfs.model import ROOT_INODE_ID, Inode
 from callfs.storage.context import StorageContext
@@ -25,6 +25,8 @@ class Pool(enum.Enum):
     SHARED = enum.auto()
     FOREIGN = enum.auto()
     """Another user deleted or replaced it. No quota affects it."""
+    UNFINISHED = enum.auto()
+    """The user's unfinished uploads, which leave the allowances of the other pools as they are."""
 
 
 class HistoryPools:
@@ -69,6 +71,8 @@ class HistoryPools:
 
     async def pool_of(self, item: Inode) -> Pool:
         """Return the pool of the files in an item that were written by the user who deleted or replaced it."""
+        if is_unfinished(item):
+            return Pool.UNFINISHED
         retained = retained_of(item)
         chain = (*await self._chain(retained.ancestor_ids), item)
         return Pool.SHARED if is_shared(retained.user, chain) else Pool.PRIVATE
@@ -97,7 +101,7 @@ class HistoryPools:
                 retained, user, size = retained_of(item), charged_user(inode), Totals(1, weight)
                 pool = await self.pool_of(item) if user == retained.user else Pool.FOREIGN
                 self._sizes[user, pool] = self.size(user, pool) + size
-                if pool is not Pool.FOREIGN:
+                if pool in (Pool.PRIVATE, Pool.SHARED):
                     await self._note_directory(user, retained.ancestor_ids)
                 if pool is Pool.SHARED and retained.at <= fresh_at:
                     self._old_shared[user] = self.old_shared(user) + size

@@ -2,7 +2,8 @@
 Purges the oldest ordinary history of users whose files and history together exceed their quota.
 
 Private history that is over a day old must fit into the quota. Fresh history and shared history need only fit into
-the allowance; see :mod:`callfs.fs.history_allowance`.
+the allowance; see :mod:`callfs.fs.history_allowance`. Unfinished uploads must fit into the quota by themselves, and
+after a day together with everything else.
 """
 
 from __future__ import annotations
@@ -96,7 +97,7 @@ class QuotaPurge:
         await self._store_exemptions({user: users[user] for user in exceeded})
         for user, limits in exceeded.items():
             for unit in () if user in self._pools.outdated else limits:
-                for pool in (Pool.PRIVATE, Pool.SHARED):
+                for pool in (Pool.PRIVATE, Pool.SHARED, Pool.UNFINISHED):
                     await self._purge(_Target(user, unit, pool))
 
     async def _has_lease(self) -> bool:
@@ -156,6 +157,10 @@ class QuotaPurge:
         # The count may include items that are gone, and the totals items that are not counted yet.
         rest = totals.ordinary + -self._pools.size(user, *(each for each in Pool if each is not pool))
         size = cast(int, min(getattr(self._pools.size(user, pool), unit), getattr(rest, unit)))
+        if pool is Pool.UNFINISHED:
+            beyond_total = min(size, getattr(totals.total, unit) - limit)
+            excesses = [(beyond_total, context.earliest() - FRESH_PERIOD), (size - limit, NEVER)]
+            return [(excess, until_at) for excess, until_at in excesses if excess > 0]
         beyond_allowance = size - allowance(unit, limit, totals.charged if pool is Pool.PRIVATE else NOTHING, grace)
         beyond_quota = min(size, size + getattr(totals.charged, unit) - limit)
         old = beyond_quota if pool is Pool.PRIVATE else beyond_allowance

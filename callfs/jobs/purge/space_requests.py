@@ -24,6 +24,7 @@ from twisted.python.failure import Failure
 
 from callfs.errors import InsufficientStorage, ServiceUnavailable
 from callfs.metadata.commands import ClaimLink, Command, ConsumeLink, Purge, RevokeLink, SettleClaim
+from callfs.metadata.decisions.history.unfinished import KeepUnfinished
 from callfs.metadata.decisions.tree.write_locks import TOO_MANY_LOCKS
 from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
 from callfs.runtime.ipc import Procedure
@@ -134,6 +135,8 @@ class SpaceRequests:
         def failed(failure: Failure, command: Command[R]) -> Deferred[R]:
             error = failure.value
             if not isinstance(error, InsufficientStorage) or error.message == TOO_MANY_LOCKS or _is_upkeep(command):
+                return fail(failure)
+            if isinstance(command, KeepUnfinished):  # it must not displace other history
                 return fail(failure)
             return self._retry(error, len(getattr(command, "content", None) or b""), lambda: apply(command))
 

@@ -66,6 +66,7 @@ from callfs.metadata.decisions.effects import AddInode, Decision, Effect, Remove
 from callfs.metadata.decisions.encryption import set_encryption
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.purge import postpone_expiry, purge
+from callfs.metadata.decisions.history.unfinished import KeepUnfinished, keep_unfinished
 from callfs.metadata.decisions.imports import begin_import, finish_import, import_records
 from callfs.metadata.decisions.instances import forget_instance, mark_draining, register_instance
 from callfs.metadata.decisions.links import (
@@ -126,6 +127,7 @@ _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mapp
         TakeApart: take_apart,
         Restore: restore,
         Purge: purge,
+        KeepUnfinished: keep_unfinished,
         Withdraw: withdraw,
         RevokeRetained: revoke_retained,
         PostponeExpiry: postpone_expiry,

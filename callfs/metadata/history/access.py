@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.metadata.history.items import retained_of
+from callfs.metadata.history.items import is_unfinished, retained_of
 from callfs.metadata.history.places import CLOSED_MODE, Lookups, Place, locate
 from callfs.model import ROOT_INODE, Inode, Level, Principal
 from callfs.permissions import Access, is_in_scope
@@ -52,13 +52,20 @@ def access_to_item(principal: Principal, place: Place) -> ItemAccess | None:
     chain = place.chain
     now = Access.along(principal, chain)
     then = now if place.origin is None else Access.along(principal, (*place.origin, chain[-1]))
-    if not all(_reaches(each) and (each.level >= Level.WRITE or each.may_delete()) for each in (now, then)):
+    needed = Level.APPEND if is_own_upload(principal, place) else Level.WRITE
+    if not all(_reaches(each) and (each.level >= needed or each.may_delete()) for each in (now, then)):
         return None
     if not _was_in_scope(principal, place):
         return None
     if place.file is not None and not (file := Access.along(principal, place.file)).level_at(place.path):
         return ItemAccess(place, now, then, Level.NONE) if _reaches(file) and file.may_delete() else None
-    return ItemAccess(place, now, then, min(now.level, then.level))
+    level = min(now.level, then.level)
+    return ItemAccess(place, now, then, max(level, Level.WRITE) if level >= needed else level)
+
+
+def is_own_upload(principal: Principal, place: Place) -> bool:
+    """Return whether an item is the principal's unfinished upload, which ``append`` is enough to recover."""
+    return is_unfinished(place.slot[-1]) and place.slot[-1].owner == principal.user
 
 
 def _was_in_scope(principal: Principal, place: Place) -> bool:

@@ -18,7 +18,7 @@ import msgspec
 
 from callfs import paths
 from callfs.metadata.records import SEPARATOR, DropRecords, RecordKind, SetRecord, key_part, key_range
-from callfs.metadata.system_attributes import RETAINED
+from callfs.metadata.system_attributes import RETAINED, UNFINISHED
 from callfs.model import FIRM_ID, HISTORY_ID, Inode
 
 HISTORY_PATH = paths.HIDDEN_PREFIX + "history"
@@ -37,6 +37,9 @@ BY_EXPIRY = RecordKind("expiry", tuple[str, bool])
 """Each item's hidden path and whether it is a directory, named by its expiry in 16 hex digits and its version."""
 UPLOADS = RecordKind("upload", Inode)
 """The directories of multipart uploads, named by :func:`upload_name`. A key's oldest upload sorts first."""
+UNFINISHED_ITEMS = RecordKind("unfinished", str)
+"""The hidden paths of the items that hold unfinished uploads, named by their versions."""
+UNFINISHED_SUFFIX = ".unfinished"
 VERSION_KIND = "version"
 """The kind of the records that hold a :class:`VersionRecord`; see :mod:`callfs.metadata.buckets.versioning`."""
 
@@ -118,6 +121,19 @@ def retained_of(item: Inode) -> Retained:
     return _decode(item.headers[RETAINED])
 
 
+def is_unfinished(item: Inode) -> bool:
+    """Return whether an item holds an unfinished upload. It is listed as a deleted file, but never had a path."""
+    return item.headers is not None and UNFINISHED in item.headers
+
+
+def unfinished_path(path: str) -> str:
+    """Return the path under which an unfinished upload is listed. A long name is shortened to fit the suffix."""
+    directory = paths.subtree_start(paths.parent(path))
+    room = min(paths.MAX_SEGMENT_BYTES, paths.MAX_PATH_BYTES - len(directory.encode()))
+    stem = paths.name(path).encode()[: max(0, room - len(UNFINISHED_SUFFIX))].decode(errors="ignore")
+    return directory + stem + UNFINISHED_SUFFIX[-room:]
+
+
 def version_of(inode_id: str, at: int) -> str:
     """Return the version of an inode that is retained at ``at``."""
     return f"{at:014x}{inode_id[-10:]}"
@@ -158,7 +174,10 @@ def index_item(item: Inode, retained: Retained) -> tuple[SetRecord, ...]:
     if retained.kind is Kind.UPLOAD:
         key = retained.path.split("/", 2)[2]
         return UPLOADS.create(upload_name(retained.ancestor_ids[0], key, version), item), expiry
-    return BY_PATH.create(index_name(retained.path, version), item), expiry
+    by_path = BY_PATH.create(index_name(retained.path, version), item)
+    if is_unfinished(item):
+        return by_path, expiry, UNFINISHED_ITEMS.create(version, item.path)
+    return by_path, expiry
 
 
 def unindex_item(item: Inode) -> list[DropRecords]:

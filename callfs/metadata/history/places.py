@@ -21,11 +21,12 @@ from callfs.metadata.history.items import (
     Retained,
     VersionRecord,
     index_name,
+    is_unfinished,
     retained_of,
 )
 from callfs.metadata.history.lineage import FATES, document_id, lineage_of
 from callfs.metadata.records import RecordKind, Row
-from callfs.metadata.system_attributes import RETAINED, VERSIONING
+from callfs.metadata.system_attributes import RETAINED, UNFINISHED, VERSIONING
 from callfs.model import ROOT_INODE, Inode
 from callfs.permissions import OTHERS_MAY_READ, PRIVATE_FILE_MODE
 
@@ -54,7 +55,8 @@ class Place(msgspec.Struct, frozen=True):
     :param former_paths: the paths that the entry had when it was retained, starting with the indexed one.
     :param slot: the chain to the entry under its former name in its former directory, wherever that is now.
     :param file: for an earlier version, the chain to its file as it is now. For a deleted version in a versioned
-        bucket, ``slot`` with the mode and owner from :func:`as_private_as_file`, if they differ.
+        bucket, ``slot`` with the mode and owner from :func:`as_private_as_file`, if they differ. Likewise for an
+        unfinished upload whose target is private.
     :param origin: the entry's former ancestors, if they differ. They have their current grants, and are closed if
         they were then.
     """
@@ -107,6 +109,8 @@ def locate(lookups: Lookups, hidden: Sequence[Inode]) -> Place:
     is_versioned = not item.is_directory and len(slot) > 2 and VERSIONING in (slot[1].headers or ())
     if file is None and is_versioned and (private := as_private_as_file(lookups, item)) != item:
         file = (*slot[:-1], replace(slot[-1], mode=private.mode, owner=private.owner))
+    if is_unfinished(item) and (owner := _target_private_to(lookups, item, slot)) is not None:
+        file = (*slot[:-1], replace(slot[-1], mode=PRIVATE_FILE_MODE, owner=owner))
     former_paths, backup = [retained.path], lineage_of(item).backup
     if backup is not None and backup.document_id == document_id(item):
         former_paths.append(paths.join(paths.parent(retained.path), backup.name))
@@ -118,6 +122,18 @@ def locate(lookups: Lookups, hidden: Sequence[Inode]) -> Place:
     for entry in hidden[1:]:
         place = place.child(entry)
     return place
+
+
+def _target_private_to(lookups: Lookups, item: Inode, slot: Sequence[Inode]) -> str | None:
+    """Return the other user to whom the target of an unfinished upload is private. The item may have parts of it."""
+    target = lookups.inode((item.headers or {})[UNFINISHED])
+    if target is not None and _is_earlier_version(target):
+        target = newest_file(lookups, target, target.id) or target
+    shared_ids = {each.id for each in slot}
+    for each in current_chain(lookups, target) or ():
+        if each.id not in shared_ids and not each.mode & OTHERS_MAY_READ and each.owner != item.owner:
+            return each.owner
+    return None
 
 
 def as_private_as_file(lookups: Lookups, item: Inode, *, is_promoted: bool = False) -> Inode:

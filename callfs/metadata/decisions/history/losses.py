@@ -21,7 +21,15 @@ from callfs.metadata.decisions.effects import Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import retained_at, retained_inside
 from callfs.metadata.history.early_purges import EARLY_PURGES, FRESH_PERIOD, LOST, REPORT_PERIOD, EarlyPurges
-from callfs.metadata.history.items import HISTORY_KINDS, ITEM_DEPTH, Kind, Retained, index_name, retained_of
+from callfs.metadata.history.items import (
+    HISTORY_KINDS,
+    ITEM_DEPTH,
+    Kind,
+    Retained,
+    index_name,
+    is_unfinished,
+    retained_of,
+)
 from callfs.metadata.history.periods import with_explicit_periods, with_inherited_gaps
 from callfs.metadata.history.policy import SECOND, rule_of
 from callfs.metadata.history.traces import NO_NAME, TRACES, Cause, Trace, add_trace, trace_keys
@@ -51,6 +59,7 @@ def trace_purge(command: Purge, chains: Sequence[Sequence[Inode]], facts: Facts)
     if facts.rules < 4:
         return []
     chains = [chain for chain in chains if retained_of(chain[ITEM_DEPTH]).expires_at > at]
+    chains = [chain for chain in chains if not is_unfinished(chain[ITEM_DEPTH])]  # no recovery would miss them
     effects: list[Effect] = []
     nameless = _NamelessTraces(facts, Cause.ERASED if is_requested else Cause.PURGED, at)
     for chain in chains:

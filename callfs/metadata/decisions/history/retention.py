@@ -51,6 +51,7 @@ from callfs.metadata.system_attributes import (
     RETAINED,
     RETENTION,
     STORED,
+    UNFINISHED,
     VERSION,
 )
 from callfs.model import FIRM_ID, HISTORY_ID, Inode
@@ -159,6 +160,12 @@ def retain_content(
     ]
 
 
+def new_item(facts: Facts, chain: Sequence[Inode], rule: Rule) -> Inode:
+    """Return the new file at the end of a chain as an item that its owner deleted as they created it."""
+    file = chain[-1]
+    return _as_item(facts, file, file.id, chain[:-1], rule, Kind.DELETED, file.created_at, file.owner)[0]
+
+
 def demote_version(facts: Facts, at: int, user: str, item: Inode, ancestors: Sequence[Inode]) -> list[Effect]:
     """Return the effects that turn a noncurrent version into a deleted file. Without a ``keep``, it has expired."""
     retained = retained_of(item)
@@ -195,7 +202,7 @@ def _as_item(
     headers = dict(with_inherited_gaps(inode, ancestors).headers or ())
     if kind is Kind.VERSION:
         retained = replace(retained, expires_at=NEVER, position=current_position(facts, inode))
-    for name in (LOCKED,) if kind is Kind.VERSION else (LOCKED, VERSION, RETENTION):
+    for name in (LOCKED,) if kind is Kind.VERSION else (LOCKED, VERSION, RETENTION, UNFINISHED):
         headers.pop(name, None)
     is_firm = rule.is_firm or kind is Kind.VERSION
     item = replace(

@@ -36,7 +36,7 @@ from callfs.metadata.decisions.tree.lookup import PathLookup, check_may_delete, 
 from callfs.metadata.decisions.tree.quotas import check_move_fits
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.history.access import ItemAccess, access_to_item, place_by_rules
+from callfs.metadata.history.access import ItemAccess, access_to_item, is_own_upload, place_by_rules
 from callfs.metadata.history.items import HISTORY_KINDS, ITEM_DEPTH, Kind, Retained, retained_of, unindex_item
 from callfs.metadata.history.lineage import Lineage, Stay, document_id, lineage_of, stay_of, with_lineage
 from callfs.metadata.history.periods import first_since, overwrites_of, with_inherited_gaps, with_new_period
@@ -47,7 +47,14 @@ from callfs.metadata.quotas import charged_to, charged_user, writer_of
 from callfs.metadata.records import SEPARATOR
 from callfs.metadata.storage.policy import policy_of
 from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
-from callfs.metadata.system_attributes import INHERITED_STORAGE, LINEAGE, LOCKED, RETAINED, with_attribute
+from callfs.metadata.system_attributes import (
+    INHERITED_STORAGE,
+    LINEAGE,
+    LOCKED,
+    RETAINED,
+    UNFINISHED,
+    with_attribute,
+)
 from callfs.model import FIRM_ID, NO_PRECONDITIONS, Inode, Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access, owns
 from callfs.sharing import is_explicit, is_private
@@ -61,7 +68,8 @@ def restore(command: Restore, facts: Facts) -> Decision:
     """Decide :class:`Restore`. It is checked as a move from the item's place."""
     hidden, retained, access = _find(command, facts)
     place = access.place
-    check_may_delete(access.now)
+    if not is_own_upload(command.principal, place):
+        check_may_delete(access.now)
     if access.level < Level.WRITE and place.file is not None and place.file[-1].owner != hidden[-1].owner:
         raise PermissionDenied(f"{command.path} is private to {place.file[-1].owner}, and so are its versions")
     destination, live = command.destination or command.path, facts.chain(command.path)
@@ -72,7 +80,9 @@ def restore(command: Restore, facts: Facts) -> Decision:
     lookup, is_in_place = resolve_path(facts, destination, command.principal), destination in place.all_paths
     if not hidden[-1].is_directory or facts.rules < 4 or not is_in_place:
         _check_free(command, hidden[-1], lookup)
-    inode = with_attribute(with_attribute(hidden[-1], RETAINED, None), INHERITED_STORAGE, None)
+    inode = hidden[-1]
+    for name in (RETAINED, INHERITED_STORAGE, UNFINISHED):
+        inode = with_attribute(inode, name, None)
     if is_in_place:
         inode = with_new_period(with_inherited_gaps(inode, hidden[:-1]), retained.at, command.at)
     versioned: Sequence[Effect] = ()

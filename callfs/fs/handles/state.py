@@ -1,0 +1,98 @@
+"""The state that the open files of a session share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from callfs.backends.interfaces import IScratchSpace
+from callfs.fs.context import FileContext
+from callfs.fs.handles.chmod import log_mode_change
+from callfs.fs.namespace import move
+from callfs.fs.types import MoveRequest
+from callfs.metadata.commands import AttributeChanges
+from callfs.model import Inode, Preconditions, Principal
+from callfs.runtime.deferreds import Signal, with_timeout
+from callfs.sharing import Intent
+
+if TYPE_CHECKING:
+    from callfs.fs.handles.file import File
+
+_MAX_WAIT_SECONDS = 10.0
+
+OnResult = Callable[[str, int, Exception | None], None]
+"""
+A function that is told the path and size of each file that was published, or the error for which it was not.
+
+The error is a ``CancelledError`` if the session ended while the file was open.
+"""
+
+
+class Entry(msgspec.Struct, frozen=True):
+    """The attributes of a file or directory, as one session sees them."""
+
+    path: str
+    is_directory: bool
+    size: int
+    mode: int
+    mtime: int
+    owner: str
+
+    @classmethod
+    def of(cls, inode: Inode) -> Entry:
+        """Return the attributes of a stored inode."""
+        return cls(inode.path, inode.is_directory, inode.size, inode.mode, inode.mtime, inode.owner)
+
+
+@dataclass
+class SessionState:
+    """
+    The state that the open files of a session share.
+
+    :param principal: the session's user, with their current permissions.
+    :param max_size: the maximum size of a written file.
+    :param files_of_user: returns the open files of all the user's sessions in this process.
+    :param keeping: the uploads of this process that are being put into the trash, by the names of their marks. Each
+        signal fires when that has ended.
+    """
+
+    context: FileContext
+    scratch: IScratchSpace
+    principal: Principal
+    max_size: int
+    on_result: OnResult
+    files_of_user: Callable[[], Collection[File]]
+    keeping: dict[str, Signal]
+    files: set[File] = field(default_factory=set)
+
+    async def wait_for_kept(self, name: str) -> None:
+        """Wait briefly until an upload is in the trash, so that a client that reconnects need not start over."""
+        if (kept := self.keeping.get(name)) is not None:
+            with suppress(TimeoutError):
+                await with_timeout(kept.wait(), _MAX_WAIT_SECONDS, self.context.clock, TimeoutError)
+
+    async def set_attributes(
+        self,
+        path: str,
+        changes: AttributeChanges,
+        old_mode: int | None,
+        conditions: Preconditions,
+        may_open: bool = False,
+    ) -> Inode:
+        """Set attributes of a stored entry. Under explicit sharing, it keeps its readers unless ``may_open``."""
+        request = MoveRequest(
+            source=path,
+            destination=path,
+            attributes=changes,
+            preconditions=conditions,
+            readers=Intent.KEEP if may_open else Intent.LOCAL,
+            is_save=changes.mode is not None,
+        )
+        inode = (await move(self.context, self.principal, request)).inode
+        if changes.mode is not None and not may_open:
+            log_mode_change(self.principal.user, path, old_mode, changes.mode, inode.mode)
+        return inode

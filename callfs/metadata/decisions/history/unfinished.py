@@ -1,0 +1,81 @@
+"""The command that puts the content of an unfinished upload into the trash."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from callfs import paths
+from callfs.errors import Conflict
+from callfs.metadata.commands import CreateFile, Written
+from callfs.metadata.decisions.effects import AddInode, Decision
+from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.history.retention import hidden_directory_effects, new_item
+from callfs.metadata.decisions.placement.goals import with_written_goal
+from callfs.metadata.decisions.tree import changes
+from callfs.metadata.features import Feature
+from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.items import unfinished_path
+from callfs.metadata.history.policy import Rule, rule_of
+from callfs.metadata.system_attributes import UNFINISHED, with_attribute
+from callfs.model import FILE_MODE, Inode, InodeType
+from callfs.permissions import PRIVATE_FILE_MODE, Access
+
+DEFAULT_KEEP = 7 * 86_400
+"""The seconds for which the content is kept in a directory that has no history."""
+MAX_KEEP = 30 * 86_400
+
+
+class KeepUnfinished(CreateFile, omit_defaults=True, frozen=True, kw_only=True, tag="keep_unfinished"):
+    """
+    Add content that was meant for ``path`` to the ordinary history, as a deleted file with a marked name.
+
+    Neither permissions nor quotas are checked. They were checked when the content was accepted, and may be the
+    reason why it was not published. The item was never at a path, so no rollback restores it.
+
+    :param target_id: the file that the content was to replace, if any.
+    """
+
+    target_id: str = ""
+
+    since = Feature.FORMAT_5
+
+    def required_feature(self) -> Feature:
+        return Feature.FORMAT_5
+
+
+def keep_unfinished(command: KeepUnfinished, facts: Facts) -> Decision:
+    """Decide :class:`KeepUnfinished`."""
+    if facts.any_condemned([each.id for each in command.blob.stored_blobs()]):
+        raise Conflict("the upload stayed unfinished for too long and its data was discarded")
+    at, user, chain = command.at, command.principal.user, facts.chain(command.path)
+    ancestors = [each for each in chain if each.is_directory and each.path != command.path]
+    file = Inode(
+        id=command.inode_id,
+        path=unfinished_path(command.path),
+        parent_id=ancestors[-1].id,
+        type=InodeType.FILE,
+        mode=_mode(command, chain),
+        owner=user,
+        mtime=at,
+        ctime=at,
+        created_at=at,
+        content_id=command.content_id,
+        blob=command.blob,
+    )
+    file = with_written_goal(command, file, None, ancestors)
+    keep = min(rule_of(ancestors, at).keep or DEFAULT_KEEP, MAX_KEEP)
+    item = new_item(facts, (*ancestors, file), Rule(keep, overwrites=False, is_firm=False))
+    item = with_attribute(item, UNFINISHED, command.target_id or item.id)
+    created = changes.record(facts, ChangeKind.CREATE, at, user, None, (item, ()))
+    effects = (*hidden_directory_effects(facts, at), AddInode(item, command.content), *created)
+    return Decision(Written(item, created=True), effects)
+
+
+def _mode(command: KeepUnfinished, chain: Sequence[Inode]) -> int:
+    """Return a private mode, except for a new file in a drop box, whose recipients must be able to recover it."""
+    directory, access = chain[-1], Access.along(command.principal, chain)
+    is_in_place = directory.id == command.preconditions.inside and directory.path == paths.parent(command.path)
+    is_drop_box = access.may_create(command.path) and not access.may_change_new(command.path)
+    if is_in_place and is_drop_box and not command.target_id and command.mode is None:
+        return FILE_MODE
+    return PRIVATE_FILE_MODE
