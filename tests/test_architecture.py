@@ -121,7 +121,11 @@ KNOW_THE_UPGRADE_LEVEL = {
         "storage.shards.labels",
     ),
     "content is placed before its command exists": ("daemon.metadata", "storage.content.new_content"),
-    "a backup must be found before the upload, because older nodes record no vacancy": ("fs.write.vacated",),
+    "a backup must be found before the upload, because older nodes record no vacancy": (
+        "fs.write.vacated",
+        "fs.handles.unfinished",
+        "fs.handles.upload",
+    ),
 }
 """The modules that may ask for the level of a rolling upgrade, by reason. All others just apply their commands."""
 

@@ -19,7 +19,7 @@ from callfs.errors import (
     ParentNotADirectory,
     PermissionDenied,
 )
-from callfs.fs.handles.state import Entry
+from callfs.fs.handles.context import Entry
 
 VERSION = 3
 MAX_PACKET_BYTES = 256 * 1024

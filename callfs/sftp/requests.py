@@ -21,7 +21,7 @@ from callfs.errors import (
     PermissionDenied,
     RateLimited,
 )
-from callfs.fs.handles.state import Entry
+from callfs.fs.handles.context import Entry
 from callfs.fs.handles.table import Handle, OpenMode
 from callfs.sftp import packets
 from callfs.sftp.access_log import AccessLog

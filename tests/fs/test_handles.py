@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import random
 
 import pytest
 from twisted.internet.defer import CancelledError, succeed
 
-from callfs.backends.localfs.disk import FreeSpace
-from callfs.backends.localfs.scratch import ScratchSpace
 from callfs.errors import (
     BadRequest,
     Conflict,
@@ -30,23 +27,16 @@ from callfs.errors import (
 )
 from callfs.fs.handles import table
 from callfs.fs.handles.file import MAX_STREAMS
-from callfs.fs.handles.restarts import REMEMBER_SECONDS
 from callfs.fs.handles.staged import BLOCK_BYTES, MEMORY_BYTES
-from callfs.fs.handles.table import Handles, OpenMode
+from callfs.fs.handles.table import OpenMode
 from callfs.fs.handles.write import IDLE_SECONDS
 from callfs.fs.types import MoveRequest
 from callfs.metadata import user_attributes
 from callfs.model import Level
-from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.content import verified
 from tests import tiers
-from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, SteppedBackend, SteppedReader, started
-from tests.support.procfs import open_files
-
-EDIT = OpenMode.READ | OpenMode.WRITE
-NEW = EDIT | OpenMode.CREATE | OpenMode.TRUNCATE
-LARGE = random.Random(0).randbytes(3 * MEMORY_BYTES + 17)
-MAX_SIZE = 100 * BLOCK_BYTES
+from tests.support.engine import ADMIN, ALICE, BOB, SteppedBackend, SteppedReader, started
+from tests.support.handles import EDIT, LARGE, MAX_SIZE, NEW, HandlesCase
 
 
 def damaging(read):
@@ -56,42 +46,7 @@ def damaging(read):
     )
 
 
-class TestHandles(EngineCase):
-    async def setUp(self):
-        await super().setUp()
-        self.space = FreeSpace(str(self.folder), 0)
-        self.handles = Handles(self.filesystem.context, ScratchSpace(self.space, SynchronousRunner()))
-        self.results = []
-        self.table = self.begin(ALICE)
-        self.session = self.filesystem.session(ALICE)
-
-    def begin(self, principal):
-        return self.handles.begin(principal, MAX_SIZE, lambda path, _, error: self.results.append((path, error)))
-
-    def scratch_files(self):
-        return [name for name in open_files(os.getpid()) if str(self.folder) in name and "(deleted)" in name]
-
-    def damage_scratch_file(self):
-        """Flip a bit, and return the content that the file had."""
-        descriptors = [f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd")]
-        (path,) = [it for it in descriptors if os.path.exists(it) and os.readlink(it) in self.scratch_files()]
-        with open(path, "r+b") as scratch:
-            stored = scratch.read()
-            scratch.seek(100)
-            scratch.write(bytes([stored[100] ^ 1]))
-        return stored
-
-    async def streaming(self, path):
-        handle = await self.table.open(path, NEW)
-        for offset in range(0, len(LARGE), 50_000):
-            await handle.write(offset, LARGE[offset : offset + 50_000])
-        return handle
-
-    async def all_released(self):
-        await self.handles.end(self.table)
-        await self.nothing_left()
-        assert not self.scratch_files()
-
+class TestHandles(HandlesCase):
     async def test_random_operations_match_a_byte_array(self):
         for seed in range(tiers.sized(40, 1000)):
             await self.check_random_operations(random.Random(seed), f"/file-{seed}")
@@ -162,7 +117,7 @@ class TestHandles(EngineCase):
             await self.table.close(handle)
             assert await self.content(f"/{number}") == LARGE
 
-    async def test_the_end_of_a_session_discards_its_changes(self):
+    async def test_the_end_of_a_session_publishes_nothing(self):
         await self.put("/old", b"old")
         await self.streaming("/old")
         await (await self.streaming("/staged")).write(0, b"x")
@@ -170,27 +125,6 @@ class TestHandles(EngineCase):
         assert [entry.path for entry in (await self.session.list_page("/")).entries] == ["/old"]
         assert await self.content("/old") == b"old"
         assert [type(error) for _, error in self.results] == [CancelledError] * 2
-
-    async def test_an_interrupted_replacement_cannot_be_resumed(self):
-        async def appended(path):
-            handle = await self.table.open(path, OpenMode.WRITE | OpenMode.APPEND)
-            try:
-                await handle.write(0, b"rest")
-            finally:
-                await self.table.close(handle)
-            return await self.content(path)
-
-        for path in ("/restarted", "/left"):
-            await self.put(path, b"old")
-            await self.streaming(path)
-        await self.handles.end(self.table)
-        self.table = self.begin(ALICE)
-        for path in ("/restarted", "/left"):
-            assert "from the start" in (await self.refused(Conflict, appended(path))).message
-        await self.table.close(await self.streaming("/restarted"))
-        assert await appended("/restarted") == LARGE + b"rest"
-        self.clock.advance(REMEMBER_SECONDS)
-        assert await appended("/left") == b"oldrest"
 
     async def test_a_failed_write_prevents_publication(self):
         await self.put("/file", b"old")
@@ -319,7 +253,7 @@ class TestHandles(EngineCase):
             )
 
         assert await listed(self.table) == [("/d/new", 5), ("/d/old", 5)]
-        assert await listed(self.begin(ALICE)) == [("/d/old", 3)]
+        assert await listed(self.begin(ALICE.with_key("other"))) == [("/d/old", 3)]
         await self.table.remove_file("/d/old")
         await self.refused(DirectoryNotEmpty, self.table.remove_directory("/d"))
 

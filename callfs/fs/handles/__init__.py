@@ -13,7 +13,7 @@ ordinary write.
 - ``upload``: the progress of one file's changes, and the mark that lets them be resumed
 - ``unfinished``: puts changes that cannot be published into the trash
 - ``restarts``: what older nodes have in place of marks
-- ``state``: what the open files of a session share
+- ``context``: the dependencies of a session's open files
 - ``staged``: the content of an open file: changed blocks on top of a stored version
 - ``write``: the write that publishes an open file, and the stream that feeds it
 """

@@ -11,8 +11,9 @@ changes then go to the trash, as do those of a file that is never closed.
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 
 from msgspec.structs import replace
@@ -21,10 +22,10 @@ from twisted.internet.defer import CancelledError
 from callfs import paths
 from callfs.errors import Conflict, MetadataUnavailable, PayloadTooLarge
 from callfs.fs.access import access_to
+from callfs.fs.handles.context import Entry, SessionContext
 from callfs.fs.handles.restarts import check_not_resuming
 from callfs.fs.handles.resuming import Interrupted, cannot_continue, cannot_read
 from callfs.fs.handles.staged import MEMORY_BYTES, StagedCopy, Version
-from callfs.fs.handles.state import Entry, SessionState
 from callfs.fs.handles.unfinished import Unfinished
 from callfs.fs.handles.upload import Upload
 from callfs.fs.handles.write import HandlePublisher, Stream, despite_outage, store_staged
@@ -46,6 +47,18 @@ MAX_STREAMS = 4
 
 _QUOTA_STEP_BYTES = 4 * 1024 * 1024
 """The growth after which a file under a quota is checked again, because other files grow too."""
+
+
+@dataclass
+class SessionState(SessionContext):
+    """
+    The state that the open files of a session share.
+
+    :param files_of_user: returns the open files of all the user's sessions in this process.
+    """
+
+    files_of_user: Callable[[], Collection[File]]
+    files: set[File] = field(default_factory=set)
 
 
 class File:

@@ -12,8 +12,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from callfs import paths
-from callfs.fs.handles.file import File
-from callfs.fs.handles.state import SessionState
+from callfs.fs.handles.file import File, SessionState
 from callfs.fs.session import Session
 from callfs.metadata.backup_names import is_temporary_name
 from callfs.metadata.commands import AttributeChanges

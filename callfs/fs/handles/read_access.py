@@ -8,8 +8,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import MetadataUnavailable, PermissionDenied
-from callfs.fs.handles.file import File
-from callfs.fs.handles.state import SessionState
+from callfs.fs.handles.file import File, SessionState
 from callfs.model import Inode
 from callfs.permissions import Access
 

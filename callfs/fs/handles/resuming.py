@@ -18,8 +18,8 @@ from dataclasses import dataclass
 from callfs import paths
 from callfs.errors import CallFSError, Conflict
 from callfs.fs.context import FileContext
+from callfs.fs.handles.context import Entry, SessionContext
 from callfs.fs.handles.staged import MEMORY_BYTES, Version
-from callfs.fs.handles.state import Entry, SessionState
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.records import Stored
@@ -40,16 +40,16 @@ def start_digest(data: bytes) -> bytes:
 def cannot_continue(path: str) -> Conflict:
     """Return the error for a change that could join two different files."""
     return Conflict(
-        f"an earlier upload to {path} was not finished, and this request does not continue it; upload the file from "
-        "the start instead of resuming or appending"
+        f"an earlier upload to {path} was not finished, and this request does not continue it; upload the file "
+        "from the start instead of resuming or appending"
     )
 
 
 def cannot_read(path: str) -> Conflict:
     """Return the error for a client that would read the old content only up to the progress of its upload."""
     return Conflict(
-        f"an upload to {path} with this key was not finished; finish it, or download the last complete version with "
-        "another key or in the web UI"
+        f"an upload to {path} with this key was not finished; finish it, or download the last complete version "
+        "with another key or in the web UI"
     )
 
 
@@ -111,7 +111,7 @@ class Interrupted:
 class Interruptions:
     """The interrupted uploads of one session's key. The caller has checked the access to their paths."""
 
-    def __init__(self, state: SessionState) -> None:
+    def __init__(self, state: SessionContext) -> None:
         self._state = state
         self._shown: dict[str, int] = {}
         """The progress that the client has last been given in place of a file's size, by path."""

@@ -23,12 +23,12 @@ from callfs.errors import (
 from callfs.fs.accounts.homes import HOMES
 from callfs.fs.context import FileContext
 from callfs.fs.handles.chmod import log_mode_change
-from callfs.fs.handles.file import File
+from callfs.fs.handles.context import Entry, OnResult
+from callfs.fs.handles.file import File, SessionState
 from callfs.fs.handles.modes import CreationModes
 from callfs.fs.handles.read_access import ReadAccess
 from callfs.fs.handles.resuming import Interruptions, cannot_continue, cannot_read
 from callfs.fs.handles.staged import Version
-from callfs.fs.handles.state import Entry, OnResult, SessionState
 from callfs.fs.handles.write import despite_outage
 from callfs.fs.session import Session
 from callfs.fs.types import MoveRequest
@@ -111,7 +111,7 @@ class Handles:
             return [file for each in sessions for file in each.files]
 
         state = SessionState(
-            self._context, self._scratch, principal, max_size, on_result, files_of_user, self._keeping
+            self._context, self._scratch, principal, max_size, on_result, self._keeping, files_of_user
         )
         sessions.append(state)
         return HandleTable(state)

@@ -9,8 +9,8 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError, InsufficientStorage
+from callfs.fs.handles.context import SessionContext
 from callfs.fs.handles.staged import StagedCopy
-from callfs.fs.handles.state import SessionState
 from callfs.fs.handles.upload import Upload
 from callfs.fs.handles.write import KEEP_RETRY_SECONDS, HandlePublisher, Stream, despite_outage, store_staged
 from callfs.fs.write.spec import WriteSpec
@@ -35,7 +35,7 @@ class Unfinished:
     :param stream: holds the content, if it has taken any. Otherwise ``staged`` does.
     """
 
-    state: SessionState
+    state: SessionContext
     path: str
     parent_id: str
     target: Inode | None

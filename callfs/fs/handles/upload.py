@@ -9,9 +9,9 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs.errors import CallFSError, Conflict
+from callfs.fs.handles.context import SessionContext
 from callfs.fs.handles.restarts import note_replacement
 from callfs.fs.handles.resuming import Interrupted, Mark, cannot_continue, delete_mark, start_digest
-from callfs.fs.handles.state import SessionState
 from callfs.fs.handles.write import despite_outage
 from callfs.metadata.commands import AddRecords, Purge, PurgeReason, WriteRecords
 from callfs.metadata.features import Feature
@@ -36,7 +36,7 @@ class Upload:
     :ivar end: the end of the furthest write.
     """
 
-    def __init__(self, state: SessionState) -> None:
+    def __init__(self, state: SessionContext) -> None:
         self.mark: Mark | None = None
         self.interrupted: Interrupted | None = None
         self.shown_size: int | None = None

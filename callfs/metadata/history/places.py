@@ -125,7 +125,7 @@ def locate(lookups: Lookups, hidden: Sequence[Inode]) -> Place:
 
 
 def _target_private_to(lookups: Lookups, item: Inode, slot: Sequence[Inode]) -> str | None:
-    """Return the other user to whom the target of an unfinished upload is private. The item may have parts of it."""
+    """Return the other user to whom the target of an unfinished upload is private. An edit has parts of it."""
     target = lookups.inode((item.headers or {})[UNFINISHED])
     if target is not None and _is_earlier_version(target):
         target = newest_file(lookups, target, target.id) or target

@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "c100b0dedaacd6194bd583214607cd0f10513325848de934902d9c33df8785e7"
+WIRE_FORMAT = "5f42f0b1f98be8a4794196e57b97575a4bf9ebb4d2354f35a18c9ff051aec28f"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

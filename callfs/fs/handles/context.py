@@ -1,11 +1,10 @@
-"""The state that the open files of a session share."""
+"""The dependencies of a session's open files, and the attributes that it sees."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
 import msgspec
 
@@ -18,9 +17,6 @@ from callfs.metadata.commands import AttributeChanges
 from callfs.model import Inode, Preconditions, Principal
 from callfs.runtime.deferreds import Signal, with_timeout
 from callfs.sharing import Intent
-
-if TYPE_CHECKING:
-    from callfs.fs.handles.file import File
 
 _MAX_WAIT_SECONDS = 10.0
 
@@ -49,13 +45,12 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 @dataclass
-class SessionState:
+class SessionContext:
     """
-    The state that the open files of a session share.
+    A session's dependencies and limits.
 
     :param principal: the session's user, with their current permissions.
     :param max_size: the maximum size of a written file.
-    :param files_of_user: returns the open files of all the user's sessions in this process.
     :param keeping: the uploads of this process that are being put into the trash, by the names of their marks. Each
         signal fires when that has ended.
     """
@@ -65,9 +60,7 @@ class SessionState:
     principal: Principal
     max_size: int
     on_result: OnResult
-    files_of_user: Callable[[], Collection[File]]
     keeping: dict[str, Signal]
-    files: set[File] = field(default_factory=set)
 
     async def wait_for_kept(self, name: str) -> None:
         """Wait briefly until an upload is in the trash, so that a client that reconnects need not start over."""
