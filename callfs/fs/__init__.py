@@ -5,6 +5,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``session``: the file operations of one principal
 - ``types``, ``context``: their arguments and results, and their dependencies
 - ``read``, ``write/``: open a file, and write one
+- ``admission``: the checks of a write's decision, before its content has arrived
 - ``handles/``: files that stay open and are changed in place
 - ``host_keys``: the SSH host keys in the metadata store
 - ``namespace``, ``relocation``: directories, removal, moves, and moves of content

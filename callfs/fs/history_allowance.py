@@ -12,6 +12,7 @@ it spares the history of the last day, and writes are refused instead.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from typing import cast
 
@@ -19,6 +20,7 @@ import msgspec
 
 from callfs.errors import QuotaExceeded
 from callfs.fs.context import FileContext
+from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.reader import Accuracy
 from callfs.fs.usage.records import UserTotals
 from callfs.grants import USER, settings_of
@@ -97,39 +99,58 @@ async def grace_writes(
 
 
 async def check_write(
-    context: FileContext, principal: Principal, totals: UserTotals, path: str, growth: Totals, replaces: bool = True
-) -> None:
+    context: FileContext,
+    principal: Principal,
+    totals: UserTotals,
+    path: str,
+    size: int,
+    max_size: int,
+    is_part: bool = False,
+) -> int:
     """
-    Refuse a write that would make the purge take fresh history.
+    Refuse a write that would make the purge take fresh history. Return the largest size that would not.
 
     :param totals: the principal's current totals.
     :param path: the path of the file, or an empty string if it is not known yet.
-    :param growth: the new content.
-    :param replaces: whether the content replaces the file at ``path``, if there is one.
+    :param max_size: the largest size to consider, at least ``size``.
+    :param is_part: whether the content is a part of an upload, which neither adds nor replaces a file yet.
     """
-    limits, user = limits_of(principal.quota or NO_QUOTA), principal.user
-    total = totals.total + growth
-    if all(getattr(total, unit) <= 2 * limits[unit] for unit in limits):
-        return
+    limits, user, files = limits_of(principal.quota or NO_QUOTA), principal.user, 0 if is_part else 1
+
+    def is_within_twice_the_quota(candidate: int) -> bool:
+        total = totals.total + Totals(files, candidate)
+        return all(getattr(total, unit) <= 2 * limit for unit, limit in limits.items())
+
+    if is_within_twice_the_quota(max_size):
+        return max_size
     chain = await context.metadata.get_chain(path) if path else ()
-    charged, ordinary = totals.charged + growth, totals.ordinary
-    old = chain[-1] if replaces and chain and chain[-1].path == path else None
+    kept, ordinary = totals.charged, totals.ordinary
+    old = chain[-1] if not is_part and chain and chain[-1].path == path else None
     if old is not None and not old.is_directory and charged_user(old) == user:
         rule = rule_of(chain, context.now())
-        charged += NOTHING if rule.is_firm else -Totals(1, old.size)
+        kept += NOTHING if rule.is_firm else -Totals(1, old.size)
         ordinary += Totals(1, old.size) if rule.overwrites and not rule.is_firm else NOTHING
     stored = await EXEMPTIONS.read(context.metadata, key_part(user))
     exempt, in_share = Exempt() if stored is None else stored.value, is_shared(user, chain)
     pool, grace = ordinary + -(exempt.shared if in_share else exempt.private), await read_grace(context, user)
-    for unit, limit in limits.items():
-        grows = getattr(charged + ordinary, unit) > getattr(totals.total, unit)
-        if grows and getattr(pool, unit) > allowance(unit, limit, NOTHING if in_share else charged, grace):
-            who = "ask a manager of the shared directory to empty its trash" if in_share else "empty your trash"
-            raise QuotaExceeded(
-                f"the quota of the user {user} would be exceeded: it has no more room for the files that they "
-                f"deleted or overwrote in the last day, which are protected; {who} ('callfs trash empty'), "
-                "wait a day, or ask an administrator to raise the quota"
-            )
+
+    def is_refused(candidate: int) -> bool:
+        charged = kept + Totals(files, candidate)
+        for unit, limit in limits.items():
+            grows = getattr(charged + ordinary, unit) > getattr(totals.total, unit)
+            if grows and getattr(pool, unit) > allowance(unit, limit, NOTHING if in_share else charged, grace):
+                return not is_within_twice_the_quota(candidate)
+        return False
+
+    if is_refused(size):
+        who = "ask a manager of the shared directory to empty its trash" if in_share else "empty your trash"
+        raise QuotaExceeded(
+            f"the quota of the user {user} would be exceeded: it has no more room for the files that they "
+            f"deleted or overwrote in the last day, which are protected; {who} ('callfs trash empty'), "
+            "wait a day, or ask an administrator to raise the quota"
+        )
+    # The limit comes from the verdict itself, so that they cannot differ. A refusal holds for all larger sizes.
+    return size + bisect_left(range(size + 1, max_size + 1), True, key=is_refused)
 
 
 async def check_restore(context: FileContext, principal: Principal, entry: Inode) -> None:
@@ -143,6 +164,8 @@ async def check_restore(context: FileContext, principal: Principal, entry: Inode
         return
     account = user_account(principal.user)
     reading = await context.usage.read(context.metadata, context.clock, context.now(), [account, entry.id])
+    if principal.quota.files is not None:
+        reading = await count_uploads_once(context.metadata, reading)
     totals, grace = reading.users[account], await read_grace(context, principal.user)
     size = reading.totals[entry.id] if entry.is_directory else Totals(1, entry.size)
     for unit, limit in limits_of(principal.quota).items() if reading.accuracy is Accuracy.CURRENT else ():

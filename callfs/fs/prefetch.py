@@ -35,6 +35,10 @@ class Prefetched:
         """Return the first records of a range."""
         return cast(Sequence[Row], self._fact("records", start, end, limit))
 
+    def add_chain(self, path: str, chain: Sequence[Inode]) -> None:
+        """Supply the inodes along a path, which saves a restart."""
+        self._facts["get_chain", path] = chain
+
     def _fact(self, *query: Any) -> Any:
         if query not in self._facts:
             raise _NotPrefetched(*query)

@@ -13,13 +13,15 @@ from callfs import paths
 from callfs.errors import Conflict
 from callfs.fs.context import FileContext, locked
 from callfs.fs.history_allowance import check_write
+from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.reader import Accuracy, Reading
+from callfs.fs.usage.records import Area
 from callfs.locks.interfaces import QUOTA_PREFIX
 from callfs.metadata.buckets.multipart import CompleteUpload, PutPart
 from callfs.metadata.commands import Command, CreateFile, Move, PutFile, Restore
 from callfs.metadata.decisions.history.unfinished import KeepUnfinished
-from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS, check_demands, write_demands
-from callfs.metadata.quotas import NO_QUOTA, Totals, Usage, limits_of, own_quota, user_account
+from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS, check_demands, part_demands, write_demands
+from callfs.metadata.quotas import NO_QUOTA, NOTHING, Totals, Usage, limits_of, own_quota, user_account
 from callfs.model import Inode, Principal, Quota
 
 R = TypeVar("R")
@@ -79,11 +81,13 @@ async def _attempt_in_turn(
     context: FileContext, command: _Limited, accounts: Collection[str], attempt: Callable[[Any], Awaitable[Any]]
 ) -> Any:
     """Attempt a command with the totals. Near a limit, wait for the other commands, so that their growth counts."""
-    reading = await _read(context, accounts)
+    completed_id = command.upload_id if isinstance(command, CompleteUpload) else ""
+    read = partial(_read, context, command.principal, accounts, completed_id)
+    reading = await read()
     if not (tight := await _tight_accounts(context, command, reading)):
         return await attempt(await _with_usage(context, command, reading))
     async with locked(context, *(QUOTA_PREFIX + account for account in tight)):
-        return await attempt(await _with_usage(context, command, await _read(context, accounts)))
+        return await attempt(await _with_usage(context, command, await read()))
 
 
 async def _tight_accounts(context: FileContext, command: _Limited, reading: Reading) -> list[str]:
@@ -111,18 +115,38 @@ async def _quota_of(context: FileContext, directory_id: str) -> Quota:
 async def _with_usage(context: FileContext, command: _Limited, reading: Reading) -> _Limited:
     """Return the command with the totals, after the check that its decision cannot make."""
     if isinstance(command, PutPart):
-        await _check_history(context, command.principal, reading, command.object_path, command.blob.size, True)
+        await _check_history(
+            context, command.principal, reading, command.object_path, command.blob.size, is_part=True
+        )
     elif isinstance(command, CreateFile | PutFile) and not isinstance(command, CompleteUpload):
         await _check_history(context, command.principal, reading, command.path, command.blob.size)
     return replace(command, usage=_usage(reading))
 
 
 async def _check_history(
-    context: FileContext, principal: Principal, reading: Reading, path: str, size: int, is_part: bool = False
-) -> None:
+    context: FileContext,
+    principal: Principal,
+    reading: Reading,
+    path: str,
+    size: int,
+    *,
+    limit: int | None = None,
+    reserved: Totals = NOTHING,
+    is_part: bool = False,
+) -> int | None:
+    """
+    Check a size against the protected history, before a write and at its publication.
+
+    :param limit: the largest size that the quotas allow. The result is lower if the history allows less.
+    :param reserved: the other files that the user is about to write.
+    """
     totals = reading.users.get(user_account(principal.user))
-    if context.quotas.protects_fresh_history and totals is not None and reading.accuracy is Accuracy.CURRENT:
-        await check_write(context, principal, totals, path, Totals(0 if is_part else 1, size), not is_part)
+    if not context.quotas.protects_fresh_history or totals is None or reading.accuracy is not Accuracy.CURRENT:
+        return limit
+    largest = await check_write(
+        context, principal, totals.plus(Area.LIVE, reserved), path, size, limit or size, is_part
+    )
+    return None if limit is None else largest
 
 
 def _expected_accounts(context: FileContext, command: Command[Any]) -> Collection[str]:
@@ -145,8 +169,13 @@ def _remember(context: FileContext, accounts_by_path: dict[str, str]) -> None:
     context.usage.hints.update(accounts_by_path)
 
 
-def _read(context: FileContext, accounts: Collection[str]) -> Awaitable[Reading]:
-    return context.usage.read(context.metadata, context.clock, context.now(), accounts)
+async def _read(
+    context: FileContext, principal: Principal, accounts: Collection[str], completed_id: str = ""
+) -> Reading:
+    reading = await context.usage.read(context.metadata, context.clock, context.now(), accounts)
+    if principal.quota is None or principal.quota.files is None:
+        return reading
+    return await count_uploads_once(context.metadata, reading, completed_id)
 
 
 def _usage(reading: Reading) -> Usage:
@@ -174,7 +203,7 @@ async def check_size(
     if not (demands := write_demands(principal, chain, existing, size, context.now())):
         return None
     _remember(context, {each.chain[-1].path: each.account for each in demands if each.chain})
-    reading = await _read(context, [each.account for each in demands])
+    reading = await _read(context, principal, [each.account for each in demands])
     usage, limits = _usage(reading), []
     for demand in demands:
         if (used := usage[demand.account]) is None:
@@ -186,6 +215,16 @@ async def check_size(
         if demand.quota.bytes is not None:
             limits.append(size - demand.growth.bytes + max(0, demand.quota.bytes - used.bytes))
     check_demands(principal, demands, usage)
-    if path is not None:
-        await _check_history(context, principal, reading, path, size)
-    return min(limits, default=None)
+    limit = min(limits, default=None)
+    if path is None:
+        return limit
+    others = sum((Totals(1 if other else 0, length) for other, length in reserved), NOTHING)
+    return await _check_history(context, principal, reading, path, size, limit=limit, reserved=others)
+
+
+async def check_part(context: FileContext, principal: Principal, path: str, size: int, replaced_size: int) -> None:
+    """Check a part of a multipart upload to ``path`` against its user's quota, as its publication does."""
+    if demands := part_demands(principal, size - replaced_size):
+        reading = await _read(context, principal, [each.account for each in demands])
+        check_demands(principal, demands, _usage(reading))
+        await _check_history(context, principal, reading, path, size, is_part=True)

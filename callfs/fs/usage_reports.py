@@ -13,6 +13,7 @@ from callfs.fs.buckets.summary import bucket_usage
 from callfs.fs.context import FileContext
 from callfs.fs.history.service import History
 from callfs.fs.usage.ledger import ALL_USERS
+from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.reader import Accuracy, Reading
 from callfs.fs.usage.records import NO_FILES
 from callfs.fs.usage.steps import start_recount
@@ -201,7 +202,8 @@ class UsageReports:
 
     async def _read(self, accounts: Collection[str]) -> Reading:
         context = self._context
-        return await context.usage.read(context.metadata, context.clock, context.now(), accounts)
+        reading = await context.usage.read(context.metadata, context.clock, context.now(), accounts)
+        return await count_uploads_once(context.metadata, reading)
 
     def _require(self) -> None:
         require(self._context.metadata, Feature.FORMAT_3, "reporting usage")

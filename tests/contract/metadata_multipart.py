@@ -129,13 +129,14 @@ class MultipartContract(StoreTests):
         for is_streamed in (False, True):
             await fails(self.add_part(begun, 3, bytes(11), alice, is_streamed), QuotaExceeded)
         # The command repeats the check, because other writes can use up the quota while a part arrives.
-        with mock.patch("callfs.fs.buckets.multipart.check_size", mock.AsyncMock()):
+        with mock.patch("callfs.fs.buckets.multipart.check_part", mock.AsyncMock()):
             await fails(self.add_part(begun, 3, bytes(11), alice), QuotaExceeded)
         await self.apply(SetDirectory(at=self.make.tick(), principal=ADMIN, path="/b", quota={"bytes": 95}))
         for is_streamed in (False, True):
             await fails(self.add_part(begun, 3, bytes(6), alice, is_streamed), QuotaExceeded)
         assert (await self.complete_upload(begun, alice)).size == 90
         await self.apply(SetDirectory(at=self.make.tick(), principal=ADMIN, path="/b", quota={"bytes": 100}))
+        alice = replace(alice, quota=Quota(bytes=100, files=2))
         await self.add_part(await self.begin_upload("/b/other", alice), 1, bytes(10), alice)
 
     async def test_only_its_user_continues_an_upload(self):

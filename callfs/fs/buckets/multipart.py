@@ -29,7 +29,7 @@ from callfs.fs.buckets.keys import check_listable
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
 from callfs.fs.context import FileContext
 from callfs.fs.open_multipart import UnfinishedMultipart
-from callfs.fs.quotas import Guard, check_size
+from callfs.fs.quotas import Guard, check_part, check_size
 from callfs.fs.read import open_with_retry
 from callfs.fs.uploads.unfinished import MAX_OPEN_UPLOADS
 from callfs.fs.write.pipeline import Write
@@ -103,7 +103,20 @@ class _Part(Publisher):
 
     async def admit(self) -> Admission:
         self.check_options()
-        return await self._admit(self.size or 0)
+        admission = await self._admit(self.size or 0)
+        if not state_of(admission.chain[-1]).parts.files:
+            await self._check_object()
+        return admission
+
+    async def _check_object(self) -> None:
+        """Refuse the first part of an upload that could not be completed, such as one file too many."""
+        try:
+            await Publisher(self.context, self.principal, self.upload.path, WriteSpec()).admit()
+        except QuotaExceeded:
+            # A concurrent part may have been stored meanwhile, and then the upload was counted twice.
+            item = await self.context.metadata.get(self.upload.item.path)
+            if item is None or not state_of(item).parts.files:
+                raise
 
     def final_path(self) -> str:
         return self.upload.path
@@ -120,7 +133,7 @@ class _Part(Publisher):
         total = state_of(item).parts.bytes + size - hidden[-1].size
         check_total(total, self.max_total)
         # The parts are charged to their user. They must also fit into the object's directory.
-        await check_size(context, _without_file_limit(self.principal), (), None, size - hidden[-1].size)
+        await check_part(context, self.principal, upload.path, size, hidden[-1].size)
         self._accounts = [part[-1].id for part, _ in quotas_along(chain)]
         existing = chain[-1] if chain[-1].path == upload.path else None
         reserved = await UnfinishedMultipart(context).reserved(chain, upload.id)
@@ -388,11 +401,6 @@ class _UploadCursor:
 def _content_id(upload_id: str) -> str:
     """Return the content ID of an upload's object, by which a repeated request finds its result."""
     return upload_id + "0" * 8
-
-
-def _without_file_limit(principal: Principal) -> Principal:
-    """Return the principal without a limit on the number of files."""
-    return principal if principal.quota is None else replace(principal, quota=replace(principal.quota, files=None))
 
 
 def _invalid_part(part: Inode, problem: str) -> BadRequest:

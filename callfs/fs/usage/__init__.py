@@ -17,5 +17,6 @@ corrected with the feed entries that were appended while it was read.
 ``pages.py``       Reads a page of a directory for a recount, and keeps it in step with the feed
 ``steps.py``       Stores the ledger's results, for :mod:`callfs.jobs.usage`
 ``reader.py``      Reads totals that include the entries that the job has yet to apply
+``multipart.py``   Counts each unfinished multipart upload as one file of its user
 =================  ===========================================================================
 """

@@ -17,11 +17,9 @@ from twisted.logger import Logger
 from callfs.errors import (
     BadRequest,
     CallFSError,
-    NotAFile,
-    ParentNotADirectory,
     PayloadTooLarge,
 )
-from callfs.fs.access import access_for_write
+from callfs.fs.admission import check_early
 from callfs.fs.context import FileContext, locked
 from callfs.fs.namespace import set_attributes
 from callfs.fs.quotas import Guard, apply_with_usage, check_size
@@ -29,15 +27,12 @@ from callfs.fs.write.encryption import refuse_plaintext
 from callfs.fs.write.spec import WriteSpec
 from callfs.ids import new_content_id
 from callfs.metadata.commands import AttributeChanges, CreateFile, PutFile, Written
-from callfs.metadata.decisions.namespace.create import mode_after_overwrite
-from callfs.metadata.decisions.tree.lookup import already_exists_error
-from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.decisions.namespace.create import PlannedWrite
 from callfs.metadata.rolling_upgrade import require_attributes
 from callfs.metadata.storage.stored import Goal
 from callfs.model import (
     BlobRef,
     Inode,
-    Level,
     Preconditions,
     Principal,
 )
@@ -112,26 +107,20 @@ class Publisher:
 
     async def admit(self) -> Admission:
         """Check that the command would be accepted in the current state."""
-        principal, path, spec = self.principal, self.path, self.spec
-        access = await access_for_write(self.context.metadata, principal, path, spec.preconditions)
-        existing = access.inode if access.inode.path == path else None
-        if existing is None:
-            if not access.inode.is_directory:
-                raise ParentNotADirectory(f"{access.inode.path} is a file, not a directory")
-            if not access.may_create(path):
-                default = f"{principal.user} is not allowed to create entries in {access.inode.path}"
-                raise access.refusal(Level.APPEND, path, default)
-        elif spec.create_only:
-            raise already_exists_error(existing)
-        elif existing.is_directory:
-            raise NotAFile(f"{path} is a directory")
-        elif access.level < Level.WRITE:
-            raise access.refusal(Level.WRITE, path, f"{principal.user} is not allowed to write {path}")
-        elif spec.readers is not None:
-            mode_after_overwrite(principal, access.chain, spec.readers)
-        check_preconditions(existing, spec.preconditions)
+        spec = self.spec
+        write = PlannedWrite(
+            at=self.context.now(),
+            principal=self.principal,
+            path=self.path,
+            preconditions=spec.preconditions,
+            create_only=spec.create_only,
+            headers=spec.headers,
+            mode=spec.mode,
+            readers=spec.readers,
+        )
+        lookup = await check_early(self.context.metadata, write)
         self.check_options()
-        chain = access.whole_chain
+        chain, existing = lookup.access.whole_chain, lookup.inode
         quota_bytes = await self.check_quotas(chain, existing, self.size or 0)
         self._confine(chain)
         return Admission(chain, existing, quota_bytes)

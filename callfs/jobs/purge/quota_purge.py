@@ -19,6 +19,7 @@ from twisted.internet.task import deferLater
 from callfs.errors import Conflict
 from callfs.fs.history_allowance import EXEMPTIONS, GRACES, Exempt, Grace, allowance
 from callfs.fs.usage.ledger import ALL_USERS
+from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.fs.usage.records import NO_FILES, STATE_NAME, STATES, UserTotals
 from callfs.fs.users import Users
@@ -153,6 +154,8 @@ class QuotaPurge:
         reading = await self._usage.read(context.metadata, context.clock, context.now(), [account])
         if limit is None or reading.accuracy is not Accuracy.CURRENT:
             return []
+        if unit == "files":
+            reading = await count_uploads_once(context.metadata, reading)
         totals, grace = reading.users[account], None if stored is None else stored.value
         # The count may include items that are gone, and the totals items that are not counted yet.
         rest = totals.ordinary + -self._pools.size(user, *(each for each in Pool if each is not pool))

@@ -34,7 +34,7 @@ from callfs.metadata.decisions.placement.goals import with_written_goal
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.lookup import check_parents, new_directory, resolve_path
 from callfs.metadata.decisions.tree.preconditions import check_inside
-from callfs.metadata.decisions.tree.quotas import Demand, check_demands
+from callfs.metadata.decisions.tree.quotas import check_demands, part_demands
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import (
     FIRM_PATH,
@@ -100,9 +100,7 @@ def put_part(command: PutPart, facts: Facts) -> Decision:
     growth = Totals(1, command.blob.size) + -(NOTHING if old is None else Totals(1, old.size))
     state = state_of(item)
     check_total(state.parts.bytes + growth.bytes, command.max_total)
-    if principal.quota is not None:  # the number of files is not limited, because the parts will become one
-        demand = Demand(user_account(principal.user), principal.quota, Totals(0, growth.bytes))
-        check_demands(principal, [demand], command.usage or {})
+    check_demands(principal, part_demands(principal, growth.bytes), command.usage or {})
     if facts.any_condemned([each.id for each in command.blob.stored_blobs()]):
         raise Conflict("the part stayed unfinished for too long and its data was discarded; upload it again")
     part = Inode(

@@ -15,14 +15,14 @@ import msgspec
 from callfs.errors import Conflict, ContentMoved, FileAlreadyExists, NotAFile
 from callfs.metadata import system_attributes
 from callfs.metadata.buckets.objects import is_implicit
-from callfs.metadata.buckets.versioning import lock_in, outlives_replacement
+from callfs.metadata.buckets.versioning import NO_LOCK, lock_in, outlives_replacement, versioning_of
 from callfs.metadata.commands import CreateDirectory, CreateFile, PutFile, Written
 from callfs.metadata.decisions.effects import AddInode, ChangeInode, Decision, Effect, ReplaceBlob, Retention
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.protection import check_may_regulate
 from callfs.metadata.decisions.history.retention import retain_content
 from callfs.metadata.decisions.history.tracking import track_privacy
-from callfs.metadata.decisions.history.versions import with_new_version
+from callfs.metadata.decisions.history.versions import check_has_lock, with_new_version
 from callfs.metadata.decisions.namespace.readers import Predecessor, Readers, Relation, decide_readers
 from callfs.metadata.decisions.namespace.saves import Arrival, fill_vacancy
 from callfs.metadata.decisions.namespace.succession import Succession, succeed, succeed_renamed
@@ -35,7 +35,6 @@ from callfs.metadata.decisions.tree.lookup import (
     PathLookup,
     already_exists_error,
     check_may_create,
-    check_may_write,
     check_parents,
     new_directory,
     new_parents,
@@ -48,28 +47,92 @@ from callfs.metadata.decisions.tree.quotas import admit_write
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.policy import rule_of
-from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType, Level, Principal
+from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType, Level, Preconditions, Principal
 from callfs.sharing import Intent, is_private
+
+
+class PlannedWrite(msgspec.Struct, frozen=True, kw_only=True):
+    """The fields of a ``PutFile``, or with ``create_only`` of a ``CreateFile``, that precede its content."""
+
+    at: int
+    principal: Principal
+    path: str
+    preconditions: Preconditions
+    create_only: bool
+    headers: dict[str, str] | None
+    mode: int | None
+    readers: Intent | None
+
+
+_Write = CreateFile | PutFile | PlannedWrite
+
+
+def check_planned_write(write: PlannedWrite, facts: Facts) -> PathLookup:
+    """Make every check of the decision that depends on neither the content nor its size."""
+    lookup, principal = _check_destination(write, write.create_only, facts), write.principal
+    versioning, headers = versioning_of(lookup.chain), write.headers or {}
+    if (lock := lock_in(headers)) is not NO_LOCK:
+        check_has_lock(versioning)
+    if versioning is not None and versioning.is_suspended:
+        file = _planned_file(write, lookup)
+        with_new_version(facts, write.at, principal, lookup.chain, file, lock, not write.create_only)
+    if system_attributes.PUBLIC in headers:
+        _with_requested_acl(write, _planned_file(write, lookup), lookup)
+    return lookup
+
+
+def _planned_file(write: PlannedWrite, lookup: PathLookup) -> Inode:
+    """Return a file with the path, mode and owner that a write would give it."""
+    principal = write.principal
+    if lookup.inode is not None:
+        mode = _mode_after_overwrite(principal, lookup.chain, write.readers)
+        return msgspec.structs.replace(
+            lookup.inode, mode=mode, headers=with_new_headers(lookup.inode, write.headers)
+        )
+    requested = Readers(FILE_MODE if write.mode is None else write.mode, principal.user)
+    mode = decide_readers(principal, lookup.ancestors, write.path, write.readers, requested).mode
+    entry = new_directory(write.path, "", lookup.nearest_ancestor.id, principal.user, write.at)
+    return msgspec.structs.replace(entry, type=InodeType.FILE, mode=mode)
+
+
+def _check_destination(write: _Write, create_only: bool, facts: Facts) -> PathLookup:
+    """Check that a file may be written at a path. This runs before the content is read, and again to publish it."""
+    principal, path = write.principal, write.path
+    lookup = resolve_path(facts, path, principal)
+    access = lookup.access
+    check_inside(lookup.ancestors, path, write.preconditions)
+    check_parents(lookup)
+    if lookup.inode is None:
+        if not access.may_create(path):
+            default = f"{principal.user} is not allowed to create entries in {access.inode.path}"
+            raise access.refusal(Level.APPEND, path, default)
+        check_preconditions(None, write.preconditions)
+        _check_name_unlocked(write, lookup, facts)
+        return lookup
+    if create_only:
+        raise already_exists_error(lookup.inode)
+    if lookup.inode.is_directory or lookup.inode.blob is None:
+        raise NotAFile(f"{path} is a directory")
+    if access.level < Level.WRITE:
+        raise access.refusal(Level.WRITE, path, f"{principal.user} is not allowed to write {path}")
+    if write.readers is not None:
+        _mode_after_overwrite(principal, lookup.chain, write.readers)
+    check_preconditions(lookup.inode, write.preconditions)
+    check_locks(facts, lookup.chain, path, write.at, principal, write.preconditions)
+    return lookup
 
 
 def create_file(command: CreateFile, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.CreateFile`."""
-    lookup = _resolve_file(command, facts)
-    if lookup.inode is not None:
-        raise already_exists_error(lookup.inode)
-    return _new_file(command, lookup, facts)
+    return _new_file(command, _check_destination(command, True, facts), facts)
 
 
 def put_file(command: PutFile, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.PutFile`."""
-    lookup = _resolve_file(command, facts)
+    lookup = _check_destination(command, False, facts)
     if lookup.inode is None:
         return _new_file(command, lookup, facts)
-    if lookup.inode.is_directory or lookup.inode.blob is None:
-        raise NotAFile(f"{command.path} is a directory")
-    check_may_write(lookup.access)
-    check_preconditions(lookup.inode, command.preconditions)
-    check_locks(facts, lookup.chain, command.path, command.at, command.principal, command.preconditions)
+    assert lookup.inode.blob is not None
     may_move = command.goal is not None and not command.is_guess and command.blob.placement != INLINE
     if not may_move and lookup.inode.blob.placement not in (INLINE, command.blob.placement):
         raise ContentMoved(f"the content of {command.path} was relocated during the write; try again")
@@ -79,7 +142,7 @@ def put_file(command: PutFile, facts: Facts) -> Decision:
     return _replace_content(command, lookup.inode, lookup.inode.blob, lookup, facts)
 
 
-def mode_after_overwrite(principal: Principal, chain: Sequence[Inode], intent: Intent | None) -> int:
+def _mode_after_overwrite(principal: Principal, chain: Sequence[Inode], intent: Intent | None) -> int:
     """Return the mode that the file at the end of a chain has after a write, or refuse the write."""
     file = chain[-1]
     predecessor = Predecessor(file.mode, file.owner, Relation.OVERWRITE)
@@ -92,7 +155,7 @@ def _replace_with_intent(
     command: PutFile, old: Inode, old_blob: BlobRef, lookup: PathLookup, facts: Facts
 ) -> Decision:
     """Replace a file's content. If the intent makes the file private, that is a change of its own in the feed."""
-    mode = mode_after_overwrite(command.principal, lookup.chain, command.readers)
+    mode = _mode_after_overwrite(command.principal, lookup.chain, command.readers)
     if mode == old.mode:
         return _replace_content(command, old, old_blob, lookup, facts)
     private, ancestors = msgspec.structs.replace(old, mode=mode), lookup.ancestors
@@ -101,13 +164,6 @@ def _replace_with_intent(
     written = _replace_content(command, private, old_blob, lookup, facts)
     effects = (*closing, *track_privacy(facts, old, private, ancestors), *written.effects)
     return Decision(Written(written.result.inode, created=False, was_closed=True), effects)
-
-
-def _resolve_file(command: CreateFile | PutFile, facts: Facts) -> PathLookup:
-    lookup = resolve_path(facts, command.path, command.principal)
-    check_inside(lookup.ancestors, command.path, command.preconditions)
-    check_parents(lookup)
-    return lookup
 
 
 def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
@@ -126,7 +182,8 @@ def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
             explicit = msgspec.structs.replace(explicit, generation=explicit.generation + 1)
             return Decision(Written(explicit, created=False), (ChangeInode(explicit),))
         return Decision(Written(lookup.inode, created=False))
-    _check_may_create(command, lookup, facts)
+    check_may_create(lookup.access, command.path)
+    _check_name_unlocked(command, lookup, facts)
     check_preconditions(None, command.preconditions)
     effects, parent_id = new_parents(facts, lookup, command.parent_ids, command.principal.user, command.at)
     inode = new_directory(command.path, command.inode_id, parent_id, command.principal.user, command.at)
@@ -168,8 +225,6 @@ def _foreign_count_effects(facts: Facts, lookup: PathLookup, owner: str) -> tupl
 
 
 def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -> Decision:
-    _check_may_create(command, lookup, facts)
-    check_preconditions(None, command.preconditions)
     _check_not_condemned(command.blob, facts)
     effects, parent_id = new_parents(facts, lookup, command.parent_ids, command.principal.user, command.at)
     inode = Inode(
@@ -257,7 +312,7 @@ def _succeeding(
     return succeed_renamed(facts, command.at, command.principal, command.succeeds, (*lookup.ancestors, inode))
 
 
-def _with_requested_acl(command: CreateFile | PutFile, inode: Inode, lookup: PathLookup) -> Inode:
+def _with_requested_acl(command: _Write, inode: Inode, lookup: PathLookup) -> Inode:
     request = command.headers and command.headers.get(system_attributes.PUBLIC)
     return with_public_acl(command.principal, (*lookup.ancestors, inode), request) if request else inode
 
@@ -269,8 +324,7 @@ def _versioned(
     return with_new_version(facts, command.at, command.principal, lookup.chain, inode, lock, may_replace)
 
 
-def _check_may_create(command: CreateFile | PutFile | CreateDirectory, lookup: PathLookup, facts: Facts) -> None:
-    check_may_create(lookup.access, command.path)
+def _check_name_unlocked(command: _Write | CreateDirectory, lookup: PathLookup, facts: Facts) -> None:
     topmost = lookup.missing[0] if lookup.missing else command.path
     check_locks(
         facts, lookup.ancestors, topmost, command.at, command.principal, command.preconditions, renames=True

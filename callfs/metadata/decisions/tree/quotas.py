@@ -63,6 +63,13 @@ def write_demands(
     return demands
 
 
+def part_demands(principal: Principal, growth_bytes: int) -> list[Demand]:
+    """Return the demands of a part of a multipart upload. It adds no file, because the parts will become one."""
+    if principal.quota is None:
+        return []
+    return [Demand(user_account(principal.user), principal.quota, Totals(0, growth_bytes))]
+
+
 def admit_write(
     command: CreateFile | PutFile, inode: Inode, old: Inode | None, ancestors: Sequence[Inode], facts: Facts
 ) -> Inode:
