@@ -334,6 +334,8 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
         found, as in S3.
     :param if_size: the size that the file must have. It requires ``in_bucket``.
     :param if_modified_at: the second in which the file must have been last modified. It requires ``in_bucket``.
+    :param delivery: the stamp of an entry whose upload the change continues. While it is current, ``append``
+        suffices; see :mod:`callfs.fs.deliveries`.
     """
 
     if_match: tuple[str, ...] | None = None
@@ -344,6 +346,7 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
     in_bucket: bool = False
     if_size: int | None = None
     if_modified_at: int | None = None
+    delivery: str | None = None
 
 
 NO_PRECONDITIONS = Preconditions()

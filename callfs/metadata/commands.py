@@ -94,7 +94,7 @@ def _feature_of_headers(headers: dict[str, str] | None) -> Feature:
 
 
 def _feature_of_write(command: CreateFile | PutFile) -> Feature:
-    if command.readers is not None or command.save_began is not None:
+    if command.readers is not None or command.save_began is not None or command.preconditions.delivery is not None:
         return Feature.FORMAT_5
     if command.headers and system_attributes.PUBLIC in command.headers:
         return Feature.FORMAT_4
@@ -308,7 +308,7 @@ class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
     is_save: bool | msgspec.UnsetType = msgspec.UNSET
 
     def required_feature(self) -> Feature:
-        if self.is_save is not msgspec.UNSET:
+        if self.is_save is not msgspec.UNSET or self.preconditions.delivery is not None:
             return Feature.FORMAT_5
         return Feature.FORMAT_1 if self.permanent is self.is_scratch is msgspec.UNSET else Feature.FORMAT_3
 
@@ -424,7 +424,7 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     save_began: int | None = None
 
     def required_feature(self) -> Feature:
-        if self.readers is not None or self.save_began is not None:
+        if self.readers is not None or self.save_began is not None or self.preconditions.delivery is not None:
             return Feature.FORMAT_5
         if self.destination_inside is not None or self.min_keep:
             return Feature.FORMAT_4

@@ -16,6 +16,7 @@ from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import Conflict, FileNotFound, ResourceLocked
 from callfs.fs import write_locks
 from callfs.fs.copies.unfinished import has_temporary_name
+from callfs.fs.deliveries import delete_expired_deliveries
 from callfs.jobs.maintenance.expiry import Expiry
 from callfs.jobs.maintenance.garbage import GarbageQueue
 from callfs.jobs.maintenance.lineages import delete_unused_lineages
@@ -293,6 +294,7 @@ class Janitor(Service):
         if self._clock.seconds() >= self._lineages_due_seconds:
             self._lineages_due_seconds = self._clock.seconds() + _LINEAGE_INTERVAL_SECONDS
             await delete_unused_lineages(self._metadata, self._now, self._history.should_stop)
+            await delete_expired_deliveries(self._metadata, self._earliest())
             await delete_expired_vacancies(self._metadata, self._earliest(), self._history.should_stop)
             await delete_outdated_marks(self._metadata, self._now(), self._history.should_stop)
 

@@ -25,6 +25,7 @@ from callfs.metadata.commands import (
 )
 from callfs.metadata.decisions.instances import DRAINING
 from callfs.metadata.export_format import InodeRecord, LinkRecord, ReplicationRecord, TableRecord
+from callfs.metadata.features import Feature
 from callfs.metadata.raft.codec import (
     COMMAND_TYPES,
     UnknownCommand,
@@ -46,7 +47,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "5f42f0b1f98be8a4794196e57b97575a4bf9ebb4d2354f35a18c9ff051aec28f"
+WIRE_FORMAT = "1798f8fe2ed8f127f05e2161ee42bafd5ea7b4f4011c16f7d51a269eccf48705"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by
@@ -193,6 +194,12 @@ def test_what_is_of_version_6():
 def test_the_directory_of_a_move_needs_format_4():
     assert Commands().move("/f", "/d/f", destination_inside="1").required_feature() == 7
     assert "destination_inside" not in fields_of(Commands().move("/f", "/d/f"))
+
+
+def test_a_delivery_needs_format_5():
+    make, stamped = Commands(), Preconditions(delivery="stamp")
+    for command in (make.put("/f"), make.move("/f", "/g"), make.remove("/f")):
+        assert msgspec.structs.replace(command, preconditions=stamped).required_feature() == Feature.FORMAT_5
 
 
 def test_an_implicit_directory_needs_format_4():

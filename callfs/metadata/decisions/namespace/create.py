@@ -30,6 +30,7 @@ from callfs.metadata.decisions.placement.goals import with_written_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.placement.relocate import replication_effects
 from callfs.metadata.decisions.tree import changes
+from callfs.metadata.decisions.tree.deliveries import continues_delivery
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import (
     PathLookup,
@@ -113,7 +114,7 @@ def _check_destination(write: _Write, create_only: bool, facts: Facts) -> PathLo
         raise already_exists_error(lookup.inode)
     if lookup.inode.is_directory or lookup.inode.blob is None:
         raise NotAFile(f"{path} is a directory")
-    if access.level < Level.WRITE:
+    if access.level < Level.WRITE and not continues_delivery(access, write.preconditions):
         raise access.refusal(Level.WRITE, path, f"{principal.user} is not allowed to write {path}")
     if write.readers is not None:
         _mode_after_overwrite(principal, lookup.chain, write.readers)

@@ -29,6 +29,7 @@ from callfs.metadata.decisions.history.retention import retain_entry
 from callfs.metadata.decisions.history.versions import new_marker
 from callfs.metadata.decisions.namespace.saves import delete_for_save
 from callfs.metadata.decisions.tree import changes
+from callfs.metadata.decisions.tree.deliveries import continues_delivery
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import check_may_delete, existing_entry
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
@@ -52,7 +53,8 @@ def remove(command: Remove, facts: Facts, deletes_version: bool = False) -> Deci
     if command.path == paths.ROOT:
         raise BadRequest("the root can't be removed")
     access = existing_entry(facts, command.path, command.principal, command.directory_expected)
-    check_may_delete(access)
+    if not continues_delivery(access, command.preconditions):
+        check_may_delete(access)
     inode, chain, ancestors = access.inode, access.chain, access.chain[:-1]
     descendants = _check_descendants(command, access, facts)
     is_retainable = _check_history(command, access, descendants, facts)

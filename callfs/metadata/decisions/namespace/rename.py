@@ -50,6 +50,7 @@ from callfs.metadata.decisions.namespace.succession import Succession, moved_lin
 from callfs.metadata.decisions.placement.goals import moved_goals
 from callfs.metadata.decisions.tree import changes, lock_records
 from callfs.metadata.decisions.tree.charges import charge_mover
+from callfs.metadata.decisions.tree.deliveries import continues_delivery
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import (
     PathLookup,
@@ -83,13 +84,17 @@ def move(command: Move, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.Move`."""
     _check_request(command)
     access = existing_entry(facts, command.source, command.principal, command.directory_expected)
-    if command.destination != command.source:
+    is_delivery = continues_delivery(access, command.preconditions)
+    if command.destination != command.source and not is_delivery:
         check_may_delete(access)
-    if command.attributes.any():
+    if command.attributes.any() and not is_delivery:
         check_may_write(access)
     inode, ancestors = access.inode, access.chain[:-1]
     if command.readers is Intent.LOCAL and command.destination == command.source:
         command = _with_copied_mode(command, access)
+    mode = command.attributes.mode
+    if is_delivery and inode.is_directory and mode is not None and is_private(mode) != is_private(inode.mode):
+        check_may_write(access)  # the directory may hold the files of others by now
     _check_attributes(command, access, facts)
     if command.destination == command.source:
         return _set_attributes(command, inode, ancestors, facts)

@@ -3,6 +3,7 @@ The rules that all changes to the directory tree share, and the decisions for it
 
 - ``lookup``: resolves paths and creates missing parent directories
 - ``preconditions``: evaluates preconditions such as ``If-Match``
+- ``deliveries``: accepts ``append`` for the further requests of an upload
 - ``quotas``: refuses growth beyond a quota
 - ``charges``: charges content to the user who moves it away from its writers
 - ``publishing``: who may make something public
