@@ -109,17 +109,18 @@ ISAL  := 'libisal2:/usr/lib/*/libisal.so.2'
 
 # The servers, clients and libraries that the system tests use.
 servers:
-	@etc/dev/require postgresql:initdb pgbouncer redis-server $(NGINX) caddy chromium npm \
+	@etc/dev/require postgresql:initdb pgbouncer redis-server $(NGINX) caddy chromium chromium-headless-shell npm \
 	  curl ngtcp2-client:gtlsclient litmus cadaver rclone restic s3cmd rsync sqlite3 jq openssl $(ISAL) \
 	  exfatprogs:mkfs.exfat exfat-fuse:mount.exfat-fuse xfsprogs:mkfs.xfs btrfs-progs:mkfs.btrfs e2fsprogs:mkfs.ext4 iproute2:ip \
-	  openssh-client:sftp sshfs davfs2:mount.davfs vim tini zsh fish man-db:man pebble systemd:systemd-analyze
+	  openssh-client:sftp openssh-server:sshd lftp putty-tools:psftp \
+	  sshfs davfs2:mount.davfs vim tini zsh fish man-db:man pebble systemd:systemd-analyze
 	@etc/dev/require-promtool
 
 .PHONY: programs traces
 
 # The editors and copy tools that only the full tier runs.
 programs: servers
-	@etc/dev/require emacs-nox:emacs libreoffice-writer-nogui:soffice perl logrotate lftp libglib2.0-bin:gio \
+	@etc/dev/require emacs-nox:emacs libreoffice-writer-nogui:soffice perl logrotate libglib2.0-bin:gio \
 	  gvfs-backends:/usr/libexec/gvfsd-sftp dbus:dbus-run-session
 
 traces: programs $(VENV)/.dev-installed ## record the requests of real programs for the workday model; needs root: [ONLY=vim]

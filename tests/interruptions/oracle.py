@@ -51,13 +51,19 @@ def succeeds_falsely(case, server):
     return False
 
 
-def run(case, server):
-    """Run a case, and return the client's last result. Only the first rule applies to a reference server."""
+def run(case, server, on_cut=None):
+    """
+    Run a case, and return the client's last result. Only the first rule applies to a reference server.
+
+    :param on_cut: called with the proxy just before the cut.
+    """
     rng = random.Random(str(case))
     new = rng.randbytes(case.size)
     old = None if case.old_size is None else rng.randbytes(case.old_size)
     with prepared(server, case.direction, new, old) as direct:
         fault = _fault(case, server, lambda: server.read(direct.name) == new)
+        if on_cut is not None:
+            fault = replace(fault, on_cut=lambda: on_cut(proxy))
         with Proxy(server.port, case.direction, fault) as proxy:
             transfer = replace(direct, port=proxy.port)
             result = attempt(case.client, transfer, new, old)

@@ -32,6 +32,7 @@ class Fault:
     :ivar drains: during the delay, pass only the sender's bytes instead.
     :ivar is_committed: if given, pass everything, and cut in place of the first reply after the offset at which
         this function returns true.
+    :ivar on_cut: called just before the cut. The proxy stands still until it returns.
     """
 
     offset: int
@@ -39,6 +40,7 @@ class Fault:
     delay_seconds: float = 0
     drains: bool = False
     is_committed: Callable[[], bool] | None = None
+    on_cut: Callable[[], object] | None = None
 
 
 class Proxy:
@@ -128,6 +130,8 @@ class Proxy:
     def _start_cut(self, connection):
         async def cut():
             await asyncio.sleep(self._fault.delay_seconds)
+            if self._fault.on_cut is not None:
+                self._fault.on_cut()
             await connection.cut(self._fault.ending)
             self.fired.set()
 
