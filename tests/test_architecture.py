@@ -103,6 +103,7 @@ KNOW_THE_UPGRADE_LEVEL = {
         "fs.accounts.invitations",
         "fs.accounts.keys",
         "fs.accounts.second_factors",
+        "fs.handles.unfinished",
         "fs.history.withdrawing",
         "fs.imports.service",
         "fs.links.shared",
@@ -121,11 +122,8 @@ KNOW_THE_UPGRADE_LEVEL = {
         "storage.shards.labels",
     ),
     "content is placed before its command exists": ("daemon.metadata", "storage.content.new_content"),
-    "a backup must be found before the upload, because older nodes record no vacancy": (
-        "fs.write.vacated",
-        "fs.handles.unfinished",
-        "fs.handles.upload",
-    ),
+    "a backup must be found before the upload, because older nodes record no vacancy": ("fs.write.vacated",),
+    "an upload must be marked in a way that older nodes understand": ("fs.handles.upload",),
 }
 """The modules that may ask for the level of a rolling upgrade, by reason. All others just apply their commands."""
 

@@ -44,3 +44,10 @@ class ILabelingBackend(Interface):
 
         :raises callfs.backends.interfaces.BlobMissing: the blob does not exist.
         """
+
+    def relabel(blob_id: str, path: str) -> Awaitable[None]:  # noqa: N805
+        """
+        Replace the path in the label of a whole copy, if it has a label. The label is not synced.
+
+        :raises callfs.backends.interfaces.BlobMissing: the blob does not exist.
+        """

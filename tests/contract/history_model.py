@@ -20,7 +20,14 @@ from callfs.metadata.commands import (
     SetDirectory,
     TakeApart,
 )
-from callfs.metadata.history.items import BY_EXPIRY, BY_PATH, item_path, retained_of
+from callfs.metadata.history.items import (
+    BY_EXPIRY,
+    BY_PATH,
+    UNFINISHED_ITEMS,
+    is_unfinished,
+    item_path,
+    retained_of,
+)
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import ROOT_INODE_ID, LocalPlacement, Principal
 from tests.contract.permission_model import lineage, within
@@ -75,6 +82,8 @@ async def check_indexes(store):
     assert await store.count_records("history/", "history0") == len(items)
     expiries = [(each.value[0], int(each.name[:16], 16)) async for each in BY_EXPIRY.read_all(store)]
     assert sorted(expiries) == sorted((path, each.expires_at) for path, each in items.items())
+    unfinished = [each.value.path async for each in BY_PATH.read_all(store) if is_unfinished(each.value)]
+    assert [each.value async for each in UNFINISHED_ITEMS.read_all(store)] == sorted(unfinished)
 
 
 def identity(file):

@@ -2,15 +2,17 @@
 
 from functools import partial
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from callfs.errors import Conflict, FileNotFound, PermissionDenied
 from callfs.grants import settings_of
 from callfs.metadata.buckets.publishing import SetPublication
 from callfs.metadata.buckets.versions import SetVersioning
 from callfs.metadata.commands import SetDirectory
+from callfs.metadata.decisions.history.unfinished import KeepUnfinished
 from callfs.metadata.decisions.namespace.grants import SHARED, SetAccess
 from callfs.metadata.decisions.namespace.retained_access import RevokeRetained, Withdraw
+from callfs.metadata.history.items import is_unfinished
 from callfs.metadata.quotas import charged_user
 from callfs.model import HISTORY_ID, Level, Principal
 from callfs.publishing import AccessBlock
@@ -145,3 +147,14 @@ class MemberContract(SaveSteps):
         assert (restored.owner, charged_user(restored)) == ("alice", "bob")
         await self.refused(await restoring_first_draft("put t; chmod t 600; put t; chmod t 644"), Conflict)
         await self.check_store()
+
+    async def test_an_unfinished_upload_is_an_item_until_it_is_restored(self):
+        await self.apply(self.make.make_directory("/d", principal=BOB))
+        command = KeepUnfinished(**asdict(self.make.create("/d/f", principal=BOB)))
+        item = (await self.apply(command)).inode
+        assert (item.parent_id, item.mode, item.blob) == (HISTORY_ID, 0o600, command.blob)
+        await check_indexes(self.store)
+        assert await self.store.verify() == []
+        restored = await filesystem_over(self).history.restore(BOB, "/d/f.unfinished")
+        assert not is_unfinished(restored.inode)
+        await check_indexes(self.store)

@@ -10,11 +10,13 @@ from callfs.backends.localfs.scratch import ScratchSpace
 from callfs.fs.handles.staged import BLOCK_BYTES, MEMORY_BYTES
 from callfs.fs.handles.table import Handles, OpenMode
 from callfs.runtime.threads import SynchronousRunner
-from tests.support.engine import ALICE, EngineCase
+from tests.support.engine import ALICE, EngineCase, read_all
 from tests.support.procfs import open_files
 
 EDIT = OpenMode.READ | OpenMode.WRITE
 NEW = EDIT | OpenMode.CREATE | OpenMode.TRUNCATE
+OVERWRITE = OpenMode.WRITE | OpenMode.CREATE
+APPEND = OVERWRITE | OpenMode.APPEND
 LARGE = random.Random(0).randbytes(3 * MEMORY_BYTES + 17)
 MAX_SIZE = 100 * BLOCK_BYTES
 
@@ -45,12 +47,33 @@ class HandlesCase(EngineCase):
         return stored
 
     async def streaming(self, path):
-        handle = await self.table.open(path, NEW)
-        for offset in range(0, len(LARGE), 50_000):
-            await handle.write(offset, LARGE[offset : offset + 50_000])
-        return handle
+        return await self.sending(path, LARGE)
 
     async def all_released(self):
         await self.handles.end(self.table)
         await self.nothing_left()
         assert not self.scratch_files()
+
+    async def sending(self, path, data, mode=NEW, offset=0):
+        handle = await self.table.open(path, mode)
+        for start in range(0, len(data), 50_000):
+            await handle.write(offset + start, data[start : start + 50_000])
+        return handle
+
+    async def send(self, *arguments):
+        await self.table.close(await self.sending(*arguments))
+
+    async def reconnect(self):
+        await self.handles.end(self.table)
+        self.table = self.begin(self.table.state.principal)
+
+    async def interrupt(self, *arguments):
+        await self.sending(*arguments)
+        await self.reconnect()
+
+    async def trash(self, principal=ALICE):
+        history = self.filesystem.history
+        items = (await history.list(principal, "/", recursive=True)).items
+        return [
+            (each.path, await read_all(await history.open(principal, each.path, each.version))) for each in items
+        ]

@@ -132,6 +132,12 @@ class _EncryptedBackend:
         await self._backend.label_shard(blob_id, label)
 
     @returns_deferred
+    async def relabel(self, blob_id: str, path: str) -> None:
+        if number := key_number(blob_id):
+            await self._keys.require(number)
+        await self._backend.relabel(blob_id, path)
+
+    @returns_deferred
     async def close(self) -> None:
         await self._commits.wait_idle()
         await self._backend.close()

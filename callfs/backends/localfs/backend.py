@@ -33,7 +33,7 @@ from callfs.backends.localfs.backup_hold import hold_for_backup
 from callfs.backends.localfs.commits import GroupCommitter
 from callfs.backends.localfs.disk import FreeSpace, ReservationRefused, translate_read_error
 from callfs.backends.localfs.fsync import DirectoryFsync
-from callfs.backends.localfs.labels import write_shard_label
+from callfs.backends.localfs.labels import replace_path, write_shard_label
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.partial_uploads import LocalPartialUploadStore
 from callfs.backends.localfs.reader import LocalBlobReader
@@ -203,6 +203,12 @@ class LocalBackend:
             return fail(BlobMissing(blob_id))
         path = self._layout.blob_path(blob_id)
         return self._read_job("label", path, write_shard_label, path, blob_id, self._disk.keys, label)
+
+    def relabel(self, blob_id: str, path: str) -> Deferred[None]:
+        if not is_blob_id(blob_id):
+            return fail(BlobMissing(blob_id))
+        file = self._layout.blob_path(blob_id)
+        return self._read_job("label", file, replace_path, file, self._disk.keys, path)
 
     def stat(self, blob_id: str) -> Deferred[BlobStat]:
         if not is_blob_id(blob_id):

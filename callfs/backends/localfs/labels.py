@@ -87,6 +87,13 @@ def write_shard_label(file: str | int, blob_id: str, keys: Keyring, label: Shard
         os.stat(file)
 
 
+def replace_path(file: str, keys: Keyring, path: str) -> None:
+    """Replace the path in the label of a whole copy. Raises the errors of :func:`read_label`."""
+    if isinstance(label := read_label(file, keys), Label):
+        with suppress(OSError):
+            _set(file, _ATTRIBUTE, os.path.basename(file), keys, _encode(msgspec.structs.replace(label, path=path)))
+
+
 def read_label(path: str, keys: Keyring | None = None) -> Label | ShardLabel | None:
     """
     Return the label of a blob's file, or ``None`` if it has none. The file's name is the blob's ID.

@@ -164,6 +164,14 @@ class PeerBackend:
     @returns_deferred
     async def label_shard(self, blob_id: str, label: ShardLabel) -> None:
         """See :meth:`ILabelingBackend.label_shard`. The caller must limit the time."""
+        await self._send_label(blob_id, label)
+
+    @returns_deferred
+    async def relabel(self, blob_id: str, path: str) -> None:
+        """See :meth:`ILabelingBackend.relabel`. The caller must limit the time."""
+        await self._send_label(blob_id, path)
+
+    async def _send_label(self, blob_id: str, label: ShardLabel | str) -> None:
         data = msgspec.json.encode(label)
         body = RequestBody(len(data))
         Deferred.fromCoroutine(body.write_all([data]))

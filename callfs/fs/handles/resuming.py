@@ -17,6 +17,7 @@ from dataclasses import dataclass
 
 from callfs import paths
 from callfs.errors import CallFSError, Conflict
+from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.handles.context import Entry, SessionContext
 from callfs.fs.handles.staged import MEMORY_BYTES, Version
@@ -24,7 +25,7 @@ from callfs.metadata.commands import WriteRecords
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.records import Stored
 from callfs.metadata.upload_marks import UPLOAD_MARKS, UploadMark, directory_prefix, mark_name
-from callfs.model import Inode
+from callfs.model import Inode, Level
 
 OVERLAP_BYTES = 256
 """The number of bytes by which a resumed upload is recognized."""
@@ -147,12 +148,18 @@ class Interruptions:
     async def progress(self, path: str, file: Inode | None, mark: Mark | None) -> Entry | None:
         """Return the attributes to give the client in place of the file's, if any."""
         upload = await self.find(path, file, mark)
-        if upload is None or not upload.is_shown:
+        if upload is None or not upload.is_shown or not await self._may_finish(upload):
             self.forget(path)
             return None
         entry = upload.entry(self._state.principal.user)
         self._shown[path] = entry.size
         return entry
+
+    async def _may_finish(self, upload: Interrupted) -> bool:
+        access = await access_to(self._state.context.metadata, self._state.principal, upload.path)
+        if upload.target is None:
+            return access.may_create(upload.path)
+        return access.level_at(upload.path) >= Level.WRITE
 
     async def listed(self, inode: Inode, marks: dict[str, Mark]) -> Entry:
         """Return an entry of a listing, given the result of :meth:`marks_in`."""

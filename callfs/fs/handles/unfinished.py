@@ -20,6 +20,8 @@ from callfs.metadata.history.items import retained_of
 from callfs.metadata.upload_marks import mark_name
 from callfs.model import FILE_MODE, MAX_INLINE_BYTES, Inode, Preconditions
 from callfs.runtime.deferreds import Signal
+from callfs.storage.content.read import require_blob
+from callfs.storage.content.relabeling import relabel_copies
 from callfs.storage.placement.rules import LOCAL_BACKEND
 
 _log = Logger()
@@ -63,6 +65,7 @@ class Unfinished:
         else:
             with suppress(CallFSError):  # the client then starts over
                 await self.upload.note_kept(self.path, self.target, self.mode, item)
+            await relabel_copies(self.state.context, require_blob(item), retained_of(item).path)
             _log.warn(
                 "the upload of {user} to {path} was not finished ({reason}); {bytes} bytes are in the trash as "
                 "{kept_as}",

@@ -142,7 +142,7 @@ class InternalBlobResource:
 
     @route(router, BLOBS + "/label", methods=("POST",), access=Access.INTERNAL)
     async def label(self, request: Request) -> Response:
-        """Attach a label to a shard."""
+        """Attach a label to a shard. A body that is a JSON string replaces the path in the label of a copy."""
         return await self._handle(request, _label)
 
     def _handle(self, request: Request, handler: Handler) -> Awaitable[Response]:
@@ -256,8 +256,11 @@ async def _read_small(backend: IBlobBackend, blob_id: str, size: int) -> bytes |
 
 
 async def _label(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
-    label = decode(await request.body.read(_MAX_LABEL_BYTES), ShardLabel)
-    await ILabelingBackend(backend).label_shard(blob_id, label)
+    body = await request.body.read(_MAX_LABEL_BYTES)
+    if body.startswith(b'"'):
+        await ILabelingBackend(backend).relabel(blob_id, decode(body, str))
+    else:
+        await ILabelingBackend(backend).label_shard(blob_id, decode(body, ShardLabel))
     return Response(status=204)
 
 

@@ -165,6 +165,8 @@ def history(office, user=ADMIN):
     pending = [item for area in office.areas for item in office.items(user, f"/v1/history{area.path}?{query}")]
     while pending:
         item = pending.pop()
+        if item["path"].endswith(".unfinished"):
+            continue  # the steps that interrupt an upload check it
         if item["type"] == "file":
             files.append(item)
         else:

@@ -14,6 +14,7 @@ from tests.model.workday import checks, sharing
 from tests.model.workday.office import ADMIN
 from tests.model.workday.oracle import READ, WRITE
 from tests.support.caller import Caller, register_ssh_key
+from tests.support.waiting import eventually
 
 BLOCK_BYTES = 64
 STREAMED_BYTES = 300_000
@@ -65,6 +66,19 @@ def _check_unchanged(office, file, user):
     checks.check_tree(office, everywhere=True)
 
 
+def _check_kept(office, user, path, data):
+    """Check that the newest unfinished upload to a path has some data, and that only its writer can read it."""
+    target = f"/v1/history{path}.unfinished"
+
+    def versions():
+        return [each["version"] for each in office.items(ADMIN, f"{target}?limit=100") if each["size"] == len(data)]
+
+    version = f"{target}?version={eventually(versions)[0]}"
+    assert office.get(user, version).body == data, f"rule 4: {user} cannot recover the upload to {path}"
+    for other in set(office.users) - {user, ADMIN}:
+        assert office.get(other, version).status != 200, f"rule 1: {other} reads an unfinished upload of {user}"
+
+
 def lose_the_connection(office):
     file, user = office.pick_file()
     client = office.clients[user]
@@ -75,12 +89,26 @@ def lose_the_connection(office):
     office.events.append(f"{user}: the SFTP connection drops")
     client.end_session()
     assert client.sftp.read_file(file.path) == file.content.data, "rule 5: an unfinished write was published"
-    if (path, size) == (file.path, STREAMED_BYTES):
+    _check_kept(office, user, path, bytes(size))
+    if path == file.path:
         answer = office.sftp(user, "write_file", path, b"rest", "ab", check=False)
-        assert answer.status != 200, "rule 5: an upload was resumed on top of the old content"
-        _check_unchanged(office, file, user)
+        assert answer.status != 200, "rule 5: an append has joined two files"
+        checks.check_tree(office, everywhere=True)
         office.sftp(user, "write_file", path, office.oracle.write(file, user).data)
     _check_unchanged(office, file, user)
+
+
+def resume_an_upload(office):
+    file, user = office.pick_file()
+    client, data = office.clients[user], office.oracle.next_content().data
+    _opened = _begin_write(office, client, file.path, data[: office.pick([0, len(data) // 2, len(data)])])
+    office.events.append(f"{user}: the SFTP connection drops, and the upload is resumed")
+    client.end_session()
+    with client.sftp.opened(file.path, "r+b") as opened:
+        opened.seek(offset := opened.stat().st_size)
+        opened.write(data[offset:])
+    office.oracle.write(file, user)
+    checks.check_file(office, file, user)
 
 
 def revoke_a_key_during_a_write(office):
@@ -121,6 +149,8 @@ def change_a_grant_during_a_write(office):
     if is_published:
         oracle.write(file, user)
     _check_unchanged(office, file, user)
+    if not is_published:  # the upload would count as unfinished again after a later grant
+        office.http(manager, "PUT", f"/v1/files{file.path}", oracle.write(file, manager).data)
     return sharing.look_around(office, user)
 
 
@@ -139,6 +169,7 @@ STEPS = {
     append: 1.5,
     create_exclusively: 0.3,
     lose_the_connection: 0.7,
+    resume_an_upload: 0.7,
     revoke_a_key_during_a_write: 0.4,
     change_a_grant_during_a_write: 0.7,
     lower_a_quota_during_a_write: 0.4,
