@@ -109,6 +109,7 @@ _PLACEMENT_NAMES = {
     header.name.lower(): parameter.name for header, parameter in zip(PLACEMENT, PLACEMENT_PARAMETERS, strict=True)
 }
 _RANGE_START = re.compile(r"[^0-9]*0*([0-9]{1,20})-")
+_RANGE_FROM_ZERO = re.compile(r"[^0-9]*0+-([0-9]{1,20})/([0-9]{1,20})")
 _MODE = re.compile(r"[0-7]{3,4}")
 _NOTHING: Mapping[str, Options] = MappingProxyType({})
 _NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
@@ -155,6 +156,8 @@ class WriteOptions:
         :param headers: the request headers, by lowercase name.
         :raises BadRequest: an option is invalid or refused.
         """
+        if "range" in headers and "content-range" in self._refusals and _is_part_by_range(headers):
+            raise BadRequest("Range declares a part of a file, which cannot be written; send the whole file")
         given = {name: headers[name] for name in self._names.intersection(headers)}
         if _METADATA_PREFIX in self._names and _METADATA_PREFIX in "".join(headers):  # much faster than a loop
             given |= {name: value for name, value in headers.items() if name.startswith(_METADATA_PREFIX)}
@@ -360,6 +363,16 @@ def range_start(headers: Mapping[str, str]) -> int | None:
     """Return the offset that ``Content-Range`` declares for a body that is legitimately a part of a file."""
     found = _RANGE_START.match(headers.get("content-range", ""))
     return None if found is None else int(found[1])
+
+
+def _is_part_by_range(headers: Mapping[str, str]) -> bool:
+    """Return whether ``Range`` declares a part in place of ``Content-Range``, as it does when lftp resumes."""
+    if "content-range" in headers:
+        return False
+    if found := _RANGE_FROM_ZERO.match(headers["range"]):
+        return int(found[1]) + 1 < int(found[2])
+    found = _RANGE_START.match(headers["range"])
+    return found is not None and int(found[1]) > 0
 
 
 def source_of(request: Request, max_bytes: int) -> Source:

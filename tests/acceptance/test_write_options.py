@@ -294,6 +294,16 @@ def test_a_lock_creates_its_file_only_in_a_private_directory(requests):
     assert lock(requests.directory).status == 201
 
 
+@pytest.mark.parametrize("kind", ["put", "post", "tus", "link", "websocket", "webdav_put", "s3_put"])
+@pytest.mark.parametrize("whole", ["bytes=0-", "bytes=0-9/10"])
+def test_range_must_not_declare_a_part(requests, kind, whole):
+    send = getattr(requests, kind)
+    for part in ("bytes=5-14/15", "bytes=5-", "bytes=0-9/15"):
+        assert not send({"Range": part})
+    assert not requests.client.exists(requests.path)
+    assert send({"Range": whole})
+
+
 def test_a_tus_request_must_not_contradict_its_offset(requests):
     url = tus.begun(requests.client, len(CONTENT), path=requests.path)
     assert tus.add(requests.client, url, 0, CONTENT[5:], {"Content-Range": "bytes 5-9/10"}).status == 400
