@@ -130,6 +130,15 @@ class TestDownload:
         assert b"".join(received.payload for received in frames) == CONTENT[offset:]
         assert code == 1000
 
+    def test_resuming_needs_the_same_version(self, alice: Client, path: str) -> None:
+        """With If-Match, a download does not continue with the bytes of a newer file."""
+        target, condition = websocket_target(path, "offset=1"), {"If-Match": alice.head(path)["ETag"]}
+        with WebSocket(alice, target, condition) as connection:
+            assert connection.receive_all()[1] == 1000
+        alice.put(path, b"newer")
+        with WebSocket(alice, target, condition) as connection:
+            assert connection.receive_all() == ([], 1008)
+
     def test_another_user(self, bob: Client, path: str) -> None:
         """Another's file may be read here too."""
         with WebSocket(bob, websocket_target(path)) as connection:

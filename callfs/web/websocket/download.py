@@ -11,6 +11,8 @@ from twisted.python.failure import Failure
 from callfs.backends.interfaces import IBlobReader, prepare_read
 from callfs.errors import CallFSError, InternalError, RangeNotSatisfiable, ServiceUnavailable
 from callfs.fs.session import Session
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.model import Preconditions
 from callfs.web.errors import internal_error
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
 from callfs.web.websocket.connection import TransferConnection
@@ -27,10 +29,12 @@ class DownloadSource:
     The file to download.
 
     :param offset: the offset of the first byte to send.
+    :param if_match: the entity tags of which the file must have one, so that a download resumes the same version.
     """
 
     path: str
     offset: int
+    if_match: tuple[str, ...] | None
     request_id: str
 
 
@@ -112,6 +116,7 @@ class DownloadTransfer:
         source = self._source
         opened = await self._session.open(source.path)
         try:
+            check_preconditions(opened.inode, Preconditions(if_match=source.if_match))
             size = opened.inode.size
             if source.offset > size:
                 raise RangeNotSatisfiable(

@@ -17,6 +17,7 @@ from callfs.telemetry.metrics import Metrics
 from callfs.web import write_options
 from callfs.web.cors import CorsPolicy
 from callfs.web.messages import Policy, Request, Sender
+from callfs.web.semantics.conditional import entity_tags
 from callfs.web.server.http.front_end import Upgraded
 from callfs.web.server.http.headers import static_fields
 from callfs.web.websocket.connection import ConnectionLimits, TransferConnection
@@ -110,7 +111,9 @@ class WebSocketTransfers:
     ) -> UploadTransfer | DownloadTransfer:
         session, path, request_id = self._filesystem.session(request.principal), request.path, request.request_id
         if handshake.mode is Mode.DOWNLOAD:
-            source = DownloadSource(path=path, offset=handshake.offset, request_id=request_id)
+            header = request.header("if-match")
+            if_match = None if header is None else entity_tags(header) or (header,)
+            source = DownloadSource(path=path, offset=handshake.offset, if_match=if_match, request_id=request_id)
             return DownloadTransfer(session, source)
         target = UploadTarget(
             sender=sender,
