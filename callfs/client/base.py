@@ -15,7 +15,7 @@ from callfs.client.arguments import ServerPath, path_text
 from callfs.client.bodies import Body
 from callfs.client.connections import ConnectionPool, Request, Response
 from callfs.client.errors import CallFSError, NotCallFS, parse_error_response
-from callfs.client.retries import Retries, may_retry
+from callfs.client.retries import Retries, may_have_executed, may_retry
 from callfs.client.values import NOT_CALLFS
 
 PAGE_ENTRIES = 1000
@@ -95,7 +95,13 @@ class BaseClient:
         raise parse_error_response(response.status, response.reason, response.headers, response.read())
 
     def _retry_predicate(self, request: Request) -> Any:
+        is_uncertain = False
+
         def should_retry(error: CallFSError) -> bool:
+            nonlocal is_uncertain
+            is_uncertain |= request.method not in ("GET", "HEAD") and may_have_executed(error)
+            if is_uncertain:  # a retry can even be refused because the first attempt succeeded
+                error.add_note("an attempt got no response, so the request may have taken effect")
             can_resend = self._connections.has_responded and (request.body.repeatable or not request.body.started)
             return can_resend and may_retry(error, idempotent=request.repeatable)
 
