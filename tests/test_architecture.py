@@ -122,6 +122,7 @@ KNOW_THE_UPGRADE_LEVEL = {
         "storage.shards.labels",
     ),
     "content is placed before its command exists": ("daemon.metadata", "storage.content.new_content"),
+    "an empty file must not be created if older nodes would refuse its lock": ("fs.drive_session",),
     "a backup must be found before the upload, because older nodes record no vacancy": ("fs.write.vacated",),
     "an upload must be marked in a way that older nodes understand": ("fs.handles.upload",),
 }

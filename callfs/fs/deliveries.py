@@ -9,6 +9,7 @@ Step          The session that created the entry     Other sessions of the key, 
 ============  =====================================  ===============================================
 ``FILL``      An empty file                          The same
 ``SET_TIME``  A file or directory                    The same
+``LOCK``      A file                                 The same
 ``SET_MODE``  A file or directory                    Never
 ``RENAME``    A file, to a free name                 Only a file with a temporary name
 ``REMOVE``    A file with a temporary name           The same
@@ -58,6 +59,7 @@ class Step(enum.Enum):
 
     FILL = enum.auto()
     SET_TIME = enum.auto()
+    LOCK = enum.auto()
     SET_MODE = enum.auto()
     RENAME = enum.auto()
     REMOVE = enum.auto()
@@ -92,10 +94,10 @@ class Deliveries:
         self._directories: dict[str, _Delivery] = {}
         """Both are keyed by inode ID, and ordered by the session's last change."""
 
-    async def note(self, principal: Principal, inode: Inode) -> None:
+    async def note(self, principal: Principal, inode: Inode, file_seconds: float = FILE_SECONDS) -> None:
         """Record that the session has created an entry that it may not change, or has published its content."""
         earlier = self._table_of(inode).get(inode.id)
-        seconds = DIRECTORY_SECONDS if inode.is_directory else FILE_SECONDS
+        seconds = DIRECTORY_SECONDS if inode.is_directory else file_seconds
         is_renamed = earlier is not None and earlier.terms.is_renamed
         terms = _Terms(principal.user, principal.key_id, self._context.now() + microseconds(seconds), is_renamed)
         await self._keep(inode, terms, is_creator=True)
@@ -103,6 +105,11 @@ class Deliveries:
     def own_stamp(self, file: Inode) -> str | None:
         """Return the stamp with which the session left a file. A handle that stays open keeps writing with it."""
         delivery = self._files.get(file.id)
+        return None if delivery is None else delivery.stamp
+
+    async def stamp_for(self, principal: Principal, path: str, step: Step) -> str | None:
+        """Return the stamp with which the principal may take a step, if an entry's delivery allows it."""
+        delivery = await self._allowing(principal, path, step)
         return None if delivery is None else delivery.stamp
 
     async def attempt(
@@ -116,9 +123,7 @@ class Deliveries:
         try:
             return await operation(None)
         except PermissionDenied:
-            inode = await self._context.metadata.get(path)
-            delivery = None if inode is None else await self._find(principal, inode)
-            if inode is None or delivery is None or not _allows(delivery, inode, step):
+            if (delivery := await self._allowing(principal, path, step)) is None:
                 raise
         result = await operation(delivery.stamp)
         if result is not None:
@@ -136,6 +141,12 @@ class Deliveries:
 
     def _table_of(self, inode: Inode) -> dict[str, _Delivery]:
         return self._directories if inode.is_directory else self._files
+
+    async def _allowing(self, principal: Principal, path: str, step: Step) -> _Delivery | None:
+        inode = await self._context.metadata.get(path)
+        if inode is None or (delivery := await self._find(principal, inode)) is None:
+            return None
+        return delivery if _allows(delivery, inode, step) else None
 
     async def _find(self, principal: Principal, inode: Inode) -> _Delivery | None:
         stamp, delivery = stamp_of(inode), self._table_of(inode).get(inode.id)
@@ -171,6 +182,8 @@ def _allows(delivery: _Delivery, inode: Inode, step: Step) -> bool:
         return delivery.is_creator
     if inode.is_directory or delivery.terms.is_renamed:
         return False
+    if step is Step.LOCK:
+        return True
     if step is Step.FILL:
         return inode.size == 0
     if step is Step.RENAME and delivery.is_creator:

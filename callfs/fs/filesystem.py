@@ -11,6 +11,7 @@ from callfs.fs.buckets.service import Buckets
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.context import FileContext
 from callfs.fs.copies.background import BackgroundCopies
+from callfs.fs.drive_session import DriveSession
 from callfs.fs.grants import Grants
 from callfs.fs.handles.table import Handles
 from callfs.fs.history.service import History
@@ -101,6 +102,10 @@ class Filesystem:
     def session(self, principal: Principal, recheck: Recheck | None = None) -> Session:
         """Return the file operations of a principal. See :class:`callfs.fs.session.Session`."""
         return Session(self.context, principal, recheck)
+
+    def drive_session(self, principal: Principal, recheck: Recheck | None = None) -> DriveSession:
+        """Like :meth:`session`, but for a WebDAV client, whose upload takes several requests."""
+        return DriveSession(self.context, principal, recheck)
 
     async def wait_for_background_tasks(self) -> None:
         """

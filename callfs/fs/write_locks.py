@@ -5,6 +5,8 @@ from __future__ import annotations
 import uuid
 from contextlib import suppress
 
+from msgspec import UNSET
+
 from callfs.errors import Conflict, ResourceLocked
 from callfs.fs.context import FileContext
 from callfs.metadata.commands import Locked, LockPath, RefreshLock, UnlockPath, WriteLock, WriteRecords
@@ -21,7 +23,14 @@ _EXPIRY_BATCH_SIZE = 100
 
 
 async def lock_path(
-    context: FileContext, principal: Principal, path: str, seconds: float, exclusive: bool, deep: bool, owner: str
+    context: FileContext,
+    principal: Principal,
+    path: str,
+    seconds: float,
+    exclusive: bool,
+    deep: bool,
+    owner: str,
+    delivery: str | None = None,
 ) -> Locked:
     at = context.now()
     command = LockPath(
@@ -33,6 +42,7 @@ async def lock_path(
         exclusive=exclusive,
         deep=deep,
         owner=owner,
+        delivery=delivery or UNSET,
     )
     return await context.metadata.apply(command)
 

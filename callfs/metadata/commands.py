@@ -445,6 +445,8 @@ class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param exclusive: whether the lock excludes all other locks on the resource.
     :param deep: whether the lock also covers all descendants.
     :param owner: the client's description of itself, as XML.
+    :param delivered_by: the ID of the key that took the lock with only ``append``, for a file that it is uploading.
+        It is empty for a key in the configuration.
     """
 
     token: str
@@ -455,6 +457,7 @@ class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     exclusive: bool = True
     deep: bool = False
     owner: str = ""
+    delivered_by: str | None = None
 
 
 class Locked(msgspec.Struct, frozen=True):
@@ -468,6 +471,7 @@ class LockPath(Command[Locked], frozen=True, kw_only=True, tag="lock_path"):
     """
     Lock a file or directory for writing. See :class:`WriteLock` for the fields.
 
+    :param delivery: as in :class:`callfs.model.Preconditions`.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.PermissionDenied: the inode belongs to another user.
     :raises callfs.errors.ResourceLocked: a conflicting lock exists.
@@ -481,8 +485,12 @@ class LockPath(Command[Locked], frozen=True, kw_only=True, tag="lock_path"):
     exclusive: bool
     deep: bool
     owner: str
+    delivery: str | msgspec.UnsetType = msgspec.UNSET
 
     since = Feature.FORMAT_2
+
+    def required_feature(self) -> Feature:
+        return self.since if self.delivery is msgspec.UNSET else Feature.FORMAT_5
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, f"locks of {self.principal.user}")

@@ -44,10 +44,9 @@ GROUPS = (
     (MANAGE_DIRECTORY, "directory", MANAGE),
     (ADMINISTER, "directory", NEVER),
 )
-UNDER_A_GRANT = {**dict.fromkeys(("chmod", "SFTP chmod", "SFTP fchmod"), MANAGE), "LOCK of a new file": WRITE}
+UNDER_A_GRANT = dict.fromkeys(("chmod", "SFTP chmod", "SFTP fchmod"), MANAGE)
 """The exceptions for a user who does not own the target."""
 WITH_A_KEY = {
-    "LOCK of a new file": WRITE,
     "SFTP rename in": WRITE,
     "copy_from": APPEND,
     "background copy": APPEND,

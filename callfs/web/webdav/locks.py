@@ -11,7 +11,7 @@ from klein import Klein
 
 from callfs.errors import BadRequest, CallFSError, PreconditionFailed
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.write.spec import Source, WriteSpec
+from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import Locked, WriteLock
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.write_locks import locks_on
@@ -59,6 +59,7 @@ class LockResource:
         """Lock a resource, creating an empty file if it does not exist. Without a body, refresh a lock."""
         body = await request.body.read(MAX_XML_BYTES)
         inode = await self._resolver.find(request)
+        session = self._filesystem.drive_session(request.principal)
         seconds = _timeout(request.header("timeout"))
         if not body.strip():
             path = request.path if inode is None else inode.path
@@ -67,42 +68,29 @@ class LockResource:
                 raise BadRequest(
                     "to refresh a lock, send its token in the If header; to create one, send a lockinfo body"
                 )
-            return self._lock_response(
-                await self._filesystem.session(request.principal).refresh_lock(path, tokens, seconds)
-            )
+            return self._lock_response(await session.refresh_lock(path, tokens, seconds))
         exclusive, owner = _lock_info(body)
         deep = headers.depth(request, headers.INFINITY, "0") == headers.INFINITY
         check_preconditions(inode, (await self._resolver.check_conditions(request, inode)).target)
         target = await self._create_empty_file(request) if inode is None else inode
         try:
-            locked = await self._filesystem.session(request.principal).lock(
-                target.path, seconds, exclusive=exclusive, deep=deep, owner=owner
-            )
+            locked = await session.lock(target.path, seconds, exclusive=exclusive, deep=deep, owner=owner)
         except BaseException:
             if inode is None:
-                await self._remove(request, target)
+                with suppress(CallFSError):
+                    await session.remove_placeholder(target, conditional.lock_tokens(request.headers))
             raise
         return self._lock_response(locked, 201 if inode is None else 200)
 
     async def _create_empty_file(self, request: Request) -> Inode:
         path = await self._resolver.new_path(request, request.path)
-        await self._filesystem.session(request.principal).check_may_change_new(path)
         only_new = Preconditions(
             if_none_match=conditional.ANY, lock_tokens=conditional.lock_tokens(request.headers)
         )
-        session = self._filesystem.session(request.principal)
+        session = self._filesystem.drive_session(request.principal)
         only_new = await write_options.confine(request, session, path, only_new)
         spec = WriteSpec(preconditions=only_new, readers=write_options.parse_intent(request.headers))
-        return (await session.save(path, spec, Source(b"", 0))).inode
-
-    async def _remove(self, request: Request, created: Inode) -> None:
-        """Remove the empty file created for a failed LOCK, unless someone else has written to it or locked it."""
-        assert created.etag is not None
-        unchanged = Preconditions(if_match=(created.etag,), lock_tokens=conditional.lock_tokens(request.headers))
-        with suppress(CallFSError):
-            await self._filesystem.session(request.principal).remove(
-                created.path, preconditions=unchanged, is_scratch=True, is_save=True
-            )
+        return await session.create_placeholder(path, spec)
 
     @route(router, PATTERN, methods=("UNLOCK",))
     async def unlock(self, request: Request) -> Response:

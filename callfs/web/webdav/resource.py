@@ -105,7 +105,7 @@ class WebdavResource:
         """Create a file in an existing directory, or replace its content."""
         path, conditions = await self._resolver.put_target(request)
         recheck = partial(self._resolver.recheck, request, conditions) if conditions.others else None
-        session = self._filesystem.session(request.principal, recheck)
+        session = self._filesystem.drive_session(request.principal, recheck)
         spec = await write_options.WEBDAV_FILE.read(request, session, path, conditions.target)
         try:
             written = await session.save(path, spec, write_options.source_of(request, self._max_upload_bytes))
@@ -140,7 +140,7 @@ class WebdavResource:
         conditions = await self._resolver.check_conditions(request, existing)
         if existing is None:
             path = await self._resolver.new_path(request, request.path)
-            session = self._filesystem.session(request.principal)
+            session = self._filesystem.drive_session(request.principal)
             spec = await write_options.WEBDAV_DIRECTORY.read(request, session, path, conditions.target)
             written = await session.create_directory(path, spec.preconditions, spec.mode, spec.readers)
             if written.created:
@@ -197,7 +197,8 @@ class WebdavResource:
         conditions = await self._resolver.check_conditions(request, inode)
         changes, outcomes = proppatch.evaluate(body, inode)
         if changes.any():
-            await self._filesystem.session(request.principal).set_attributes(inode.path, changes, conditions.target)
+            session = self._filesystem.drive_session(request.principal)
+            await session.set_properties(inode.path, changes, conditions.target)
         else:
             check_preconditions(inode, conditions.target)
         url = self._base_path + headers.PREFIX + listing.href(inode)

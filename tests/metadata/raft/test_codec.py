@@ -47,7 +47,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "1798f8fe2ed8f127f05e2161ee42bafd5ea7b4f4011c16f7d51a269eccf48705"
+WIRE_FORMAT = "3a485a2b043880ddbd4f45971eb251f31d1f55e53e0673cd0e6b2c4102b6bd4a"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

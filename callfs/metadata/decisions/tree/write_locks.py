@@ -19,6 +19,7 @@ from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.root_values import locks_in, valid_locks
 from callfs.metadata.decisions.tree import lock_records
+from callfs.metadata.decisions.tree.deliveries import continues_delivery
 from callfs.metadata.decisions.tree.lock_records import StoredLock, active_locks
 from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entry
 from callfs.model import Inode, Level, Preconditions, Principal
@@ -49,7 +50,11 @@ def lock_path(command: LockPath, facts: Facts) -> Decision:
 def requested_lock(command: LockPath, facts: Facts) -> tuple[WriteLock, Sequence[Inode]]:
     """Check the permission to lock, and return the new lock and the inodes along its path."""
     access = existing_entry(facts, command.path, command.principal)
-    check_may_write(access)
+    delivered_by = None
+    if isinstance(command.delivery, str) and continues_delivery(access, Preconditions(delivery=command.delivery)):
+        delivered_by = command.principal.key_id or ""
+    else:
+        check_may_write(access)
     inode = access.inode
     new = WriteLock(
         token=command.token,
@@ -60,6 +65,7 @@ def requested_lock(command: LockPath, facts: Facts) -> tuple[WriteLock, Sequence
         exclusive=command.exclusive,
         deep=command.deep,
         owner=command.owner,
+        delivered_by=delivered_by,
     )
     return new, access.chain
 
@@ -77,11 +83,22 @@ def refresh_lock(command: RefreshLock, facts: Facts) -> Decision:
     for stored in locks:
         lock = stored.value
         if lock.token in command.tokens and lock.user == command.principal.user and covers(lock, command.path):
-            check_may_write(Access.along(command.principal, chain[: paths.depth(lock.path) + 1]))
+            _check_may_refresh(command.principal, lock, chain[: paths.depth(lock.path) + 1])
             refreshed = msgspec.structs.replace(lock, ends_at=command.ends_at)
             flag = _flag(chain, lock.path, [refreshed, *(each.value for each in locks if each is not stored)])
             return Decision(Locked(refreshed, chain[-1]), (*lock_records.replace(stored, refreshed), flag))
     raise PreconditionFailed("you no longer hold such a lock on this path")
+
+
+def _check_may_refresh(principal: Principal, lock: WriteLock, chain: Sequence[Inode]) -> None:
+    """Require ``write``, unless the lock's own key has yet to deliver the content and still may."""
+    is_delivering = _is_delivered_by(lock, principal) and chain[-1].size == 0
+    if not (is_delivering and Access.along(principal, chain[:-1]).may_create(lock.path)):
+        check_may_write(Access.along(principal, chain))
+
+
+def _is_delivered_by(lock: WriteLock, principal: Principal) -> bool:
+    return (lock.user, lock.delivered_by) == (principal.user, principal.key_id or "")
 
 
 def unlock_path(command: UnlockPath, facts: Facts) -> Decision:
@@ -99,9 +116,14 @@ def unlock_path(command: UnlockPath, facts: Facts) -> Decision:
 
 def _locks_along(command: RefreshLock | UnlockPath, facts: Facts) -> tuple[Sequence[Inode], list[StoredLock]]:
     access = existing_entry(facts, command.path, command.principal)
+    locks = active_locks(facts, access.chain, command.at)
     if command.principal.level < Level.WRITE:
-        raise access.refusal(Level.WRITE, command.path, "")
-    return access.chain, active_locks(facts, access.chain, command.at)
+        tokens = command.tokens if isinstance(command, RefreshLock) else (command.token,)
+        if not any(
+            each.value.token in tokens and _is_delivered_by(each.value, command.principal) for each in locks
+        ):
+            raise access.refusal(Level.WRITE, command.path, "")
+    return access.chain, locks
 
 
 def _flag(chain: Sequence[Inode], path: str, locks: Iterable[WriteLock]) -> ChangeInode:
