@@ -1,0 +1,75 @@
+"""The servers for the HTTP clients: a daemon's two ports, and nginx as the reference."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from contextlib import contextmanager
+
+from callfs.client import Client
+from tests.interruptions import servers
+from tests.support.forking import die_with_parent
+from tests.support.ports import free_port
+from tests.support.s3_api import s3_address
+from tests.support.waiting import eventually
+
+_NGINX_CONFIG = """
+load_module /usr/lib/nginx/modules/ngx_http_dav_ext_module.so;
+daemon off;
+master_process off;
+pid nginx.pid;
+events {{}}
+http {{
+    access_log off;
+    client_max_body_size 0;
+    client_body_temp_path tmp;
+    proxy_temp_path tmp;
+    fastcgi_temp_path tmp;
+    uwsgi_temp_path tmp;
+    scgi_temp_path tmp;
+    dav_ext_lock_zone zone=locks:1m;
+    server {{
+        listen 127.0.0.1:{port};
+        root .;
+        dav_methods PUT DELETE MKCOL COPY MOVE;
+        dav_ext_methods PROPFIND OPTIONS LOCK UNLOCK;
+        dav_ext_lock zone=locks;
+        rewrite ^/v1/files/(.*) /dav/$1;
+    }}
+}}
+"""
+
+
+class Share(servers.CallFS):
+    """A new share, whose clients use a key that is limited to it and to a level."""
+
+    def __init__(self, daemon, is_s3=False, level="write"):
+        super().__init__(daemon, s3_address(daemon)[1] if is_s3 else daemon.port)
+        with Client(daemon.origin, self.key) as alice:
+            key = alice.create_key(level=level, path=self.directory, s3=is_s3)
+        self.key, self.access_key_id = key.key, key.access_key_id
+
+    def emptied(self):
+        """Replace the share by an empty one, since a longer listing would move the body on the wire."""
+        with Client(self.daemon.origin, self.daemon.keys["carol"]) as admin:
+            admin.remove(self.directory, recursive=True, permanent=True)  # this fails if a lock was left behind
+            admin.create_share(self.directory, {"user:alice": "write", "user:bob": "write"})
+        return self
+
+
+@contextmanager
+def nginx(directory):
+    """Run nginx with WebDAV. It serves its files under the same URLs as a daemon."""
+    program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
+    assert program, "nginx is missing: install it with 'make servers'"
+    port, files = free_port(), directory / "dav/share"
+    files.mkdir(parents=True)
+    (directory / "nginx.conf").write_text(_NGINX_CONFIG.format(port=port))
+    command = [program, "-p", str(directory), "-c", "nginx.conf", "-e", "error.log"]
+    with subprocess.Popen(command, preexec_fn=die_with_parent) as process:
+        try:
+            eventually((directory / "nginx.pid").exists, what="the start of nginx")
+            yield servers.Reference(port, files, "/share")
+        finally:
+            process.terminate()
