@@ -35,6 +35,12 @@ class ShardLabel(msgspec.Struct, frozen=True):
     shard_sha256: bytes
 
 
+class NewPath(msgspec.Struct, frozen=True):
+    """The body of a peer's request to relabel a copy."""
+
+    path: str
+
+
 class ILabelingBackend(Interface):
     """A backend that stores labels with its blobs."""
 

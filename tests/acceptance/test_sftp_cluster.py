@@ -2,11 +2,12 @@
 
 import os
 import shutil
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 
 import pytest
 
+from callfs.backends.localfs.labels import read_label
 from tests.acceptance.conftest import shown_on_failure
 from tests.support.caller import Caller, register_ssh_key
 from tests.support.cluster import WITH_SFTP, at_once
@@ -14,7 +15,7 @@ from tests.support.daemon import callfs
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.s3 import shared_server
 from tests.support.sftp import connect, sftp_address, sftp_settings, start_transport
-from tests.support.waiting import eventually
+from tests.support.waiting import eventually, eventually_empty
 
 MIB = 1 << 20
 
@@ -49,6 +50,34 @@ def write_files(session, directory):
 
 def differing(session, files):
     return [path for path, content in files.items() if session.read_file(path) != content]
+
+
+def resume_elsewhere(nodes, path):
+    """Interrupt an upload through the first node, finish it through the last, and return its content."""
+    content = os.urandom(2 * MIB)
+    with closing(connect(nodes[0])) as session:
+        file = session.open(path, "wb", bufsize=0)
+        file.write(content[: MIB + 1])
+
+    def warnings():
+        return [each for each in nodes[0].events() if each.get("kept_as") == f"{path}.unfinished"]
+
+    def labeled_paths():
+        found = set()
+        for blob in (blob for node in nodes for blob in node.blobs()):
+            with suppress(FileNotFoundError):  # garbage is being deleted
+                if blob.stat().st_size == MIB + 1:
+                    found.add(read_label(str(blob)).path)
+        return found
+
+    assert [(each["event"], each["bytes"]) for each in eventually(warnings)] == [("upload_unfinished", MIB + 1)]
+    if path.startswith("/copies"):
+        eventually_empty(lambda: labeled_paths() ^ {f"{path}.unfinished"}, what="wrong or missing labels")
+    with closing(connect(nodes[-1])) as session:
+        offset = session.stat(path).st_size
+        assert MIB // 2 < offset <= MIB
+        session.write_file(path, content[offset:], "ab")
+    return content
 
 
 def check_host_keys(nodes):
@@ -103,6 +132,8 @@ def test_a_raft_cluster(tmp_path, request):
         for directory in ("/coded", "/copies"):
             files |= write_files(session, directory)
         assert set(filter(is_coded, files)) == set(coded)
+        for path in ("/coded/streamed", "/copies/streamed"):
+            files[path] = resume_elsewhere(cluster.nodes, path)
 
         first.kill()
         shutil.rmtree(first.root)
@@ -122,7 +153,9 @@ def test_a_node_without_a_disk(start_daemon):
         "s3_access_key": server.access_key,
         "s3_secret_key": server.secret_key,
     }
-    with closing(Caller(start_daemon({"backend": backend, **sftp_settings()}), "alice")) as client:
+    node = start_daemon({"backend": backend, **sftp_settings()})
+    with closing(Caller(node, "alice")) as client:
         files = write_files(client.sftp, "")
+        files["/streamed"] = resume_elsewhere([node], "/streamed")
         assert differing(client.sftp, files) == []
         assert {client.head(path)["X-CallFS-Backend"] for path in files} == {"s3"}

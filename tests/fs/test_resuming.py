@@ -4,8 +4,9 @@ import random
 
 from callfs.errors import Conflict, FileNotFound, InsufficientStorage
 from callfs.fs.handles.restarts import REMEMBER_SECONDS, note_replacement
-from callfs.fs.handles.resuming import OVERLAP_BYTES
+from callfs.fs.handles.resuming import OVERLAP_BYTES, RESUMABLE_BYTES
 from callfs.fs.handles.table import OpenMode
+from callfs.fs.types import MoveRequest
 from callfs.jobs.maintenance.upload_marks import delete_outdated_marks
 from callfs.metadata.commands import AttributeChanges, SetDirectory
 from callfs.metadata.history.policy import HistoryPolicy
@@ -13,8 +14,9 @@ from callfs.metadata.upload_marks import UPLOAD_MARKS
 from callfs.model import Level
 from tests import tiers
 from tests.support.engine import ADMIN, ALICE, BOB, started
-from tests.support.handles import APPEND, EDIT, LARGE, NEW, OVERWRITE, HandlesCase
+from tests.support.handles import APPEND, EDIT, NEW, OVERWRITE, HandlesCase
 
+LARGE = random.Random(0).randbytes(RESUMABLE_BYTES + 100_000)
 OLD = b"old content " * 1000
 OTHER_KEY = ALICE.with_key("other")
 
@@ -36,13 +38,13 @@ class TestResuming(HandlesCase):
         await self.all_released()
 
     async def check_interruptions(self, chance, path):
-        new = chance.randbytes(chance.choice((1, 300, 9000, 200_000, 700_000)))
+        new = chance.randbytes(chance.choice((1, 300, 9000, 200_000, 1_500_000)))
         old = chance.choice((None, b"", bytes(len(new) // 2), bytes(len(new)), bytes(2 * len(new))))
         if old is not None:
             await self.put(path, old)
         mode, offset, half_open = NEW, 0, []
         for _ in range(chance.randrange(1, 4)):
-            end = chance.choice((offset, len(new), chance.randint(offset, len(new))))
+            end = chance.choice((offset, len(new), chance.randint(offset, len(new)) + OVERLAP_BYTES))
             await self.sending(path, new[offset:end], mode, offset)
             half_open.append(self.table)
             if chance.random() < 0.7:
@@ -110,6 +112,7 @@ class TestResuming(HandlesCase):
                 (OVERWRITE, kept + 1, LARGE[kept + 1 :]),
                 (OVERWRITE, 0, b""),
                 (EDIT, 0, b"a header"),
+                (OVERWRITE, 0, b"a header"),
             ):
                 await self.reconnect()
                 error = await self.refused(Conflict, self.send("/file", data, mode, offset))
@@ -198,13 +201,41 @@ class TestResuming(HandlesCase):
             assert await self.content(path) == start + b"second"
 
     async def test_a_new_file_resumes_with_its_mode(self):
-        handle = await self.sending("/new", LARGE[:300_000])
+        handle = await self.sending("/new", LARGE[:-1000])
         await self.table.set_attributes(handle, 0o600, None)
         await self.reconnect()
         await self.refused(FileNotFound, self.begin(OTHER_KEY).stat("/new"))
         offset = await self.size("/new")
         await self.send("/new", LARGE[offset:], OpenMode.WRITE, offset)
         assert (await self.content("/new"), (await self.session.stat("/new")).mode) == (LARGE, 0o600)
+
+    async def test_a_new_file_that_starts_over_loses_its_progress(self):
+        await self.interrupt("/new", LARGE)
+        await self.sending("/new", b"other content")
+        await self.refused(FileNotFound, self.begin(ALICE).stat("/new"))
+
+    async def test_a_delivered_file_does_not_reappear_as_unfinished(self):
+        await self.sending("/late", LARGE)
+        half_open, self.table = self.table, self.begin(ALICE)
+        await self.send("/late", LARGE)
+        await self.session.remove("/late")
+        await self.handles.end(half_open)
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", history=HistoryPolicy(3600)))
+        for path in ("/deleted", "/moved"):
+            await self.interrupt(path, LARGE)
+            await self.put(path)
+        await self.advance(1)
+        await self.session.remove("/deleted")
+        await self.session.move(MoveRequest(source="/moved", destination="/done"))
+        for path in ("/late", "/deleted", "/moved"):
+            await self.refused(FileNotFound, self.size(path))
+
+    async def test_an_edit_never_publishes_zeros_in_place_of_the_old_content(self):
+        for finish in (lambda handle: handle.write(len(OLD), b"record"), lambda handle: handle.resize(len(OLD))):
+            await self.interrupt("/file", b"xx")
+            handle = await self.sending("/file", b"header", OVERWRITE)
+            await finish(handle)
+            await self.refused(Conflict, self.table.close(handle))
 
     async def test_a_new_file_can_be_abandoned(self):
         await self.interrupt("/new", LARGE)
@@ -228,6 +259,9 @@ class TestResuming(HandlesCase):
 
     async def test_the_rest_of_a_lost_new_file_is_refused(self):
         await self.refused(Conflict, self.send("/new", b"rest", APPEND, 1000))
+        await self.sending("/new", LARGE)
+        self.table = self.begin(ALICE)
+        await self.refused(Conflict, self.send("/new", b"rest", OVERWRITE, len(LARGE)))
         await self.refused(FileNotFound, self.size("/new"))
 
     async def test_the_record_of_an_older_node_still_guards_the_file(self):

@@ -12,12 +12,13 @@ from callfs.errors import (
     QuotaExceeded,
 )
 from callfs.fs.handles.write import IDLE_SECONDS
+from callfs.fs.history_allowance import grace_writes
 from callfs.fs.types import MoveRequest
 from callfs.jobs.purge.space_requests import Resource
-from callfs.metadata.commands import AttributeChanges, SetDirectory
+from callfs.metadata.commands import AttributeChanges, SetDirectory, WriteRecords
 from callfs.metadata.decisions.history.unfinished import DEFAULT_KEEP
 from callfs.metadata.history.policy import HistoryPolicy
-from callfs.model import Level
+from callfs.model import Level, Quota
 from tests.fs.test_early_purge import FILE, MIB, PurgeCase
 from tests.fs.test_history_allowance import DAY, AllowanceCase
 from tests.fs.test_quotas import DAVE
@@ -73,6 +74,23 @@ class TestUnfinished(HandlesCase):
         for handle in handles:
             assert isinstance(await outcome(self.table.close(handle)), CallFSError)
         assert await self.trash() == trash
+
+    async def test_it_follows_its_directory(self):
+        await self.share(Level.WRITE)
+        self.table = self.begin(GUEST)
+        await self.sending("/share/f", b"x")
+        await self.session.move(MoveRequest(source="/share", destination="/renamed"))
+        await self.reconnect()
+        assert await self.trash(GUEST) == [("/renamed/f.unfinished", b"x")]
+
+    async def test_a_deleted_private_directory_still_hides_its_name(self):
+        await self.share(Level.WRITE)
+        await self.session.create_directory("/share/own")
+        await self.session.set_attributes("/share/own", AttributeChanges(mode=0o700))
+        await self.sending("/share/own/f", b"x")
+        await self.session.remove("/share/own")
+        await self.reconnect()
+        assert (await self.trash(GUEST), await self.trash()) == ([], [("/share/own/f.unfinished", b"x")])
 
     async def test_a_refused_write_keeps_the_earlier_ones(self):
         handles, trash = await self.in_every_state()
@@ -172,6 +190,16 @@ class TestFullDisk(PurgeCase, HandlesCase):
 
 
 class TestQuota(AllowanceCase, HandlesCase):
+    async def test_a_lowered_quota_spares_it_for_a_day(self):
+        await self.write("/dave/live", 1, DAVE)
+        self.table, self.quota = self.begin(DAVE), Quota(bytes=10)
+        await self.sending("/dave/f", bytes(50))
+        writes = await grace_writes(self.context, "dave", DAVE.quota, self.quota)
+        await self.store.apply(WriteRecords(at=self.now(), lock="quota", writes=tuple(writes)))
+        await self.reconnect()
+        await self.purge()
+        assert await self.trash() == ["/dave/f.unfinished"]
+
     async def test_it_counts_but_displaces_only_its_own_kind(self):
         await self.discard("/dave/0", "/dave/1")
         await self.advance(DAY + 1)

@@ -27,7 +27,7 @@ from callfs.backends.interfaces import (
     IStagedBlob,
     IVerifyingBackend,
 )
-from callfs.backends.labels import ILabelingBackend, ShardLabel
+from callfs.backends.labels import ILabelingBackend, NewPath, ShardLabel
 from callfs.backends.peer.reader import PeerReader, open_stream
 from callfs.backends.peer.requests import VERIFIED_HEADER, VERIFY_HEADER, BlobExists, PeerSession
 from callfs.backends.peer.responses import header
@@ -164,19 +164,19 @@ class PeerBackend:
     @returns_deferred
     async def label_shard(self, blob_id: str, label: ShardLabel) -> None:
         """See :meth:`ILabelingBackend.label_shard`. The caller must limit the time."""
-        await self._send_label(blob_id, label)
+        await self._send_label("POST", blob_id, label)
 
     @returns_deferred
     async def relabel(self, blob_id: str, path: str) -> None:
         """See :meth:`ILabelingBackend.relabel`. The caller must limit the time."""
-        await self._send_label(blob_id, path)
+        await self._send_label("PATCH", blob_id, NewPath(path))
 
-    async def _send_label(self, blob_id: str, label: ShardLabel | str) -> None:
+    async def _send_label(self, method: str, blob_id: str, label: ShardLabel | NewPath) -> None:
         data = msgspec.json.encode(label)
         body = RequestBody(len(data))
         Deferred.fromCoroutine(body.write_all([data]))
         try:
-            response = await self._peer.request("label", "POST", f"{_checked_path(blob_id)}/label", body=body)
+            response = await self._peer.request("label", method, f"{_checked_path(blob_id)}/label", body=body)
         finally:
             body.stop()
         self._peer.discard_body(response)

@@ -24,7 +24,7 @@ from callfs.errors import Conflict, MetadataUnavailable, PayloadTooLarge
 from callfs.fs.access import access_to
 from callfs.fs.handles.context import Entry, SessionContext
 from callfs.fs.handles.restarts import check_not_resuming
-from callfs.fs.handles.resuming import Interrupted, cannot_continue, cannot_read
+from callfs.fs.handles.resuming import RESUMABLE_BYTES, Interrupted, cannot_continue, cannot_read
 from callfs.fs.handles.staged import MEMORY_BYTES, StagedCopy, Version
 from callfs.fs.handles.unfinished import Unfinished
 from callfs.fs.handles.upload import Upload
@@ -212,11 +212,7 @@ class File:
             return
         self.upload, self._staged = Upload(state), StagedCopy(state.scratch, None)
         unfinished = Unfinished(state, self.path, self.parent_id, self.inode, self.mode, upload, stream, staged)
-        keeping = state.context.background.run(unfinished.keep(cause))
-        if isinstance(cause, MetadataUnavailable):
-            keeping.cancel()  # the client gets its error now, and the content waits for the store in the background
-        with suppress(CancelledError):
-            await keeping
+        await unfinished.keep(cause)
 
     async def _guarded(self, change: Callable[[], Awaitable[None]]) -> None:
         if self.error is not None:
@@ -232,8 +228,9 @@ class File:
     async def _begin_writing(self, offset: int, data: bytes, appends: bool, is_write_only: bool) -> None:
         """Find out from the first write whether the client resumes an upload, starts one, or edits the file."""
         state, upload = self._state, self.upload
-        if upload.interrupted is not None:
-            await self._follow(upload.interrupted, offset, data, appends)
+        if (earlier := upload.interrupted) is not None:
+            item = await upload.follow(earlier, offset, data, appends, is_write_only)
+            await self._take_over(earlier, item, offset)
         elif self.inode is None:
             if appends and self.size < offset <= state.max_size:  # the start of the upload has been lost
                 raise cannot_continue(self.path)
@@ -246,9 +243,8 @@ class File:
         if not offset:
             await upload.record_start(self.path, data)
 
-    async def _follow(self, earlier: Interrupted, offset: int, data: bytes, appends: bool) -> None:
+    async def _take_over(self, earlier: Interrupted, item: Inode | None, offset: int) -> None:
         """Replace the old content with what an interrupted upload has left before an offset."""
-        item = await self.upload.follow(earlier, offset, data, appends)
         if item is None and not earlier.old_bytes:
             return
         await self._staged.close()
@@ -267,6 +263,8 @@ class File:
         is_long_upload = is_next and offset <= MEMORY_BYTES < end
         if is_long_upload and not self.upload.is_whole and self._stored_bytes and not self.is_removed:
             await self.upload.start(self.path, self.inode)
+        if offset <= RESUMABLE_BYTES < end and not self.is_removed:
+            await self.upload.mark_large(self.path, self.inode, self.mode)
         self._mark_changed()
         self._sequential_bytes = end if is_next else None
         if is_long_upload and self._stream is None and self._may_stream():
@@ -315,7 +313,7 @@ class File:
         """Check that the file may change and have a size. An outage postpones the checks that need the store."""
         if size > self._state.max_size:
             raise PayloadTooLarge(f"{self.path} would exceed the limit of {self._state.max_size} bytes for a file")
-        on_disk = self._staged.disk_bytes
+        on_disk = 0 if self.upload.is_resumed else self._staged.disk_bytes  # it must fit wherever its start did
         needed = max(size, on_disk and on_disk + self._stored_bytes)
         if needed <= self._allowed_bytes:
             return

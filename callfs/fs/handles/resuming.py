@@ -20,15 +20,18 @@ from callfs.errors import CallFSError, Conflict
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.handles.context import Entry, SessionContext
-from callfs.fs.handles.staged import MEMORY_BYTES, Version
+from callfs.fs.handles.staged import Version
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.history.items import retained_of
+from callfs.metadata.history.items import BY_PATH, index_name, retained_of
+from callfs.metadata.history.traces import TRACES
 from callfs.metadata.records import Stored
 from callfs.metadata.upload_marks import UPLOAD_MARKS, UploadMark, directory_prefix, mark_name
 from callfs.model import Inode, Level
 
 OVERLAP_BYTES = 256
 """The number of bytes by which a resumed upload is recognized."""
+RESUMABLE_BYTES = 1024 * 1024
+"""The size above which a new file is worth the cost of a mark."""
 
 Mark = Stored[UploadMark]
 
@@ -87,7 +90,7 @@ class Interrupted:
     @property
     def is_shown(self) -> bool:
         """Whether its key sees its progress. A small new file stays invisible, so its client starts over."""
-        return bool(self.old_bytes) or self.kept_bytes > MEMORY_BYTES
+        return bool(self.old_bytes) or self.kept_bytes > RESUMABLE_BYTES
 
     def entry(self, user: str) -> Entry:
         """Return the attributes that its key sees."""
@@ -136,12 +139,20 @@ class Interruptions:
         item = await mark.value.item(context.metadata)
         if item is not None and retained_of(item).expires_at <= context.now():
             item = None
-        if file is None and (item is None or not await self._has_same_directory(path, item)):
+        if file is None and not await self._is_still_wanted(path, mark.value, item):
             return None
         return Interrupted(path, mark, file, item)
 
-    async def _has_same_directory(self, path: str, item: Inode) -> bool:
-        chain = await self._state.context.metadata.get_chain(paths.parent(path))
+    async def _is_still_wanted(self, path: str, mark: UploadMark, item: Inode | None) -> bool:
+        """Return whether a new file still has its directory, and no other file is known to have had its path."""
+        metadata = self._state.context.metadata
+        departed = [each.value for each in await BY_PATH.read_page(metadata, index_name(path), limit=1)]
+        departed += [each.value.entry for each in await TRACES.read_page(metadata, index_name(path), limit=1)]
+        if any(retained_of(each).at > mark.at for each in departed):
+            return False
+        if item is None:
+            return True
+        chain = await metadata.get_chain(paths.parent(path))
         ids = retained_of(item).ancestor_ids
         return chain[-1].path == paths.parent(path) and tuple(each.id for each in chain[1 : len(ids) + 1]) == ids
 

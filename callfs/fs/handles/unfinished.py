@@ -19,10 +19,12 @@ from callfs.metadata.features import Feature, require
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.upload_marks import mark_name
 from callfs.model import FILE_MODE, MAX_INLINE_BYTES, Inode, Preconditions
-from callfs.runtime.deferreds import Signal
+from callfs.runtime.deferreds import Signal, with_timeout
 from callfs.storage.content.read import require_blob
 from callfs.storage.content.relabeling import relabel_copies
 from callfs.storage.placement.rules import LOCAL_BACKEND
+
+_WAIT_SECONDS = 5.0
 
 _log = Logger()
 
@@ -47,7 +49,21 @@ class Unfinished:
     staged: StagedCopy
 
     async def keep(self, cause: Exception) -> None:
-        """Store the content and release it. A failure is logged, because the client may be gone."""
+        """Store the content and release it. If that takes long, as in an outage, it continues in the background."""
+        context = self.state.context
+        try:
+            await with_timeout(
+                context.background.run(self._keep(cause)), _WAIT_SECONDS, context.clock, TimeoutError
+            )
+        except TimeoutError:
+            _log.warn(
+                "the unfinished upload of {user} to {path} is not in the trash yet, and is lost if this node stops",
+                event="upload_waiting",
+                path=self.path,
+                user=self.state.principal.user,
+            )
+
+    async def _keep(self, cause: Exception) -> None:
         fields = {"path": self.path, "user": self.state.principal.user, "reason": _describe(cause)}
         name, kept = mark_name(self.state.principal, self.path), Signal()
         self.state.keeping[name] = kept
@@ -65,7 +81,6 @@ class Unfinished:
         else:
             with suppress(CallFSError):  # the client then starts over
                 await self.upload.note_kept(self.path, self.target, self.mode, item)
-            await relabel_copies(self.state.context, require_blob(item), retained_of(item).path)
             _log.warn(
                 "the upload of {user} to {path} was not finished ({reason}); {bytes} bytes are in the trash as "
                 "{kept_as}",
@@ -74,6 +89,7 @@ class Unfinished:
                 bytes=item.size,
                 **fields,
             )
+            await relabel_copies(self.state.context, require_blob(item), retained_of(item).path)
         finally:
             if self.state.keeping.get(name) is kept:
                 del self.state.keeping[name]

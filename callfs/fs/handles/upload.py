@@ -12,10 +12,10 @@ from callfs.errors import CallFSError, Conflict
 from callfs.fs.handles.context import SessionContext
 from callfs.fs.handles.restarts import note_replacement
 from callfs.fs.handles.resuming import Interrupted, Mark, cannot_continue, delete_mark, start_digest
-from callfs.fs.handles.write import despite_outage
+from callfs.fs.handles.write import RETRY_SECONDS, despite_outage
 from callfs.metadata.commands import AddRecords, Purge, PurgeReason, WriteRecords
 from callfs.metadata.features import Feature
-from callfs.metadata.records import Stored
+from callfs.metadata.records import DropRecords, Stored, key_range
 from callfs.metadata.upload_marks import UPLOAD_MARKS, UploadMark, content_stamp, mark_name
 from callfs.model import Inode
 
@@ -46,28 +46,52 @@ class Upload:
         self._began_at = self._written_at = state.context.now()
         self._is_marked = False
         self._resumed: Inode | None = None
-        self._min_size = 0
+        self._min_size: int | None = None
+        """If the client may mean to edit the old content, the size that it must write without a gap, or set."""
+
+    @property
+    def is_resumed(self) -> bool:
+        """Whether it continues the content of an interrupted upload."""
+        return self._resumed is not None
 
     async def start(self, path: str, target: Inode | None) -> None:
         """Start to send a whole file. If it replaces content, that is marked durably before this returns."""
         self.is_whole, self.interrupted, self._resumed = True, None, None
-        if target is None or not target.size or self._is_marked:
+        if self._is_marked:
             return
         context = self._state.context
+        if target is None or not target.size:
+            if self.mark is not None:  # the progress of other content must not be shown for this upload
+                drop = DropRecords(*key_range(self.mark.key))
+                command = WriteRecords(at=context.now(), lock=self.mark.key, writes=(drop,))
+                await despite_outage(context, partial(context.metadata.apply, command))
+                self.mark = None
+            return
         if not context.metadata.supports(Feature.FORMAT_5):
             await note_replacement(context, self._state.principal.user, target)
         if context.metadata.supports(Feature.FORMAT_3):
-            await self._put_mark(path, UploadMark(self._began_at, target.id, content_stamp(target), target.mode))
-            self._is_marked = True
+            await self._put_mark(path, self._new_mark(target, target.mode))
 
-    async def _put_mark(self, path: str, value: UploadMark) -> None:
+    async def mark_large(self, path: str, target: Inode | None, mode: int) -> None:
+        """Mark a new file that has become worth resuming, so that a later upload to its path can supersede it."""
+        is_needed = self.is_whole and not self._is_marked and self.mark is None
+        if is_needed and self._state.context.metadata.supports(Feature.FORMAT_5):
+            with suppress(CallFSError):  # no old content is at stake, so the upload need not wait or fail
+                await self._put_mark(path, self._new_mark(target, mode), seconds=0)
+
+    def _new_mark(self, target: Inode | None, mode: int) -> UploadMark:
+        return UploadMark(self._began_at, "" if target is None else target.id, content_stamp(target), mode)
+
+    async def _put_mark(self, path: str, value: UploadMark, seconds: float = RETRY_SECONDS) -> None:
         context, name = self._state.context, mark_name(self._state.principal, path)
         mark = Stored(UPLOAD_MARKS.prefix + name, name, value, msgspec.msgpack.encode(value))
         command = AddRecords(at=context.now(), lock=mark.key, writes=UPLOAD_MARKS.put(name, value))
-        await despite_outage(context, partial(context.metadata.apply, command))
-        self.mark = mark
+        await despite_outage(context, partial(context.metadata.apply, command), seconds)
+        self.mark, self._is_marked = mark, True
 
-    async def follow(self, earlier: Interrupted, offset: int, data: bytes, appends: bool) -> Inode | None:
+    async def follow(
+        self, earlier: Interrupted, offset: int, data: bytes, appends: bool, is_write_only: bool
+    ) -> Inode | None:
         """
         Judge the first write after an interrupted upload. Return the item that has the bytes before it, if any.
 
@@ -75,10 +99,12 @@ class Upload:
         """
         context, self.interrupted = self._state.context, None
         if not offset and not earlier.old_bytes:
+            await self.start(earlier.path, earlier.target)
             self.is_whole = not appends
             return None
         is_continued = await earlier.is_continued_by(context, offset, data)
-        if not is_continued and (offset or appends):
+        may_start_over = not offset and not appends and (is_write_only or self.shown_size == 0)
+        if not is_continued and not may_start_over:
             if not earlier.old_bytes:  # the next attempt can safely start over
                 await delete_mark(context, earlier.mark)
             raise cannot_continue(earlier.path)
@@ -88,7 +114,7 @@ class Upload:
             return earlier.item
         await self.start(earlier.path, earlier.target)
         if not appends and self.shown_size != 0:
-            self._min_size = earlier.old_bytes  # the client may mean to change only the start of the old content
+            self._min_size = earlier.old_bytes
         return None
 
     async def record_start(self, path: str, data: bytes) -> None:
@@ -104,11 +130,15 @@ class Upload:
 
     def note_resize(self, size: int) -> None:
         """Record that the client has set the size."""
-        self.prefix_bytes, self.end, self._min_size = min(self.prefix_bytes, size), min(self.end, size), 0
+        self.prefix_bytes, self.end = min(self.prefix_bytes, size), min(self.end, size)
+        if self._min_size is not None:
+            self._min_size = size or None
 
     def check_complete(self, path: str, size: int) -> None:
         """Refuse to publish a file that the client may wrongly take for complete."""
-        if size < self._min_size or (self.interrupted is not None and self.interrupted.is_shown):
+        if self.interrupted is not None and self.interrupted.is_shown:
+            raise cannot_continue(path)
+        if self._min_size is not None and self.prefix_bytes < max(size, self._min_size):
             raise cannot_continue(path)
 
     async def note_published(self) -> None:
@@ -125,14 +155,13 @@ class Upload:
         stored, current = await UPLOAD_MARKS.read(context.metadata, name), await context.metadata.get(path)
         if stored is not None and stored.value.at > self._began_at:
             return
+        if stored is None and self.mark is not None and current is None:
+            return
         has_changed = content_stamp(current) != content_stamp(target)
         if has_changed and (current is None or current.is_directory or current.ctime >= self._written_at):
             return
-        value = UploadMark(
-            at=self._began_at,
-            target_id="" if current is None else current.id,
-            target_content=content_stamp(current),
-            mode=mode,
+        value = replace(
+            self._new_mark(current, mode),
             start_digest=b"" if self.mark is None else self.mark.value.start_digest,
             item_id=item.id,
             kept_bytes=min(self.prefix_bytes, item.size),

@@ -38,7 +38,7 @@ from callfs.storage.content.read import Unreadable
 
 IDLE_SECONDS = 5.0
 """A stream ends after one to two such periods without data, before a peer or S3 would time out."""
-_RETRY_SECONDS = 30.0
+RETRY_SECONDS = 30.0
 KEEP_RETRY_SECONDS = 3600.0
 """How long content waits for the metadata store in order to enter the trash."""
 
@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 
 async def despite_outage(
-    context: FileContext, attempt: Callable[[], Awaitable[T]], seconds: float = _RETRY_SECONDS
+    context: FileContext, attempt: Callable[[], Awaitable[T]], seconds: float = RETRY_SECONDS
 ) -> T:
     """Repeat a step of publishing through a short outage, because the client cannot repeat closing a file."""
     deadline = context.clock.seconds() + seconds
@@ -247,7 +247,7 @@ class Stream(HandlePublisher):
 
     async def apply(self, content: StoredContent) -> Written:
         """Apply the command, as soon as the store is available."""
-        seconds = KEEP_RETRY_SECONDS if self._is_unfinished else _RETRY_SECONDS
+        seconds = KEEP_RETRY_SECONDS if self._is_unfinished else RETRY_SECONDS
         return await despite_outage(self.context, partial(super().apply, content), seconds)
 
     async def publish(self, content: StoredContent, needs_lock: bool, /) -> Written:

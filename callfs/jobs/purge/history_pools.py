@@ -26,7 +26,7 @@ class Pool(enum.Enum):
     FOREIGN = enum.auto()
     """Another user deleted or replaced it. No quota affects it."""
     UNFINISHED = enum.auto()
-    """The user's unfinished uploads, which leave the allowances of the other pools as they are."""
+    """The user's unfinished uploads, for which nothing is purged from the other pools."""
 
 
 class HistoryPools:

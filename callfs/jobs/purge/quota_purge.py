@@ -161,8 +161,13 @@ class QuotaPurge:
         rest = totals.ordinary + -self._pools.size(user, *(each for each in Pool if each is not pool))
         size = cast(int, min(getattr(self._pools.size(user, pool), unit), getattr(rest, unit)))
         if pool is Pool.UNFINISHED:
+            # A lower quota may be the very reason why an upload is here.
+            if self._pools.size(user, pool).files == 1 or (grace and self._is_new(grace)):
+                limit_while_fresh = size
+            else:
+                limit_while_fresh = limit
             beyond_total = min(size, getattr(totals.total, unit) - limit)
-            excesses = [(beyond_total, context.earliest() - FRESH_PERIOD), (size - limit, NEVER)]
+            excesses = [(beyond_total, context.earliest() - FRESH_PERIOD), (size - limit_while_fresh, NEVER)]
             return [(excess, until_at) for excess, until_at in excesses if excess > 0]
         beyond_allowance = size - allowance(unit, limit, totals.charged if pool is Pool.PRIVATE else NOTHING, grace)
         beyond_quota = min(size, size + getattr(totals.charged, unit) - limit)

@@ -46,7 +46,7 @@ from callfs.metadata.export_format import (
     TableRecord,
 )
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.history.items import BY_EXPIRY, BY_PATH, UPLOADS
+from callfs.metadata.history.items import BY_EXPIRY, BY_PATH, UNFINISHED_ITEMS, UPLOADS
 from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, prefix_range
 from callfs.metadata.storage.encryption import encryption_of
 from callfs.metadata.storage.layout import INDEX_PREFIX
@@ -61,7 +61,14 @@ def begin_import(command: BeginImport, facts: Facts) -> Decision:
         raise Conflict("an import into this store was started but not finished")
     if active_import is None and (not facts.is_empty() or any(facts.records(*each, 1) for each in EXPORTED_RANGES)):
         raise Conflict("the store isn't empty; an import needs a store that has never been used")
-    derived = (INDEX_PREFIX, SHARED.prefix, BY_PATH.prefix, BY_EXPIRY.prefix, UPLOADS.prefix)
+    derived = (
+        INDEX_PREFIX,
+        SHARED.prefix,
+        BY_PATH.prefix,
+        BY_EXPIRY.prefix,
+        UNFINISHED_ITEMS.prefix,
+        UPLOADS.prefix,
+    )
     ranges = (*EXPORTED_RANGES, *map(prefix_range, derived))
     return Decision(None, (MarkImport(command.import_id), *(DropRecords(*each) for each in ranges)))
 

@@ -33,7 +33,7 @@ from callfs.backends.interfaces import (
     IStagedBlob,
     ISyncingBackend,
 )
-from callfs.backends.labels import ILabelingBackend, ShardLabel
+from callfs.backends.labels import ILabelingBackend, NewPath, ShardLabel
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import (
     BadRequest,
@@ -142,8 +142,13 @@ class InternalBlobResource:
 
     @route(router, BLOBS + "/label", methods=("POST",), access=Access.INTERNAL)
     async def label(self, request: Request) -> Response:
-        """Attach a label to a shard. A body that is a JSON string replaces the path in the label of a copy."""
+        """Attach a label to a shard."""
         return await self._handle(request, _label)
+
+    @route(router, BLOBS + "/label", methods=("PATCH",), access=Access.INTERNAL)
+    async def relabel(self, request: Request) -> Response:
+        """Replace the path in the label of a copy."""
+        return await self._handle(request, _relabel)
 
     def _handle(self, request: Request, handler: Handler) -> Awaitable[Response]:
         return self._respond(request, lambda backend: handler(backend, _blob_id(request), request))
@@ -256,11 +261,14 @@ async def _read_small(backend: IBlobBackend, blob_id: str, size: int) -> bytes |
 
 
 async def _label(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
-    body = await request.body.read(_MAX_LABEL_BYTES)
-    if body.startswith(b'"'):
-        await ILabelingBackend(backend).relabel(blob_id, decode(body, str))
-    else:
-        await ILabelingBackend(backend).label_shard(blob_id, decode(body, ShardLabel))
+    label = decode(await request.body.read(_MAX_LABEL_BYTES), ShardLabel)
+    await ILabelingBackend(backend).label_shard(blob_id, label)
+    return Response(status=204)
+
+
+async def _relabel(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
+    change = decode(await request.body.read(_MAX_LABEL_BYTES), NewPath)
+    await ILabelingBackend(backend).relabel(blob_id, change.path)
     return Response(status=204)
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from callfs import paths
 from callfs.errors import Conflict
 from callfs.metadata.commands import CreateFile, Written
@@ -12,9 +14,11 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import hidden_directory_effects, new_item
 from callfs.metadata.decisions.placement.goals import with_written_goal
 from callfs.metadata.decisions.tree import changes
+from callfs.metadata.decisions.tree.lookup import new_directory
 from callfs.metadata.features import Feature
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import unfinished_path
+from callfs.metadata.history.places import CLOSED_MODE, current_chain
 from callfs.metadata.history.policy import Rule, rule_of
 from callfs.metadata.system_attributes import UNFINISHED, with_attribute
 from callfs.model import FILE_MODE, Inode, InodeType
@@ -32,6 +36,7 @@ class KeepUnfinished(CreateFile, omit_defaults=True, frozen=True, kw_only=True, 
     Neither permissions nor quotas are checked. They were checked when the content was accepted, and may be the
     reason why it was not published. The item was never at a path, so no rollback restores it.
 
+    :param preconditions: ``inside`` is the file's directory, which the item follows if it has moved.
     :param target_id: the file that the content was to replace, if any.
     """
 
@@ -47,14 +52,14 @@ def keep_unfinished(command: KeepUnfinished, facts: Facts) -> Decision:
     """Decide :class:`KeepUnfinished`."""
     if facts.any_condemned([each.id for each in command.blob.stored_blobs()]):
         raise Conflict("the upload stayed unfinished for too long and its data was discarded")
-    at, user, chain = command.at, command.principal.user, facts.chain(command.path)
-    ancestors = [each for each in chain if each.is_directory and each.path != command.path]
+    at, user = command.at, command.principal.user
+    path, ancestors = _place(command, facts)
     file = Inode(
         id=command.inode_id,
-        path=unfinished_path(command.path),
+        path=unfinished_path(path),
         parent_id=ancestors[-1].id,
         type=InodeType.FILE,
-        mode=_mode(command, chain),
+        mode=_mode(command, path, ancestors, facts),
         owner=user,
         mtime=at,
         ctime=at,
@@ -71,11 +76,27 @@ def keep_unfinished(command: KeepUnfinished, facts: Facts) -> Decision:
     return Decision(Written(item, created=True), effects)
 
 
-def _mode(command: KeepUnfinished, chain: Sequence[Inode]) -> int:
+def _place(command: KeepUnfinished, facts: Facts) -> tuple[str, Sequence[Inode]]:
+    """Return the path that the file would have now, and its ancestors."""
+    directory_id, live = command.preconditions.inside, facts.chain(paths.parent(command.path))
+    if directory_id is None or live[-1].id == directory_id:
+        return command.path, live
+    if (chain := current_chain(facts, facts.inode(directory_id))) is not None:
+        path = paths.join(chain[-1].path, paths.name(command.path))
+        if len(chain) == paths.depth(path) and all(each.id for each in chain) and not paths.is_too_long(path):
+            return path, chain
+    # The directory is gone, and may have hidden the file's name.
+    ancestors = [each for each in live if each.is_directory and each.path != paths.parent(command.path)]
+    missing = list(paths.ancestors(command.path))[len(ancestors)]
+    gone = new_directory(missing, command.parent_ids[0], ancestors[-1].id, command.principal.user, command.at)
+    return command.path, (*ancestors, replace(gone, mode=CLOSED_MODE))
+
+
+def _mode(command: KeepUnfinished, path: str, ancestors: Sequence[Inode], facts: Facts) -> int:
     """Return a private mode, except for a new file in a drop box, whose recipients must be able to recover it."""
-    directory, access = chain[-1], Access.along(command.principal, chain)
-    is_in_place = directory.id == command.preconditions.inside and directory.path == paths.parent(command.path)
-    is_drop_box = access.may_create(command.path) and not access.may_change_new(command.path)
-    if is_in_place and is_drop_box and not command.target_id and command.mode is None:
+    access = Access.along(command.principal, ancestors)
+    is_drop_box = access.may_create(path) and not access.may_change_new(path)
+    is_new = not command.target_id and facts.chain(path)[-1].id == command.preconditions.inside
+    if is_drop_box and is_new and command.mode is None:
         return FILE_MODE
     return PRIVATE_FILE_MODE
