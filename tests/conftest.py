@@ -60,7 +60,18 @@ def _collect_after_growth():
         gc.collect()
 
 
-_SLOW_FIRST = ("manual", "acceptance", "browser", "simulation", "cluster", "metadata", "locks", "backends", "cli")
+_SLOW_FIRST = (
+    "manual",
+    "acceptance",
+    "browser",
+    "interruptions",
+    "simulation",
+    "cluster",
+    "metadata",
+    "locks",
+    "backends",
+    "cli",
+)
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -48,13 +48,13 @@ class Proxy:
     A context manager that forwards :attr:`port` to a server's port.
 
     :param direction: ``upload`` or ``download``.
-    :ivar server_port: where new connections lead. A test may change it.
+    :ivar server_address: where new connections lead. A test may change it.
     :ivar fired: set once the connection has been cut.
     :ivar bursts: the sizes of the runs of bytes that the sender sent without a reply in between.
     """
 
-    def __init__(self, server_port, direction="upload", fault=None):
-        self.server_port = server_port
+    def __init__(self, server_port, direction="upload", fault=None, host="127.0.0.1"):
+        self.server_address = (host, server_port)
         self.fired = threading.Event()
         self.bursts = [0]
         self._is_upload = direction == "upload"
@@ -91,7 +91,7 @@ class Proxy:
         while True:
             client, _ = await self._loop.sock_accept(self._listener)
             try:
-                server = socket.create_connection(("127.0.0.1", self.server_port))
+                server = socket.create_connection(self.server_address)
             except ConnectionError:
                 _reset(client)
                 continue
