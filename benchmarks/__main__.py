@@ -31,6 +31,7 @@ from benchmarks import (
     proxied,
     redundancy,
     released,
+    released_sftp,
     repair,
     s3_api,
     s3_objects,
@@ -108,6 +109,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "second-site": second_site.measure,
     "saves": saves.measure,
     "released-puts": released.measure_puts,
+    "released-sftp": released_sftp.measure,
     "released": released.measure,
     "released-stores": released.measure_stores,
 }
@@ -125,7 +127,7 @@ def main(arguments: Sequence[str]) -> None:
     if "http3" in options.only:
         http3.require_client()
     if set(_GROUPS["sftp"]) & set(options.only):
-        sftp_servers.find_sshd()
+        sftp_servers.require_openssh()
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []
     with tempfile.TemporaryDirectory(prefix="callfs-benchmark-", dir=options.directory) as name:

@@ -19,6 +19,7 @@ def make_source(path: Path, size: int) -> Path:
     with path.open("wb") as file:
         for _ in range(size // _BLOCK_BYTES):
             file.write(block)
+        file.write(block[: size % _BLOCK_BYTES])
     return path
 
 

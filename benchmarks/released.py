@@ -97,10 +97,15 @@ def _compare(
                 measures = {version: partial(load, node) for version, node in nodes.items()}
                 pairs[name].append(interleave(_ROUNDS_PER_PAIR, measures))
     for name, (_, unit) in loads.items():
-        new, old = ([time for pair in pairs[name] for time in pair[version]] for version in ("new", "old"))
-        figure = compare(f"CPU per {name}, {kind}", (new, old), unit, RELEASE)
-        medians = sorted(statistics.median(map(truediv, pair["new"], pair["old"])) for pair in pairs[name])
-        yield replace(figure, detail=f"{figure.detail}; pairs: {' '.join(f'{each:.2f}' for each in medians)}")
+        yield compare_pairs(f"CPU per {name}, {kind}", pairs[name], unit)
+
+
+def compare_pairs(title: str, pairs: list[dict[str, list[float]]], unit: str) -> Figure:
+    """Return the figure for the rounds of several pairs of a ``new`` and an ``old`` node."""
+    new, old = ([time for pair in pairs for time in pair[version]] for version in ("new", "old"))
+    figure = compare(title, (new, old), unit, RELEASE)
+    medians = sorted(statistics.median(map(truediv, pair["new"], pair["old"])) for pair in pairs)
+    return replace(figure, detail=f"{figure.detail}; pairs: {' '.join(f'{each:.2f}' for each in medians)}")
 
 
 def _upload(source: Path, load: LoadGenerator) -> float:

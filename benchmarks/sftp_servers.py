@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import pwd
 import shutil
 import subprocess
 import sys
@@ -21,21 +19,9 @@ from callfs.client import Client
 from tests.support.daemon import Daemon
 from tests.support.ports import free_port
 from tests.support.sftp import openssh_options, sftp_settings, trusting_options
+from tests.support.sshd import find_sshd, new_key, public_key, running_sshd
 
 _ALGORITHMS = ("-oCiphers=aes128-ctr", "-oMACs=hmac-sha2-256", "-oCompression=no")
-_SSHD = """\
-ListenAddress 127.0.0.1:{port}
-HostKey "{host_key}"
-AuthorizedKeysFile "{identity}.pub"
-AuthenticationMethods publickey
-PidFile none
-UsePAM no
-# The temporary directory is writable by everyone.
-StrictModes no
-DisableForwarding yes
-Subsystem sftp internal-sftp
-ForceCommand internal-sftp
-"""
 
 
 @dataclass(frozen=True)
@@ -99,57 +85,38 @@ class SftpServer:
 
 
 @contextlib.contextmanager
-def callfs(directory: Path, settings: Mapping[str, Any]) -> Iterator[tuple[Daemon, SftpServer]]:
+def callfs(
+    directory: Path, settings: Mapping[str, Any], environment: dict[str, str] | None = None
+) -> Iterator[tuple[Daemon, SftpServer]]:
     """Run a node that serves SFTP in a new directory."""
-    with daemon(directory, {**settings, **sftp_settings()}) as (node, _):
-        identity = _new_key(directory / "identity")
+    with daemon(directory, {**settings, **sftp_settings()}, environment) as (node, _):
+        identity = new_key(directory / "identity")
         with Client(node.origin, node.keys[USER]) as client:
-            client.create_key(ssh_public_key=_public_key(identity))
+            client.create_key(ssh_public_key=public_key(identity))
         yield node, SftpServer(node.pid, [*openssh_options(node, directory, identity), f"{USER}@{node.host}"])
 
 
 @contextlib.contextmanager
 def conch(directory: Path) -> Iterator[SftpServer]:
     """Run :mod:`benchmarks.conch_server` in a new directory."""
-    port, host_key, identity, arguments = _prepare(directory, USER)
+    directory.mkdir()
+    port, host_key, identity = free_port(), new_key(directory / "host_key"), new_key(directory / "identity")
+    options = trusting_options(("127.0.0.1", port), [public_key(host_key)], directory, identity)
     command = (sys.executable, "-m", "benchmarks.conch_server", str(port), str(host_key), USER, f"{identity}.pub")
     with process(*command, port=port) as (pid, _):
-        yield SftpServer(pid, arguments, keeps_content=False)
+        yield SftpServer(pid, [*options, f"{USER}@127.0.0.1"], keeps_content=False)
 
 
 @contextlib.contextmanager
 def sshd(directory: Path) -> Iterator[SftpServer]:
     """Run sshd in a new directory. It accepts only the current user, with a new key."""
-    port, host_key, identity, arguments = _prepare(directory, pwd.getpwuid(os.geteuid()).pw_name)
-    configuration, files = directory / "sshd_config", directory / "files"
-    configuration.write_text(_SSHD.format(port=port, host_key=host_key, identity=identity))
-    files.mkdir()
-    if os.geteuid() == 0:  # sshd then needs this empty directory, which is otherwise created by its service
-        Path("/run/sshd").mkdir(mode=0o755, exist_ok=True)
-    with process(find_sshd(), "-D", "-e", "-f", str(configuration), port=port) as (pid, _):
-        yield SftpServer(pid, arguments, str(files))
-
-
-def find_sshd() -> str:
-    """Return the absolute path of sshd, or exit if OpenSSH is not installed."""
-    path = shutil.which("sshd") or shutil.which("/usr/sbin/sshd")
-    if path is None or shutil.which("sftp") is None:
-        raise SystemExit("the SFTP benchmarks need OpenSSH: apt-get install -y openssh-client openssh-server")
-    return path
-
-
-def _prepare(directory: Path, user: str) -> tuple[int, Path, Path, list[str]]:
-    """Create a server's directory. Return a port, a host key, a user's key and the arguments for ``sftp``."""
     directory.mkdir()
-    port, host_key, identity = free_port(), _new_key(directory / "host_key"), _new_key(directory / "identity")
-    options = trusting_options(("127.0.0.1", port), [_public_key(host_key)], directory, identity)
-    return port, host_key, identity, [*options, f"{user}@127.0.0.1"]
+    with running_sshd(directory) as server:
+        options = trusting_options(("127.0.0.1", server.port), [server.host_key], directory, server.identity)
+        yield SftpServer(server.pid, [*options, f"{server.user}@127.0.0.1"], str(server.files))
 
 
-def _new_key(path: Path) -> Path:
-    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "benchmark", "-f", path], check=True)
-    return path
-
-
-def _public_key(private_key: Path) -> str:
-    return private_key.with_suffix(".pub").read_text().strip()
+def require_openssh() -> None:
+    """Exit if OpenSSH is not installed."""
+    if find_sshd() is None or shutil.which("sftp") is None:
+        raise SystemExit("the SFTP benchmarks need OpenSSH: apt-get install -y openssh-client openssh-server")
