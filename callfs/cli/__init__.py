@@ -36,6 +36,7 @@ from callfs import __version__
 from callfs.cli import files
 from callfs.cli.options import config_option, selected_server, server_option
 from callfs.cli.output import os_error_text
+from callfs.runtime.imports import frozen_imports
 
 COMMANDS = {
     "server": ("callfs.cli.server", "server", "Run the daemon from an existing configuration (the default)."),
@@ -178,6 +179,9 @@ class LazyGroup(click.Group):
         if found is None:
             return None
         module, name, _ = found
+        if module not in sys.modules:
+            with frozen_imports():
+                import_module(module)
         command: click.Command = getattr(import_module(module), name)
         _add_server_option(command, cmd_name in files.COMMANDS)
         return command

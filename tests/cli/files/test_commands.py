@@ -319,7 +319,9 @@ def test_commands_start_fast() -> None:
     assert {"click", "callfs"} <= set(libraries.split())
     assert not {"twisted", "msgspec", "yaml", "klein"} & set(libraries.split())
     others = {name for name in own.split() if name.split(".")[1] not in ("cli", "client")}
-    assert others <= {f"callfs.runtime{name}" for name in ("", ".quantities", ".durable_files", ".mounts")}
+    assert others <= {
+        f"callfs.runtime{name}" for name in ("", ".quantities", ".durable_files", ".imports", ".mounts")
+    }
 
 
 def test_help_is_whole() -> None:
