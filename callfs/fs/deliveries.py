@@ -45,7 +45,7 @@ from callfs.storage.context import microseconds
 R = TypeVar("R", bound=Inode | None)
 
 FILE_SECONDS = 600
-"""How long the delivery of a file lasts after its content was published."""
+"""How long the delivery of a file lasts after its content was last written."""
 DIRECTORY_SECONDS = 86_400
 """The same for a directory, whose attributes a client sets only after it has uploaded the whole tree."""
 MAX_DELIVERIES = 1000
@@ -78,6 +78,7 @@ class _Delivery(NamedTuple):
     """A delivery as one session knows it."""
 
     stamp: str
+    content_id: str | None
     terms: _Terms
     is_creator: bool
 
@@ -105,7 +106,15 @@ class Deliveries:
     def own_stamp(self, file: Inode) -> str | None:
         """Return the stamp with which the session left a file. A handle that stays open keeps writing with it."""
         delivery = self._files.get(file.id)
-        return None if delivery is None else delivery.stamp
+        if delivery is None or delivery.content_id != file.content_id:
+            return None
+        return delivery.stamp
+
+    def note_write(self, file: Inode) -> None:
+        """Prolong the delivery of a file that the session is still writing."""
+        if (delivery := self._files.pop(file.id, None)) is not None:
+            terms = replace(delivery.terms, expires_at=self._context.now() + microseconds(FILE_SECONDS))
+            self._files[file.id] = delivery._replace(terms=terms)
 
     async def stamp_for(self, principal: Principal, path: str, step: Step) -> str | None:
         """Return the stamp with which the principal may take a step, if an entry's delivery allows it."""
@@ -153,7 +162,7 @@ class Deliveries:
         if delivery is None or delivery.stamp != stamp:
             if (stored := await DELIVERIES.read(self._context.metadata, stamp)) is None:
                 return None
-            delivery = _Delivery(stamp, stored.value, is_creator=False)
+            delivery = _Delivery(stamp, inode.content_id, stored.value, is_creator=False)
         terms = delivery.terms
         if (terms.user, terms.key_id) != (
             principal.user,
@@ -170,7 +179,7 @@ class Deliveries:
             ended = table.pop(next(iter(table)))
         if ended is not None and ended.stamp != stamp:
             writes.append(_drop(ended.stamp))
-        table[inode.id] = _Delivery(stamp, terms, is_creator)
+        table[inode.id] = _Delivery(stamp, inode.content_id, terms, is_creator)
         await _write(self._context.metadata, self._context.now(), writes)
 
 

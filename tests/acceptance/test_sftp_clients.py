@@ -24,7 +24,11 @@ LARGE = os.urandom(5_000_003)
 
 @pytest.fixture(scope="module")
 def daemon(tmp_path_factory):
-    settings = {"limits": ROOMY_LIMITS, "server": {"workers": 2}, **sftp_settings()}
+    settings = {
+        "limits": ROOMY_LIMITS | {"protect_fresh_history": True},
+        "server": {"workers": 2},
+        **sftp_settings(),
+    }
     with closing(Daemon(tmp_path_factory.mktemp("sftp"), settings)) as daemon:
         yield daemon.start()
         assert not [event for event in daemon.events() if event["level"] in ("error", "critical")]
@@ -49,7 +53,8 @@ def team(daemon, tmp_path, request, bob):
     run("chmod 600 tree/large; touch -d 2020-02-02 tree/large")
     with Client(daemon.origin, daemon.keys["carol"]) as admin:
         admin.create_share(share, {"user:alice": "write", "user:bob": "write"})
-        admin.create_key(user="alice", path=share, ssh_public_key=(tmp_path / "id.pub").read_text())
+        level = getattr(request, "param", "manage")
+        admin.create_key(user="alice", path=share, level=level, ssh_public_key=(tmp_path / "id.pub").read_text())
     return SimpleNamespace(run=run, share=share, content=lambda name: bob.content(f"{share}/{name}"))
 
 
@@ -86,10 +91,15 @@ def test_scp(team):
     assert (legacy.returncode, "only SFTP" in legacy.stderr) == (1, True)
 
 
-def test_rclone(team, daemon):
-    remote = (
+@pytest.fixture
+def remote(daemon):
+    """The server's name for rclone."""
+    return (
         f":sftp,host=127.0.0.1,port={sftp_address(daemon)[1]},user=alice,key_file=id,known_hosts_file=known_hosts:"
     )
+
+
+def test_rclone(team, remote):
     team.run(f"rclone sync tree {remote}tree; rclone check --download tree {remote}tree")
     assert team.content("tree/large") == LARGE
     assert "Copied" not in team.run(f"rclone sync -v tree {remote}tree").stderr
@@ -148,3 +158,38 @@ def test_sshfs_reports_a_full_quota(mounted, daemon):
     for source in ("tree/large", "id"):
         assert mounted.run(f"cp {source} m/", check=False).returncode == 1
     assert mounted.run("ls -A m").stdout == ""
+
+
+def test_sshfs_reports_a_full_protected_history(team, daemon, tmp_path, needs_root):
+    with Client(daemon.origin, daemon.keys["carol"]) as admin:
+        admin.add_user("dora", quota={"bytes": 4 * 2**20})
+        admin.create_key(user="dora", ssh_public_key=(tmp_path / "id.pub").read_text())
+        admin.set_policy("/home/dora", history={"keep": 86_400, "overwrites": True})
+    team.run("""
+        mkdir m; sshfs $O dora@127.0.0.1: m; trap 'fusermount3 -uz m' EXIT
+        for _ in 1 2 3 4 5; do head -c 1500000 tree/large > m/often; done
+        head -c 1000000 tree/large > only-copy
+        if mv only-copy m/; then exit 1; fi
+        test -s only-copy
+    """)
+
+
+@pytest.mark.parametrize("team", ["append"], indirect=True)
+def test_default_uploads_to_a_drop_box(mounted, remote):
+    mounted.run(f"""
+        chmod -R go+rX tree
+        scp $O -rp tree $AT:scp
+        echo put -rpf tree sftp | sftp $O -b - $AT
+        rclone copy --retries 1 tree {remote}rclone
+        cp -rp tree m/cp
+        rsync -a --no-group tree/ m/rsync
+        cp -a tree moved; mv moved m/mv
+        touch m/touched; echo text > m/touched; sync m/touched
+        for name in scp sftp rclone cp rsync mv; do
+            diff -r -x empty tree m/$name
+            test $(stat -c %Y m/$name/large) = $(stat -c %Y tree/large)
+            if cp -f id m/$name/large || rm m/$name/large || rsync id m/$name/large; then exit 1; fi
+        done
+        test -z "$(find m -name '.*')"
+    """)
+    assert (mounted.content("rsync/large"), mounted.content("touched")) == (LARGE, b"text\n")

@@ -7,9 +7,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 import msgspec
+from msgspec.structs import replace
 
 from callfs.backends.interfaces import IScratchSpace
 from callfs.fs.context import FileContext
+from callfs.fs.deliveries import Deliveries, Step
 from callfs.fs.handles.chmod import log_mode_change
 from callfs.fs.namespace import move
 from callfs.fs.types import MoveRequest
@@ -61,6 +63,7 @@ class SessionContext:
     max_size: int
     on_result: OnResult
     keeping: dict[str, Signal]
+    deliveries: Deliveries
 
     async def wait_for_kept(self, name: str) -> None:
         """Wait briefly until an upload is in the trash, so that a client that reconnects need not start over."""
@@ -77,15 +80,20 @@ class SessionContext:
         may_open: bool = False,
     ) -> Inode:
         """Set attributes of a stored entry. Under explicit sharing, it keeps its readers unless ``may_open``."""
-        request = MoveRequest(
-            source=path,
-            destination=path,
-            attributes=changes,
-            preconditions=conditions,
-            readers=Intent.KEEP if may_open else Intent.LOCAL,
-            is_save=changes.mode is not None,
-        )
-        inode = (await move(self.context, self.principal, request)).inode
+
+        async def change(stamp: str | None) -> Inode:
+            request = MoveRequest(
+                source=path,
+                destination=path,
+                attributes=changes,
+                preconditions=replace(conditions, delivery=stamp),
+                readers=Intent.KEEP if may_open else Intent.LOCAL,
+                is_save=changes.mode is not None,
+            )
+            return (await move(self.context, self.principal, request)).inode
+
+        step = Step.SET_TIME if changes.mode is None else Step.SET_MODE
+        inode = await self.deliveries.attempt(self.principal, path, step, change)
         if changes.mode is not None and not may_open:
             log_mode_change(self.principal.user, path, old_mode, changes.mode, inode.mode)
         return inode

@@ -22,6 +22,7 @@ from twisted.internet.defer import CancelledError
 from callfs import paths
 from callfs.errors import Conflict, MetadataUnavailable, PayloadTooLarge
 from callfs.fs.access import access_to
+from callfs.fs.deliveries import Step
 from callfs.fs.handles.context import Entry, SessionContext
 from callfs.fs.handles.restarts import check_not_resuming
 from callfs.fs.handles.resuming import RESUMABLE_BYTES, Interrupted, cannot_continue, cannot_read
@@ -33,7 +34,6 @@ from callfs.fs.quotas import check_size
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import CHECKSUMS_HEADER, WriteSpec
-from callfs.fs.write_locks import check_unlocked
 from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.system_attributes import RENAMED_FROM
@@ -101,6 +101,8 @@ class File:
         self._changed_at = 0
         self._needs_check = False
         """Whether publishing has changed what :meth:`check_writable` found. A key may allow only creation."""
+        self._is_delivery = False
+        """Whether the key may not change the stored file, except to finish its upload."""
         self._allowed_bytes = -1
 
     @property
@@ -140,12 +142,37 @@ class File:
         unchanged = Preconditions(if_match=(self.inode.etag or "",))
         self.update(await despite_outage(state.context, lambda: change(unchanged)))
 
+    async def check_may_open(self) -> None:
+        """Like :meth:`check_writable`, for a new handle. That cannot continue what earlier ones have published."""
+
+        async def check(stamp: str | None) -> Inode | None:
+            await self._check_publication(stamp)
+            self._is_delivery |= stamp is not None
+            return self.inode
+
+        await self._state.deliveries.attempt(self._state.principal, self.path, Step.FILL, check)
+
     async def check_writable(self) -> None:
         """Raise the error that publishing would raise now, as far as that is known without content."""
-        context, principal = self._state.context, self._state.principal
-        spec = WriteSpec(preconditions=Preconditions(inside=self.parent_id))
-        plan = await Write(Publisher(context, principal, self.path, spec)).check()
-        await check_unlocked(context, principal, self.path)
+        await self._check_publication(self._stamp())
+
+    def _stamp(self) -> str | None:
+        if self.inode is None or not self._is_delivery:
+            return None
+        return self._state.deliveries.own_stamp(self.inode)
+
+    @property
+    def _is_create_only(self) -> bool:
+        # A file that another client has created meanwhile would keep its mode, and expose private content.
+        return self.inode is None and (self.is_exclusive or not self.mode & OTHERS_MAY_READ)
+
+    async def _check_publication(self, stamp: str | None) -> None:
+        context, conditions = self._state.context, Preconditions(inside=self.parent_id, delivery=stamp)
+        spec = WriteSpec(create_only=self._is_create_only, preconditions=conditions)
+        publisher = Publisher(context, self._state.principal, self.path, spec)
+        plan = await Write(publisher).check()
+        if self.inode is None:
+            self._is_delivery = not publisher.access.may_change_new(self.path)
         if isinstance(plan, CopiesPlan) and plan.copies and list(plan.nodes) == [context.settings.instance_id]:
             await self._state.scratch.check_space(MEMORY_BYTES)
 
@@ -308,6 +335,8 @@ class File:
 
     def _mark_changed(self) -> None:
         self.is_dirty, self._mtime, self._changed_at = True, None, self._state.context.now()
+        if self._is_delivery and self.inode is not None:
+            self._state.deliveries.note_write(self.inode)
 
     async def _check_change(self, size: int) -> None:
         """Check that the file may change and have a size. An outage postpones the checks that need the store."""
@@ -359,9 +388,8 @@ class File:
         edited = self.inode if self._is_edit else None
         if_match = None if edited is None else (edited.etag or "",)
         return WriteSpec(
-            # A file that another client has created meanwhile would keep its mode, and expose private content.
-            create_only=self.inode is None and (self.is_exclusive or not self.mode & OTHERS_MAY_READ),
-            preconditions=Preconditions(if_match=if_match, inside=self.parent_id),
+            create_only=self._is_create_only,
+            preconditions=Preconditions(if_match=if_match, inside=self.parent_id, delivery=self._stamp()),
             content_type=None if edited is None else edited.content_type,
             headers=None if edited is None else _headers_after_edit(edited),
             mode=None if self.mode == FILE_MODE else self.mode,
@@ -401,6 +429,8 @@ class File:
         await self._staged.close()
         self._staged = StagedCopy(state.scratch, Version(state.context, inode))
         await upload.note_published()
+        if self._is_delivery:
+            await state.deliveries.note(state.principal, inode)
 
     async def _store_staged(self) -> tuple[HandlePublisher, Written]:
         state = self._state

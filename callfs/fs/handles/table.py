@@ -22,6 +22,7 @@ from callfs.errors import (
 )
 from callfs.fs.accounts.homes import HOMES
 from callfs.fs.context import FileContext
+from callfs.fs.deliveries import Deliveries, Step
 from callfs.fs.handles.chmod import log_mode_change
 from callfs.fs.handles.context import Entry, OnResult
 from callfs.fs.handles.file import File, SessionState
@@ -110,8 +111,9 @@ class Handles:
         def files_of_user() -> list[File]:
             return [file for each in sessions for file in each.files]
 
+        deliveries = Deliveries(self._context)
         state = SessionState(
-            self._context, self._scratch, principal, max_size, on_result, self._keeping, files_of_user
+            self._context, self._scratch, principal, max_size, on_result, self._keeping, deliveries, files_of_user
         )
         sessions.append(state)
         return HandleTable(state)
@@ -121,6 +123,7 @@ class Handles:
         state = table.state
         while state.files:
             await state.files.pop().close()
+        await state.deliveries.end()
         sessions = self._by_user[state.principal.user]
         sessions[:] = [each for each in sessions if each is not state]
         if not sessions:
@@ -274,7 +277,7 @@ class HandleTable:
             file = await self._new_file(path, mode, permissions)
         else:
             raise FileNotFound(f"{path} does not exist")
-        await file.check_writable()
+        await file.check_may_open()
         file.upload.mark = mark
         if OpenMode.TRUNCATE in mode or is_exclusive or not seems_to_exist:
             await file.resize(0)
@@ -429,8 +432,12 @@ class HandleTable:
         if await self._exists(path):
             raise FileAlreadyExists(f"{path} already exists")
         conditions = Preconditions(inside=await self._parent_id(path))
-        if not (await self._session.create_directory(path, conditions)).created:
+        access = await self._session.access(paths.parent(path))
+        written = await self._session.create_directory(path, conditions)
+        if not written.created:
             raise FileAlreadyExists(f"{path} already exists")
+        if not access.may_change_new(path):
+            await self.state.deliveries.note(self.state.principal, written.inode)
         self._modes.note_directory(path, permissions)
 
     async def remove_directory(self, path: str) -> None:
@@ -460,7 +467,11 @@ class HandleTable:
             return
         if inode.is_directory:
             raise NotAFile(f"{path} is a directory")
-        await self._session.remove(path, is_save=True)
+
+        async def remove(stamp: str | None) -> None:
+            await self._session.remove(path, preconditions=Preconditions(delivery=stamp), is_save=True)
+
+        await self.state.deliveries.attempt(self.state.principal, path, Step.REMOVE, remove)
 
     def _forget(self, path: str) -> None:
         for file in list(self._files_within(path)):
@@ -503,12 +514,21 @@ class HandleTable:
             )
         created = self._modes.created(source, inode)
         opened_at = None if created is None else created.file.opened_at
-        moved = await session.move(
-            MoveRequest(
-                source=source, destination=destination, overwrite=overwrite, is_save=True, opened_at=opened_at
+
+        async def move(stamp: str | None) -> Inode:
+            request = MoveRequest(
+                source=source,
+                destination=destination,
+                overwrite=overwrite,
+                preconditions=Preconditions(delivery=stamp),
+                is_save=True,
+                opened_at=opened_at,
             )
-        )
-        self._modes.forget_file(source)
-        self._modes.forget_file(destination)
-        if created is not None and moved.was_closed:  # the editor may yet give it the mode of the shared file
-            self._modes.note_file(destination, created.file, created.is_guarded)
+            moved = await session.move(request)
+            self._modes.forget_file(source)
+            self._modes.forget_file(destination)
+            if created is not None and moved.was_closed:  # the editor may yet give it the mode of the shared file
+                self._modes.note_file(destination, created.file, created.is_guarded)
+            return moved.inode
+
+        await self.state.deliveries.attempt(self.state.principal, source, Step.RENAME, move)

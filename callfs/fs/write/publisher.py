@@ -36,7 +36,7 @@ from callfs.model import (
     Preconditions,
     Principal,
 )
-from callfs.permissions import OTHERS_MAY_READ
+from callfs.permissions import OTHERS_MAY_READ, Access
 from callfs.storage.content.new_content import (
     check_placement,
 )
@@ -87,11 +87,13 @@ class Publisher:
     :ivar principal: the writer. It is updated when content that took time has arrived.
     :ivar size: the declared size of the content, if any. The write sets it and ``max_size`` from its source.
     :ivar may_be_plaintext: whether it is known that nothing demands encryption.
+    :ivar access: the access of the writer, once :meth:`admit` has looked it up.
     :ivar has_command: whether a command may have been submitted.
     """
 
     max_size = sys.maxsize
     has_command = False
+    access: Access
 
     def __init__(
         self, context: FileContext, principal: Principal, path: str, spec: WriteSpec, recheck: Recheck | None = None
@@ -119,6 +121,7 @@ class Publisher:
             readers=spec.readers,
         )
         lookup = await check_early(self.context.metadata, write)
+        self.access = lookup.access
         self.check_options()
         chain, existing = lookup.access.whole_chain, lookup.inode
         quota_bytes = await self.check_quotas(chain, existing, self.size or 0)
