@@ -323,9 +323,10 @@ class TestHandles(HandlesCase):
         await self.table.close(writer)
         assert await self.content("/file") == LARGE
 
-    async def test_an_append_key_is_refused_at_the_first_write_after_a_sync(self):
-        handle = await self.begin(ALICE.with_key(None, Level.APPEND)).open("/file", NEW)
+    async def test_a_lost_permission_refuses_the_first_write_after_a_sync(self):
+        handle = await self.table.open("/file", NEW)
         await handle.file.publish()
+        self.table.state.principal = ALICE.with_key(None, Level.APPEND)
         await self.refused(PermissionDenied, handle.write(0, b"more"))
 
     async def test_a_mode_reaches_neither_old_content_nor_another_file(self):
