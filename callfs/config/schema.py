@@ -369,6 +369,7 @@ class SftpConfig:
 
     listen_addr: Annotated[str | None, Optional(ListenAddress())] = None
     host_key_files: Annotated[tuple[Path, ...], ListOf(FilePath())] = ()
+    legacy_algorithms: Flag = False
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -11,6 +11,7 @@ from callfs.auth.authenticator import Authenticator
 from callfs.config.schema import Config
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.host_keys import stored_host_keys
+from callfs.sftp import algorithms
 from callfs.sftp.host_keys import HostKeys
 from callfs.sftp.server import Server
 from callfs.sftp.transport import Connection
@@ -37,6 +38,7 @@ def add_sftp_listener(
         filesystem=filesystem,
         authenticator=authenticator,
         host_keys=host_keys,
+        algorithms=algorithms.LEGACY if config.sftp.legacy_algorithms else algorithms.DEFAULT,
         background=context.background,
         clock=context.clock,
         now=context.now,
@@ -44,6 +46,7 @@ def add_sftp_listener(
         token_bytes=context.token_bytes,
         is_ready=lambda: site.ready,
         max_file_bytes=config.server.max_upload_bytes,
+        shutdown_seconds=config.server.shutdown_timeout,
         disk_space=disk_space,
     )
     return site.add_protocol(partial(Connection, server))

@@ -40,8 +40,7 @@ def _parse(content: bytes) -> Key:
 
 
 def _by_algorithm(keys: Iterable[Key]) -> dict[bytes, Key]:
-    # The algorithm ssh-rsa signs with SHA-1.
-    return {name: key for key in keys for name in key.supportedSignatureAlgorithms() if name != b"ssh-rsa"}
+    return {name: key for key in keys for name in key.supportedSignatureAlgorithms()}
 
 
 def read_files(paths: Sequence[Path]) -> dict[bytes, Key]:

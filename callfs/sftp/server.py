@@ -10,9 +10,11 @@ from typing import Any
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.auth.authenticator import Authenticator
+from callfs.auth.rate_limit import RateLimiter
 from callfs.fs.filesystem import Filesystem
 from callfs.ids import TokenBytes
 from callfs.runtime.deferreds import BackgroundTasks
+from callfs.sftp.algorithms import Algorithms
 from callfs.sftp.host_keys import HostKeys
 from callfs.telemetry.metrics import Metrics
 
@@ -49,11 +51,15 @@ class Server:
     :param now: returns the current timestamp. ``clock`` measures only durations.
     :param is_ready: returns whether the node has started.
     :param max_file_bytes: ``server.max_upload_bytes``.
+    :param shutdown_seconds: ``server.shutdown_timeout``.
+    :param logged_offers: limits the events about refused offers from each address.
+    :param all_logged_offers: limits their total.
     """
 
     filesystem: Filesystem
     authenticator: Authenticator
     host_keys: HostKeys
+    algorithms: Algorithms
     background: BackgroundTasks
     clock: IReactorTime
     now: Callable[[], int]
@@ -61,10 +67,13 @@ class Server:
     token_bytes: TokenBytes
     is_ready: Callable[[], bool]
     max_file_bytes: int
+    shutdown_seconds: float
     disk_space: Callable[[], tuple[int, int] | None]
     signing_in: Limit = field(default_factory=Limit)
     connections: Limit = field(default_factory=Limit)
     sessions: Limit = field(default_factory=Limit)
+    logged_offers: RateLimiter = field(default_factory=lambda: RateLimiter(rate=1 / 60, burst=10))
+    all_logged_offers: RateLimiter = field(default_factory=lambda: RateLimiter(rate=1, burst=100))
 
 
 class _Silent:

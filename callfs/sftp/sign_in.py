@@ -15,17 +15,10 @@ from twisted.logger import Logger
 
 from callfs.errors import AuthenticationFailed, CallFSError, RateLimited
 from callfs.model import Principal
+from callfs.sftp.algorithms import LEGACY, LEGACY_ADVICE, printable
 from callfs.sftp.packets import Malformed, Reader
 from callfs.sftp.server import CONCH_LOG, Server
 
-SIGNATURE_ALGORITHMS = (
-    b"ssh-ed25519",
-    b"ecdsa-sha2-nistp256",
-    b"ecdsa-sha2-nistp384",
-    b"ecdsa-sha2-nistp521",
-    b"rsa-sha2-512",
-    b"rsa-sha2-256",
-)
 MAX_ATTEMPTS = 20
 """Maximum number of requests per connection. An agent offers each of its keys in turn."""
 
@@ -81,7 +74,8 @@ class SignIn(SSHService):
         self._requests: deque[bytes] = deque()
         self._attempts = 0
         self._is_over = False
-        self._user_of_unknown_key: str | None = None
+        self._key_refusal: str | None = None
+        """Why the public keys were refused. The reason for a registered key takes precedence."""
 
     def packetReceived(self, messageNum: int, packet: bytes) -> None:
         """Queue a request."""
@@ -99,8 +93,8 @@ class SignIn(SSHService):
     def serviceStopped(self) -> None:
         """Count the unknown keys of a connection that has not signed in."""
         self._is_over = True
-        if (user := self._user_of_unknown_key) is not None:
-            self._log_failure(f"no public key that the client offered is registered for {user[:64]!r}")
+        if self._key_refusal is not None:
+            self._log_failure(self._key_refusal)
             with suppress(RateLimited):
                 self._server.authenticator.count_failure(self._connection.client_address)
 
@@ -144,10 +138,13 @@ class SignIn(SSHService):
     async def _try_public_key(self, user: str, request: Reader, packet: bytes) -> None:
         is_signed, algorithm, blob = request.boolean(), request.string(), request.string()
         authenticator, address = self._server.authenticator, self._connection.client_address
-        is_supported = algorithm in SIGNATURE_ALGORITHMS
-        principal = await authenticator.find_ssh_key(user, blob, address) if is_supported else None
+        principal = await authenticator.find_ssh_key(user, blob, address)
         if principal is None:
-            self._user_of_unknown_key = user
+            if self._key_refusal is None:
+                self._key_refusal = f"no public key that the client offered is registered for {user[:64]!r}"
+            self._refuse()
+        elif algorithm not in self._server.algorithms.signatures:
+            self._key_refusal = _algorithm_refusal(user, algorithm)
             self._refuse()
         elif not is_signed:
             self._connection.sendPacket(_KEY_IS_ACCEPTABLE, NS(algorithm) + NS(blob))
@@ -166,7 +163,7 @@ class SignIn(SSHService):
     def _accept(self, principal: Principal, api_key: str | None) -> None:
         if self._is_over:
             return
-        self._user_of_unknown_key, self._is_over = None, True
+        self._key_refusal, self._is_over = None, True
         if self._connection.signed_in(Login(self._server, principal, api_key)):
             self._connection.sendPacket(_SUCCESS, b"")
             _log.info(
@@ -185,6 +182,13 @@ class SignIn(SSHService):
             client_address=self._connection.client_address,
             reason=reason,
         )
+
+
+def _algorithm_refusal(user: str, algorithm: bytes) -> str:
+    problem = f"the key of {user[:64]!r} is registered, but the client signs with {printable(algorithm)}"
+    if algorithm in LEGACY.signatures:
+        return f"{problem}, which uses SHA-1; use an ECDSA key, {LEGACY_ADVICE}"
+    return f"{problem}, which is not supported"
 
 
 def _is_authentic(blob: bytes, algorithm: bytes, signature: bytes, data: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""One SSH connection: its algorithms, the bounds on its input and output, and its end."""
+"""One SSH connection: its key exchanges, the bounds on its input and output, and its end."""
 
 from __future__ import annotations
 
@@ -19,22 +19,27 @@ from callfs.errors import AuthenticationFailed, CallFSError
 from callfs.runtime.deferreds import Signal, TaskGroup
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.tcp import buffered_bytes, keep_alive, underlying_socket
+from callfs.sftp import diffie_hellman
+from callfs.sftp.algorithms import OfferRefused, check_offer, printable
 from callfs.sftp.channels import Channels
 from callfs.sftp.server import CONCH_LOG, MAX_PER_CLIENT, Server
-from callfs.sftp.sign_in import SIGNATURE_ALGORITHMS, Login, SignIn
+from callfs.sftp.sign_in import Login, SignIn
 
 SIGN_IN_SECONDS = 120.0
 _CHECK_SECONDS = 2.0
 """The interval at which a connection checks whether its key was revoked, and whether it can end for a shutdown."""
 _STARTUP_POLL_SECONDS = 0.1
 _LINGER_SECONDS = 2.0
-"""How long a client has to read the reason for a disconnect. Closing with unread input would discard the reason."""
+"""How long a client has to close its side after a disconnect. Closing with unread input would send a reset."""
+_SHUTDOWN_SHARE = 2 / 3
+"""The part of a shutdown in which clients may close their files. The rest is for putting others into the trash."""
 
 _MAX_PACKET_BYTES = 300 * 1024
 _MAX_PACKET_BYTES_BEFORE_SIGN_IN = 35_000
 _MAX_UNSENT_BYTES = 4 * 1024 * 1024
 _MAX_HELD_MESSAGES = 1000
 _KEY_EXCHANGE_MESSAGES = range(ssh.MSG_KEXINIT, 50)
+_METHOD_MESSAGES = range(ssh.MSG_KEXDH_INIT, 50)
 
 _log = Logger()
 
@@ -51,20 +56,18 @@ class Connection(ssh.SSHServerTransport):
 
     _log = CONCH_LOG
     ourVersionString = b"SSH-2.0-CallFS"
-    supportedCiphers = [b"aes128-ctr", b"aes192-ctr", b"aes256-ctr"]
-    supportedMACs = [b"hmac-sha2-256", b"hmac-sha2-512"]
-    supportedKeyExchanges = [
-        name
-        for name in ssh.SSHServerTransport.supportedKeyExchanges
-        if name.startswith((b"mlkem", b"curve25519-", b"ecdh-sha2-"))
-    ]
-    supportedCompressions = [b"none"]  # Conch would decompress without limit, and before the sign-in
     transport: Any
 
     def __init__(self, server: Server, refuse: bool, on_closed: Callable[[Any], object]) -> None:
         self.server = server
         self.client_address = ""
         self.may_send = Signal()
+        self.supportedKeyExchanges = list(server.algorithms.key_exchanges)
+        self.supportedCiphers = list(server.algorithms.ciphers)
+        self.supportedMACs = list(server.algorithms.macs)
+        self.supportedCompressions = list(server.algorithms.compressions)
+        self._exchange: diffie_hellman.Exchange | None = None
+        """The latest key exchange, unless its method is one of Conch's."""
         self._refuse = refuse
         self._on_closed = on_closed
         self._host_keys: dict[bytes, Key] = {}
@@ -100,7 +103,7 @@ class Connection(ssh.SSHServerTransport):
                 self._host_keys = await server.host_keys.by_algorithm()
             except CallFSError as error:
                 refusal = f"the host key is unavailable: {error.message}"
-        self.supportedPublicKeys = list(self._host_keys)
+        self.supportedPublicKeys = server.algorithms.for_host_keys(self._host_keys)
         super().connectionMade()
         self.transport.resumeProducing()
         if refusal is not None:
@@ -146,10 +149,12 @@ class Connection(ssh.SSHServerTransport):
             self.abort()
 
     def close_gracefully(self) -> None:
-        """End the connection as soon as it is idle and has no unpublished changes."""
+        """End the connection as soon as it is idle and has no unpublished changes, or when time runs out."""
         self._is_stopping = True
         if self._channels is None or self._channels.is_idle(_CHECK_SECONDS):
             self._end_for_shutdown()
+        elif not self._is_ending:
+            self._set_timer(self.server.shutdown_seconds * _SHUTDOWN_SHARE, self._end_for_shutdown)
 
     def _end_for_shutdown(self) -> None:
         self.disconnect(ssh.DISCONNECT_BY_APPLICATION, "the server is stopping")
@@ -169,12 +174,21 @@ class Connection(ssh.SSHServerTransport):
             self.abort()
         elif not self._is_ending:
             self.sendPacket(ssh.MSG_DISCONNECT, reason.to_bytes(4) + NS(desc) + NS(b""))
-            self._is_ending = True
-            self._set_timer(_LINGER_SECONDS, self.abort)
+            self._close()
 
     def ssh_DISCONNECT(self, packet: bytes) -> None:
         """Handle the client's end of the connection."""
-        self.abort()
+        self._close()
+
+    def _close(self) -> None:
+        """Send the remaining output, and wait briefly for the client to close its side."""
+        self._is_ending = True
+        self.transport.unregisterProducer()  # a paused producer would keep the transport from closing
+        self.transport.loseWriteConnection()
+        seconds = _LINGER_SECONDS
+        if self._is_stopping:
+            seconds = min(seconds, self.server.shutdown_seconds * (1 - _SHUTDOWN_SHARE) / 4)
+        self._set_timer(seconds, self.abort)
 
     def connectionLost(self, reason: Failure | None = None) -> None:
         """End the sessions."""
@@ -198,20 +212,43 @@ class Connection(ssh.SSHServerTransport):
             return
         try:
             super().dataReceived(data)
+        except OfferRefused as refusal:
+            self._log_refusal(refusal)
+            self.disconnect(ssh.DISCONNECT_KEY_EXCHANGE_FAILED, str(refusal))
         except Exception as error:
             _log.debug("invalid SSH message: {error}", event="sftp_protocol_error", error=type(error).__name__)
             self.disconnect(ssh.DISCONNECT_PROTOCOL_ERROR, "a message is malformed or unexpected")
         if len(self.buf) > (_MAX_PACKET_BYTES_BEFORE_SIGN_IN if self._channels is None else _MAX_PACKET_BYTES):
             self.disconnect(ssh.DISCONNECT_PROTOCOL_ERROR, "a packet is too large")
 
+    def _log_refusal(self, refusal: OfferRefused) -> None:
+        server, now = self.server, self.server.clock.seconds()
+        if server.logged_offers.take(self.client_address, now) or server.all_logged_offers.take("", now):
+            return
+        _log.warn(
+            "refused {client} at {client_address}: {reason}. It offered {offer}",
+            event="sftp_offer_refused",
+            client=printable(self.otherVersionString),
+            client_address=self.client_address,
+            reason=str(refusal),
+            offer=refusal.offer,
+        )
+
     def dispatchMessage(self, messageNum: int, payload: bytes) -> None:
         """Handle a message, if it is allowed in the current state. Conch accepts every message at any time."""
         if self._is_ending:
             return
-        if self._is_expected(messageNum):
-            super().dispatchMessage(messageNum, payload)
-        else:
+        if self.ignoreNextPacket and messageNum in _METHOD_MESSAGES:  # the client has guessed the wrong method
+            self.ignoreNextPacket = False
+        elif not self._is_expected(messageNum):
             self.disconnect(ssh.DISCONNECT_PROTOCOL_ERROR, f"message {messageNum} is unexpected")
+        elif messageNum in _METHOD_MESSAGES and self._exchange is not None:
+            reply = self._exchange.receive(messageNum, payload)
+            self.sendPacket(reply.number, reply.payload)
+            if reply.result is not None:
+                self._keySetup(*reply.result)
+        else:
+            super().dispatchMessage(messageNum, payload)
 
     def _is_expected(self, number: int) -> bool:
         is_encrypted = self.isEncrypted("both")
@@ -221,6 +258,8 @@ class Connection(ssh.SSHServerTransport):
             return number == ssh.MSG_NEWKEYS and self._expects_new_keys
         if number == ssh.MSG_KEXINIT:
             return not self._is_exchanging_keys and (self._channels is not None or not is_encrypted)
+        if self._exchange is not None:
+            return number in self._exchange.expected
         return number == ssh.MSG_KEXDH_INIT and self._is_exchanging_keys
 
     @property
@@ -229,8 +268,31 @@ class Connection(ssh.SSHServerTransport):
 
     def ssh_KEXINIT(self, packet: bytes) -> None:
         """Start a key exchange. Conch sets its state correctly only for the first one."""
+        algorithms = self.server.algorithms
+        check_offer(packet, algorithms, self._host_keys)
         super().ssh_KEXINIT(packet)
         self._keyExchangeState = self._KEY_EXCHANGE_PROGRESSING
+        self._exchange = None
+        if self.kexAlg in diffie_hellman.METHODS:
+            greetings = (
+                self.otherVersionString,
+                self.ourVersionString,
+                self.otherKexInitPayload,
+                self.ourKexInitPayload,
+            )
+            self._exchange = diffie_hellman.Exchange(
+                self.kexAlg,
+                b"".join(map(NS, greetings)),
+                self._host_keys[self.keyAlg],
+                self.keyAlg,
+                algorithms.min_group_bits,
+            )
+
+    def _getKey(self, c: bytes, sharedSecret: bytes, exchangeHash: bytes) -> bytes:
+        if self._exchange is None:
+            return super()._getKey(c, sharedSecret, exchangeHash)
+        assert self.sessionID is not None
+        return self._exchange.derive_key(c, sharedSecret, exchangeHash, self.sessionID)
 
     def _getHostKeys(self, keyAlg: bytes) -> tuple[Key, Key]:
         return self._host_keys[keyAlg].public(), self._host_keys[keyAlg]
@@ -247,7 +309,7 @@ class Connection(ssh.SSHServerTransport):
 
     def sendExtInfo(self, extensions: object) -> None:
         """Announce the algorithms for users' keys. Conch would announce those of the host keys."""
-        super().sendExtInfo([(b"server-sig-algs", b",".join(SIGNATURE_ALGORITHMS))])
+        super().sendExtInfo([(b"server-sig-algs", b",".join(self.server.algorithms.signatures))])
 
     def ssh_SERVICE_REQUEST(self, packet: bytes) -> None:
         """Start the sign-in. Some clients repeat this request before each attempt."""

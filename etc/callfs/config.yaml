@@ -298,6 +298,8 @@ sftp:
   #listen_addr: ""
   # Private SSH host keys. By default, all nodes share generated keys.
   #host_key_files: []
+  # Also accept SHA-1, CBC and a 1024-bit group, for old scanners and libraries.
+  #legacy_algorithms: false
 
 thumbnails:
   # Generate thumbnails of images for the web UI, link galleries and the API

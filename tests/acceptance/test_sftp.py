@@ -532,6 +532,26 @@ def test_shutdown_waits_for_open_files(start_daemon):
         assert client.read_file("/file") == b"before and after"
 
 
+@pytest.mark.parametrize("workers", [1, 2])
+@pytest.mark.full_if(workers=1)
+def test_shutdown_leaves_time_to_keep_files_that_stay_open(start_daemon, caplog, workers):
+    caplog.set_level("INFO", "paramiko")
+    daemon = start_daemon({"server": {"workers": workers, "shutdown_timeout": "4s"}, **sftp_settings()})
+    with closing(connect(daemon)) as client:
+        streamed, staged = client.open("/streamed", "w", bufsize=0), client.open("/staged", "w", bufsize=0)
+        streamed.write(LARGE)
+        staged.seek(1)
+        staged.write(LARGE)
+        daemon.signal(signal.SIGTERM)
+        assert daemon.wait_ended() == 0
+    assert "the server is stopping" in caplog.text  # at the deadline, a connection is aborted without a reason
+    daemon.start()
+    with Client(daemon.origin, daemon.keys["alice"]) as owner, closing(connect(daemon)) as client:
+        for path, content in (("/streamed.unfinished", LARGE), ("/staged.unfinished", b"\0" + LARGE)):
+            owner.restore(path)
+            assert client.read_file(path) == content
+
+
 def test_changes_reach_the_audit_log_and_the_feed(daemon, admin, home):
     key, cursor = admin.create_key(user="alice", path=home), admin.changes().cursor
     with closing(Sftp.connect(sftp_address(daemon), "alice", key.key)) as client:
