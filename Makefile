@@ -38,7 +38,8 @@ test-core:
 	@$(MAKE) --no-print-directory -j2 types lint compile-tests
 	$(PYTEST) -q -n $(WORKERS)
 
-test-system: servers $(VENV)/.dev-installed bandit ## the other tests of CI, which also need servers, clients, a browser and root
+test-system: $(VENV)/.dev-installed ## the other tests of CI, which also need servers, clients, a browser and root
+	@$(MAKE) --no-print-directory -j2 servers bandit
 ifeq ($(shell id -u),0)
 	$(PYTEST) -q -n $(WORKERS) --tier system --durations 10
 else
@@ -118,10 +119,11 @@ servers:
 
 .PHONY: programs traces
 
-# The editors and copy tools that only the full tier runs.
+# The editors, copy tools and libraries that only the full tier runs.
 programs: servers
 	@etc/dev/require emacs-nox:emacs libreoffice-writer-nogui:soffice perl logrotate libglib2.0-bin:gio \
-	  gvfs-backends:/usr/libexec/gvfsd-sftp dbus:dbus-run-session
+	  gvfs-backends:/usr/libexec/gvfsd-sftp dbus:dbus-run-session \
+	  default-jdk-headless:javac libjsch-java:/usr/share/java/jsch.jar
 
 traces: programs $(VENV)/.dev-installed ## record the requests of real programs for the workday model; needs root: [ONLY=vim]
 	$(BIN)/python -m tests.programs $(ONLY)
