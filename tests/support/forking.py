@@ -39,7 +39,9 @@ PRELOADED = (
     "callfs.daemon.service",
     "callfs.daemon.cluster",
     "callfs.daemon.s3_api",
+    "callfs.daemon.sftp",
     "callfs.daemon.workers.worker",
+    "callfs.web.server.http3.endpoint",
     "callfs.backends.s3.backend",
     "callfs.metadata.postgres.store",
     "encodings.idna",
@@ -264,9 +266,9 @@ class ForkServer:
 
 
 def _for_the_interpreter(environment: Mapping[str, str]) -> dict[str, str]:
-    """The variables that may be read before a program runs: all that aren't known to be CallFS's, or pytest's."""
-    ours = ("CALLFS_", "PYTEST_")
-    return {name: value for name, value in environment.items() if not name.startswith(ours)}
+    """The variables that may be read before a program runs: all that aren't known to be read only later."""
+    read_later = ("CALLFS_", "PYTEST_", "AWS_", "XDG_", "NOTIFY_SOCKET")
+    return {name: value for name, value in environment.items() if not name.startswith(read_later)}
 
 
 @functools.cache
