@@ -412,8 +412,7 @@ class TestFormat3Store(PreservedInPlace):
     pass
 
 
-@pytest.mark.slow
-@formats(since=3, until=3)
+@formats(since=3, until=3, later=["plain"])  # A restore also imports an export.
 class TestFormat3Export(PreservedWithDisks):
     origin = "export"
 

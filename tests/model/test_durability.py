@@ -57,8 +57,10 @@ class Histories(OnDisk):
             await history.cluster.stop()
 
 
-# Seed 14 needs the scrubber's marks.
-class SqliteTests(Histories, TestCase, seeds=(*range(sized(12, 70)), 14), encrypted=range(500, 500 + sized(5, 30))):
+# The usual seeds are those that detect a mutant. Seed 14 needs the scrubber's marks.
+class SqliteTests(
+    Histories, TestCase, seeds=sized((0, 3, 4, 5, 6, 11, 14), range(70)), encrypted=range(500, 500 + sized(2, 30))
+):
     async def open_store(self):
         path, ids = self.folder() / "metadata.sqlite3", Commands().token_bytes
         store = SqliteStore(path, reactor=reactor, pool=self.pool(), token_bytes=ids, op_timeout_seconds=30.0)

@@ -8,9 +8,13 @@ from twisted.trial.unittest import TestCase
 from callfs.metadata.raft.store import RecentStore, ReplicatedStore
 from tests.contract.metadata import AnyVersionContract, MetadataContract
 from tests.contract.metadata_contents import ContentContract
+from tests.contract.metadata_copies import ReplicationContract
 from tests.contract.metadata_copying import CopyContract
+from tests.contract.metadata_files import CreationContract
 from tests.contract.metadata_links import LinkTermsContract
 from tests.contract.metadata_locks import WriteLockContract
+from tests.contract.metadata_reading import ListingContract, ReadingContract
+from tests.contract.metadata_records import RecordContract
 from tests.contract.metadata_saves import SaveContract
 from tests.contract.metadata_shards import ShardRepairContract
 from tests.contract.metadata_trees import TreeRemovalContract
@@ -33,6 +37,7 @@ class ReplicatedTests(
 
 
 @pytest.mark.slow
+@pytest.mark.full_except(CreationContract, ReadingContract, ListingContract, RecordContract, ReplicationContract)
 class RecentViewTests(ReplicatedTests):
     """The view for background jobs, which is never behind on a log of one node."""
 

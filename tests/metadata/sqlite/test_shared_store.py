@@ -12,7 +12,10 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.shared_store import SharedSqliteStore
 from tests.contract.metadata import MetadataContract
 from tests.contract.metadata_contents import ContentContract
+from tests.contract.metadata_files import CreationContract
 from tests.contract.metadata_links import LinkTermsContract
+from tests.contract.metadata_reading import ListingContract, ReadingContract
+from tests.contract.metadata_records import FeedContract, RecordContract
 from tests.contract.metadata_shards import ShardRepairContract
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
 from tests.support.commands import Commands
@@ -20,6 +23,9 @@ from tests.support.commands import Commands
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.full_except(
+    CreationContract, ReadingContract, ListingContract, RecordContract, FeedContract, ContentContract
+)
 class SharedStoreTests(
     SqliteBinding, MetadataContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase
 ):
