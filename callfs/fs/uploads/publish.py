@@ -12,7 +12,6 @@ from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
-from callfs.fs.write_locks import check_unlocked
 from callfs.metadata.commands import Written
 from callfs.model import BlobRef, LocalPlacement, Principal
 from callfs.storage.content.copy_blob import NewContent, begin_blob, iter_chunks
@@ -27,7 +26,6 @@ async def check_upload(context: FileContext, principal: Principal, plan: UploadP
     """
     publisher = Publisher(context, principal, plan.path, replace(plan, size=None if plan.deferred else plan.length))
     await Write(publisher).check()
-    await check_unlocked(context, principal, plan.path, plan.preconditions.lock_tokens)
     return replace(plan, preconditions=publisher.spec.preconditions)
 
 
