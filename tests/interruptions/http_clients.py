@@ -70,6 +70,7 @@ def _lftp(transfer):
     server = transfer.server
     commands = (
         "set net:reconnect-interval-base 1",
+        "set net:timeout 3",
         "set xfer:clobber on",
         f"open -u {server.user},{server.key} {origin(transfer)}/dav{server.directory}/",
         f"{'put' if transfer.is_upload else 'get'} {'-c' if transfer.resumes else ''} {transfer.name}",

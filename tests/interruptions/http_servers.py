@@ -32,10 +32,12 @@ http {{
     server {{
         listen 127.0.0.1:{port};
         root .;
+        autoindex on;
         dav_methods PUT DELETE MKCOL COPY MOVE;
         dav_ext_methods PROPFIND OPTIONS LOCK UNLOCK;
         dav_ext_lock zone=locks;
         rewrite ^/v1/files/(.*) /dav/$1;
+        rewrite ^/share/(.*) /dav/share/$1;
     }}
 }}
 """
@@ -70,6 +72,8 @@ def nginx(directory):
     with subprocess.Popen(command, preexec_fn=die_with_parent) as process:
         try:
             eventually((directory / "nginx.pid").exists, what="the start of nginx")
-            yield servers.Reference(port, files, "/share")
+            server = servers.Reference(port, files, "/share")
+            server.access_key_id = "unused"
+            yield server
         finally:
             process.terminate()

@@ -14,7 +14,7 @@ from callfs.client import CallFSError, Client
 from callfs.client.resumed_uploads import MIN_RESUMABLE_BYTES
 from tests.interruptions import http_clients, http_servers, own_clients
 from tests.interruptions.cases import Case, cases
-from tests.interruptions.oracle import attempt, body_offset, check, prepared, run, succeeds_falsely
+from tests.interruptions.oracle import FalseSuccess, attempt, body_offset, check, prepared, run, succeeds_falsely
 from tests.interruptions.proxy import Fault, Proxy
 from tests.support.daemon import Daemon
 from tests.support.s3_api import s3_settings
@@ -73,7 +73,45 @@ def test_transfer(case, server_for, nginx):
 )
 def test_a_known_failure_also_happens_with_nginx(case, nginx):
     assert any(applies(case) for applies in case.client.known_failures.values())
+    body_offset(case.client, nginx, case.direction)  # an undisturbed transfer must be right
     assert succeeds_falsely(case, nginx)
+
+
+def download_with_cut_headers(client, server, passed_bytes):
+    """Close the connection after some bytes of the response that has the file."""
+    fault = Fault(body_offset(client, server, "download") + passed_bytes, "fin")
+    with prepared(server, "download", NEW[:8000]) as direct, Proxy(server.port, "download", fault) as proxy:
+        attempt(client, replace(direct, port=proxy.port), NEW[:8000], None)
+        assert proxy.fired.wait(5)
+
+
+@pytest.mark.parametrize("client", [http_clients.CURL_REST, http_clients.BOTO3], ids=NAME)
+def test_cut_headers_do_not_look_like_an_empty_file(client, server_for, nginx):
+    """These clients notice the cut only if the length has arrived, so CallFS sends that first."""
+    download_with_cut_headers(client, server_for(client), 50)
+    with pytest.raises(FalseSuccess, match="0 of 8000"):
+        download_with_cut_headers(client, nginx, 50)
+
+
+def test_our_client_notices_a_cut_after_the_status_line(server_for):
+    download_with_cut_headers(own_clients.PYTHON, server_for(own_clients.PYTHON), len("HTTP/1.1 200 OK\r\n"))
+
+
+@pytest.mark.full
+def test_lftp_retries_after_cut_headers(server_for):
+    case = Case(http_clients.LFTP, 9000, direction="download", moment="before", ending="fin")
+    assert run(case, server_for(case.client)).status == 0
+
+
+@pytest.mark.parametrize("level", ["write", "append"])
+def test_davfs2_recovers_a_lock_whose_response_was_lost(daemon, level):
+    client, server = http_clients.DAVFS2, http_servers.Share(daemon, level=level)
+    with prepared(server, "upload", NEW) as direct:
+        with Proxy(server.port, fault=Fault(0, is_committed=lambda: server.read(direct.name) == b"")) as proxy:
+            assert client.run(replace(direct, port=proxy.port)).status != 0
+        result = attempt(client, direct, NEW, b"")
+    assert result.status == 0, result.output
+    server.emptied()
 
 
 def test_the_rest_of_a_file_is_not_stored_as_the_whole(server_for):

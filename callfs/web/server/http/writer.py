@@ -42,8 +42,13 @@ def serialize_head(head: ResponseHead, date_line: bytes, static: bytes, *, chunk
     :raises ValueError: a response header is invalid.
     """
     response = head.response
-    parts = [
-        status_line(response.status),
+    parts = [status_line(response.status)]
+    # The framing comes first: curl and Python take a response that is cut off before it for an empty file.
+    if chunked:
+        parts.append(b"Transfer-Encoding: chunked\r\n")
+    elif head.length is not None and response.status != _NO_CONTENT:
+        parts.append(b"Content-Length: %d\r\n" % head.length)
+    parts += [
         date_line,
         static,
         b"X-Request-ID: %b\r\n" % head.request_id.encode("ascii"),
@@ -51,10 +56,6 @@ def serialize_head(head: ResponseHead, date_line: bytes, static: bytes, *, chunk
     ]
     if head.id_header:
         parts.append(b"%b: %b\r\n" % (head.id_header, head.request_id.encode("ascii")))
-    if chunked:
-        parts.append(b"Transfer-Encoding: chunked\r\n")
-    elif head.length is not None and response.status != _NO_CONTENT:
-        parts.append(b"Content-Length: %d\r\n" % head.length)
     if close:
         parts.append(b"Connection: close\r\n")
     parts.append(b"\r\n")
