@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from msgspec import UNSET
 
-from callfs.errors import Conflict, ResourceLocked
+from callfs.errors import Conflict
 from callfs.fs.context import FileContext
 from callfs.metadata.commands import Locked, LockPath, RefreshLock, UnlockPath, WriteLock, WriteRecords
 from callfs.metadata.decisions import root_values
@@ -87,14 +87,3 @@ async def delete_expired(metadata: IMetadataStore, at: int) -> None:
         if writes := tuple(lock_records.delete(lock for lock in page if lock.value.ends_at <= at)):
             with suppress(Conflict):  # another node or the lock's user was faster; the next run does the rest
                 await metadata.apply(WriteRecords(at=at, lock="expired locks", writes=writes))
-
-
-async def check_unlocked(
-    context: FileContext, principal: Principal, path: str, tokens: tuple[str, ...] = ()
-) -> None:
-    """Raise :class:`ResourceLocked` if a path has a lock whose token the principal does not hold."""
-    locks = await locks_at(context, path)
-    held_paths = {lock.path for lock in locks if lock.token in tokens and lock.user == principal.user}
-    for lock in locks:
-        if lock.path not in held_paths:
-            raise ResourceLocked(f"{lock.path} is locked by {lock.user}")
