@@ -27,6 +27,7 @@ class UploadMark(msgspec.Struct, frozen=True, array_like=True):
     :param target_id: the file that it replaces, or an empty string for a new file.
     :param target_content: that file's :func:`content_stamp`.
     :param mode: the mode of a new file.
+    :param is_truncating: whether it has given up the old content. If not, it may be an edit in place.
     :param start_digest: the SHA-256 of its first bytes, by which it is recognized if its content is lost.
     :param item_id: the item in the trash that holds its content, once its session has ended.
     :param kept_bytes: the length of the item's prefix that has no gap.
@@ -36,6 +37,7 @@ class UploadMark(msgspec.Struct, frozen=True, array_like=True):
     target_id: str
     target_content: str
     mode: int
+    is_truncating: bool
     start_digest: bytes = b""
     item_id: str = ""
     kept_bytes: int = 0

@@ -83,6 +83,7 @@ class TestResuming(HandlesCase):
         await self.interrupt("/file", LARGE[:1000])
         handle = await self.table.open("/file", OpenMode.READ)
         assert await handle.read(0, await self.size()) == OLD
+        assert [each.size async for page in self.table.list("/", 10) for each in page] == [len(OLD)]
         await self.table.close(handle)
         await self.size()
         await self.refused(Conflict, self.table.open("/file", OpenMode.READ))
@@ -237,6 +238,26 @@ class TestResuming(HandlesCase):
             await finish(handle)
             await self.refused(Conflict, self.table.close(handle))
 
+    async def test_an_interrupted_edit_never_costs_the_rest_of_the_file(self):
+        await self.interrupt("/file", LARGE[:1000], OVERWRITE)
+        await self.refused(Conflict, self.send("/file", b"more", OVERWRITE, 1000))
+        await self.sending("/file", b"header", OVERWRITE)
+        self.table = self.begin(ALICE)
+        assert await self.size() == 0
+        await self.refused(Conflict, self.send("/file", b"header", OVERWRITE))
+        assert await self.content("/file") == OLD
+
+    async def test_an_append_without_an_offset_does_not_become_the_whole_file(self):
+        for path in ("/file", "/new"):
+            await self.interrupt(path, bytes(len(LARGE)))
+            await self.size(path)
+            await self.refused(Conflict, self.send(path, bytes(1000), APPEND))
+
+    async def test_changes_in_the_trash_do_not_become_a_gap(self):
+        await self.interrupt("/file", b"first", APPEND)
+        for mode in (APPEND, OVERWRITE):
+            await self.refused(Conflict, self.send("/file", b"second", mode, len(OLD) + 5))
+
     async def test_a_new_file_can_be_abandoned(self):
         await self.interrupt("/new", LARGE)
         await self.table.remove_file("/new")
@@ -261,7 +282,8 @@ class TestResuming(HandlesCase):
         await self.refused(Conflict, self.send("/new", b"rest", APPEND, 1000))
         await self.sending("/new", LARGE)
         self.table = self.begin(ALICE)
-        await self.refused(Conflict, self.send("/new", b"rest", OVERWRITE, len(LARGE)))
+        for _ in range(2):
+            await self.refused(Conflict, self.send("/new", b"rest", OVERWRITE, len(LARGE)))
         await self.refused(FileNotFound, self.size("/new"))
 
     async def test_the_record_of_an_older_node_still_guards_the_file(self):

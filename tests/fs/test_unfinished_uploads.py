@@ -7,6 +7,7 @@ from callfs.errors import (
     CallFSError,
     InsufficientStorage,
     MetadataUnavailable,
+    OutcomeUnknown,
     PayloadTooLarge,
     PermissionDenied,
     QuotaExceeded,
@@ -17,6 +18,7 @@ from callfs.fs.types import MoveRequest
 from callfs.jobs.purge.space_requests import Resource
 from callfs.metadata.commands import AttributeChanges, SetDirectory, WriteRecords
 from callfs.metadata.decisions.history.unfinished import DEFAULT_KEEP
+from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import Level, Quota
 from tests.fs.test_early_purge import FILE, MIB, PurgeCase
@@ -91,6 +93,40 @@ class TestUnfinished(HandlesCase):
         await self.session.remove("/share/own")
         await self.reconnect()
         assert (await self.trash(GUEST), await self.trash()) == ([], [("/share/own/f.unfinished", b"x")])
+
+    async def test_an_unknown_outcome_keeps_a_copy(self):
+        handles, trash = await self.in_every_state()
+        for handle in handles:
+            self.store.steps.fail("PutFile", OutcomeUnknown("no reply"))
+            await self.refused(OutcomeUnknown, self.table.close(handle))
+        assert await self.trash() == trash
+
+    async def test_restoring_it_onto_its_target_keeps_the_readers(self):
+        await self.share(Level.WRITE)
+        old = (await self.put("/share/f")).inode
+        self.table = self.begin(GUEST)
+        await self.interrupt("/share/f", b"draft")
+        arguments = "/share/f.unfinished", None, "/share/f", True
+        await self.filesystem.grants.change(ADMIN, "/share", {"user:bob": Level.APPEND})
+        await self.refused(PermissionDenied, self.filesystem.history.restore(GUEST, *arguments))
+        await self.filesystem.grants.change(ADMIN, "/share", {"user:bob": Level.WRITE})
+        new = (await self.filesystem.history.restore(GUEST, *arguments)).inode
+        assert (new.id, new.owner, new.mode, await self.content("/share/f")) == (old.id, "alice", 0o644, b"draft")
+
+    async def test_a_colleague_cannot_read_it_by_restoring_it(self):
+        await self.share(Level.MANAGE)
+        await self.put("/share/f")
+        await self.interrupt("/share/f", b"draft")
+        await self.filesystem.history.restore(GUEST, "/share/f.unfinished", None, "/share/f", True)
+        await self.refused(PermissionDenied, self.content("/share/f", GUEST))
+
+    async def test_restoring_it_needs_the_permission_to_create(self):
+        await self.put("/f")
+        await self.store.apply(
+            SetAccess(at=self.now(), principal=ADMIN, path="/", grants={}, others_may_create=False)
+        )
+        await self.interrupt("/f", b"x")
+        await self.refused(PermissionDenied, self.filesystem.history.restore(ALICE, "/f.unfinished"))
 
     async def test_a_refused_write_keeps_the_earlier_ones(self):
         handles, trash = await self.in_every_state()

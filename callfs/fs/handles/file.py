@@ -25,7 +25,13 @@ from callfs.fs.access import access_to
 from callfs.fs.deliveries import Step
 from callfs.fs.handles.context import Entry, SessionContext
 from callfs.fs.handles.restarts import check_not_resuming
-from callfs.fs.handles.resuming import RESUMABLE_BYTES, Interrupted, cannot_continue, cannot_read
+from callfs.fs.handles.resuming import (
+    RESUMABLE_BYTES,
+    Interrupted,
+    cannot_continue,
+    cannot_read,
+    check_nothing_missing,
+)
 from callfs.fs.handles.staged import MEMORY_BYTES, StagedCopy, Version
 from callfs.fs.handles.unfinished import Unfinished
 from callfs.fs.handles.upload import Upload
@@ -265,6 +271,9 @@ class File:
         elif self.inode.size and not self.is_dirty and (offset or appends):
             check = partial(check_not_resuming, state.context, state.principal.user, self.inode)
             await despite_outage(state.context, check)
+            if offset > self.size:
+                check = partial(check_nothing_missing, state.context, state.principal.user, self.inode)
+                await despite_outage(state.context, check)
         elif not offset and not appends and is_write_only and not self.is_removed:
             await upload.start(self.path, self.inode)  # scp truncates the file only at the end
         if not offset:
@@ -312,7 +321,7 @@ class File:
         if size and (earlier := self.upload.interrupted) is not None and earlier.is_shown:
             raise cannot_continue(self.path)
         if not size and not self.is_removed:
-            await self.upload.start(self.path, self.inode)
+            await self.upload.start(self.path, self.inode, truncates=True)
         self.upload.note_resize(size)
         if size == self.size and self.inode is not None and size:
             return

@@ -22,7 +22,7 @@ from callfs.fs.context import FileContext
 from callfs.fs.handles.context import Entry, SessionContext
 from callfs.fs.handles.staged import Version
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.history.items import BY_PATH, index_name, retained_of
+from callfs.metadata.history.items import BY_PATH, index_name, is_unfinished, retained_of, unfinished_path
 from callfs.metadata.history.traces import TRACES
 from callfs.metadata.records import Stored
 from callfs.metadata.upload_marks import UPLOAD_MARKS, UploadMark, directory_prefix, mark_name
@@ -55,6 +55,14 @@ def cannot_read(path: str) -> Conflict:
         f"an upload to {path} with this key was not finished; finish it, or download the last complete version "
         "with another key or in the web UI"
     )
+
+
+async def check_nothing_missing(context: FileContext, user: str, file: Inode) -> None:
+    """Refuse to write beyond the end of a file if the user's last changes to it have gone to the trash."""
+    for record in await BY_PATH.read_page(context.metadata, index_name(unfinished_path(file.path)), limit=1):
+        item = record.value
+        if is_unfinished(item) and item.owner == user and item.ctime >= file.ctime and item.size > file.size:
+            raise cannot_continue(file.path)
 
 
 async def delete_mark(context: FileContext, mark: Mark) -> None:

@@ -36,6 +36,7 @@ from callfs.fs.types import MoveRequest
 from callfs.fs.write.vacated import inherited_mode
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.namespace.readers import copied_mode
+from callfs.metadata.upload_marks import mark_name
 from callfs.model import Inode, Preconditions, Principal
 from callfs.runtime.deferreds import Signal
 from callfs.sharing import is_explicit, is_private
@@ -278,8 +279,10 @@ class HandleTable:
         else:
             raise FileNotFound(f"{path} does not exist")
         await file.check_may_open()
+        if earlier is not None and not seems_to_exist:
+            await file.resize(0)  # this creates the file, and only its first write may end the mark
         file.upload.mark = mark
-        if OpenMode.TRUNCATE in mode or is_exclusive or not seems_to_exist:
+        if earlier is None and (OpenMode.TRUNCATE in mode or inode is None):
             await file.resize(0)
         file.upload.interrupted, file.upload.shown_size = earlier, shown_size
         await file.pin()
@@ -354,6 +357,9 @@ class HandleTable:
         for start in range(0, len(own), page_size):
             yield own[start : start + page_size]
         marks = await self._interruptions.marks_in(path)
+        for file in self._usable_files() if marks else ():
+            if file.readers:  # a mount would stop reading at the progress
+                marks.pop(mark_name(self.state.principal, file.path), None)
         while True:
             yield [
                 await self._interruptions.listed(each, marks) for each in page.entries if each.path not in changed

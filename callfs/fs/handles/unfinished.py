@@ -20,8 +20,6 @@ from callfs.metadata.history.items import retained_of
 from callfs.metadata.upload_marks import mark_name
 from callfs.model import FILE_MODE, MAX_INLINE_BYTES, Inode, Preconditions
 from callfs.runtime.deferreds import Signal, with_timeout
-from callfs.storage.content.read import require_blob
-from callfs.storage.content.relabeling import relabel_copies
 from callfs.storage.placement.rules import LOCAL_BACKEND
 
 _WAIT_SECONDS = 5.0
@@ -89,7 +87,6 @@ class Unfinished:
                 bytes=item.size,
                 **fields,
             )
-            await relabel_copies(self.state.context, require_blob(item), retained_of(item).path)
         finally:
             if self.state.keeping.get(name) is kept:
                 del self.state.keeping[name]

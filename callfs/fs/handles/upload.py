@@ -44,7 +44,7 @@ class Upload:
         self.prefix_bytes = self.end = 0
         self._state = state
         self._began_at = self._written_at = state.context.now()
-        self._is_marked = False
+        self._is_marked = self._is_truncating = False
         self._resumed: Inode | None = None
         self._min_size: int | None = None
         """If the client may mean to edit the old content, the size that it must write without a gap, or set."""
@@ -54,9 +54,10 @@ class Upload:
         """Whether it continues the content of an interrupted upload."""
         return self._resumed is not None
 
-    async def start(self, path: str, target: Inode | None) -> None:
+    async def start(self, path: str, target: Inode | None, truncates: bool = False) -> None:
         """Start to send a whole file. If it replaces content, that is marked durably before this returns."""
         self.is_whole, self.interrupted, self._resumed = True, None, None
+        self._is_truncating |= truncates
         if self._is_marked:
             return
         context = self._state.context
@@ -80,7 +81,9 @@ class Upload:
                 await self._put_mark(path, self._new_mark(target, mode), seconds=0)
 
     def _new_mark(self, target: Inode | None, mode: int) -> UploadMark:
-        return UploadMark(self._began_at, "" if target is None else target.id, content_stamp(target), mode)
+        return UploadMark(
+            self._began_at, "" if target is None else target.id, content_stamp(target), mode, self._is_truncating
+        )
 
     async def _put_mark(self, path: str, value: UploadMark, seconds: float = RETRY_SECONDS) -> None:
         context, name = self._state.context, mark_name(self._state.principal, path)
@@ -97,25 +100,31 @@ class Upload:
 
         :raises callfs.errors.Conflict: the write neither continues that upload nor starts over.
         """
-        context, self.interrupted = self._state.context, None
-        if not offset and not earlier.old_bytes:
-            await self.start(earlier.path, earlier.target)
-            self.is_whole = not appends
-            return None
-        is_continued = await earlier.is_continued_by(context, offset, data)
-        may_start_over = not offset and not appends and (is_write_only or self.shown_size == 0)
-        if not is_continued and not may_start_over:
-            if not earlier.old_bytes:  # the next attempt can safely start over
-                await delete_mark(context, earlier.mark)
+        self.interrupted = None
+        if not await self._may_follow(earlier, offset, data, appends, is_write_only):
+            if earlier.is_shown and not earlier.old_bytes:  # the next attempt can safely start over
+                await self._put_mark(earlier.path, replace(earlier.mark.value, item_id=""))
             raise cannot_continue(earlier.path)
-        if offset:
-            self.is_whole, self._resumed = True, earlier.item
-            self.prefix_bytes = self.end = offset
-            return earlier.item
-        await self.start(earlier.path, earlier.target)
-        if not appends and self.shown_size != 0:
+        expects_no_old_content = bool(offset) or appends or self.shown_size == 0
+        self._is_truncating = not earlier.old_bytes or (earlier.mark.value.is_truncating and expects_no_old_content)
+        if not self._is_truncating:
             self._min_size = earlier.old_bytes
-        return None
+        if not offset:
+            await self.start(earlier.path, earlier.target)
+            return None
+        self.is_whole, self._resumed = True, earlier.item
+        self.prefix_bytes = self.end = offset
+        return earlier.item
+
+    async def _may_follow(
+        self, earlier: Interrupted, offset: int, data: bytes, appends: bool, is_write_only: bool
+    ) -> bool:
+        if not offset:
+            if appends and self.shown_size:
+                return False  # the client does not say where it is
+            if not earlier.is_shown or (not appends and (is_write_only or self.shown_size == 0)):
+                return True
+        return await earlier.is_continued_by(self._state.context, offset, data)
 
     async def record_start(self, path: str, data: bytes) -> None:
         """Add the digest of the first write to the mark, so that the upload is recognized after a crash."""

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
-from typing import Any, NoReturn, TypeVar
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -30,11 +30,13 @@ from callfs.fs.write.publisher import Admission, StoredContent
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.commands import CreateFile, PutFile, Written
 from callfs.metadata.decisions.history.unfinished import KeepUnfinished
+from callfs.metadata.history.items import unfinished_path
 from callfs.model import MAX_INLINE_BYTES, Inode, Preconditions, Principal
 from callfs.runtime.deferreds import Signal
 from callfs.storage.content.copy_blob import NewContent, read_source
 from callfs.storage.content.publishing import CommandOutcomeUnknown
 from callfs.storage.content.read import Unreadable
+from callfs.storage.content.relabeling import relabel_copies
 
 IDLE_SECONDS = 5.0
 """A stream ends after one to two such periods without data, before a peer or S3 would time out."""
@@ -89,8 +91,12 @@ class HandlePublisher(FreeNamePublisher):
             await super().check_sender()
 
     def publish(self, content: StoredContent, needs_lock: bool, /) -> Awaitable[Written]:
-        """Apply the command. The trash needs no lock on the path."""
-        return super().publish(content, needs_lock and not self._is_unfinished)
+        """Publish or keep the content."""
+        return self._keep(content) if self._is_unfinished else super().publish(content, needs_lock)
+
+    async def _keep(self, content: StoredContent) -> Written:
+        await relabel_copies(self.context, content.blob, unfinished_path(self.path))
+        return await super().publish(content, False)
 
     def command(self, **fields: Any) -> CreateFile | PutFile:
         """Return the command that publishes or keeps the content."""
@@ -193,7 +199,7 @@ class Stream(HandlePublisher):
         outcome = await self._end()
         if not isinstance(outcome, Failure):
             return outcome
-        if self._has_taken and not outcome.check(_NotPublished):
+        if self._has_taken:
             outcome.raiseException()
         return None
 
@@ -255,11 +261,19 @@ class Stream(HandlePublisher):
         if not self._is_unfinished:
             try:
                 if self._tail is None:
+                    if not self._is_idle:  # a pause must not fail an upload
+                        await self._check_staging(content.blob.size)
                     await self._move_to_staged(content)
+                    raise _NotPublished
                 await despite_outage(self.context, super().check_sender)
                 # The lock only avoids conflicts in the store, and an outage of its service would fail the upload.
                 return await super().publish(content, False)
-            except (_NotPublished, ContentMoved, CommandOutcomeUnknown):
+            except (_NotPublished, ContentMoved):
+                raise
+            except CommandOutcomeUnknown:
+                # The file may reference the blob, so the trash needs a copy. No error may lead to its deletion.
+                with suppress(Exception):
+                    await self._move_to_staged(content)
                 raise
             except Exception as error:
                 await self._hold(Failure(error))
@@ -275,11 +289,9 @@ class Stream(HandlePublisher):
         if self._is_aborted:
             raise _NotPublished
 
-    async def _move_to_staged(self, content: StoredContent) -> NoReturn:
+    async def _move_to_staged(self, content: StoredContent) -> None:
         # Copies and shards can be read only once they are committed.
         try:
-            if not self._is_idle:  # a pause must not cost content that was accepted
-                await self._check_staging(content.blob.size)
             with closing(
                 await open_unpublished(self.context, self.path, NewContent(content.blob, content.data))
             ) as reader:
@@ -291,4 +303,4 @@ class Stream(HandlePublisher):
                     offset += len(chunk)
         except Unreadable:
             raise PeerUnavailable(f"the new content of {self.path} cannot be read back at the moment") from None
-        raise _NotPublished
+        self._has_taken = False

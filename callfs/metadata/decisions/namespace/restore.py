@@ -37,7 +37,15 @@ from callfs.metadata.decisions.tree.quotas import check_move_fits
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.access import ItemAccess, access_to_item, is_own_upload, place_by_rules
-from callfs.metadata.history.items import HISTORY_KINDS, ITEM_DEPTH, Kind, Retained, retained_of, unindex_item
+from callfs.metadata.history.items import (
+    HISTORY_KINDS,
+    ITEM_DEPTH,
+    Kind,
+    Retained,
+    is_unfinished,
+    retained_of,
+    unindex_item,
+)
 from callfs.metadata.history.lineage import Lineage, Stay, document_id, lineage_of, stay_of, with_lineage
 from callfs.metadata.history.periods import first_since, overwrites_of, with_inherited_gaps, with_new_period
 from callfs.metadata.history.places import Place
@@ -112,6 +120,10 @@ def restore(command: Restore, facts: Facts) -> Decision:
     if lookup.inode is not None:
         check_stays_shared(command.principal, inode, lookup.chain)
     file = None if lookup.inode is None else file_to_succeed(facts.rules, access, retained, lookup.access)
+    if lookup.inode is not None and _completes_upload(access, lookup.access):
+        # It becomes the content of its target, whose readers and links stay, as they would have at its close.
+        file, retained = lookup.inode, replace(retained, file_id=lookup.inode.id)
+        inode = with_new_period(replace(inode, mode=file.mode), retained.at, command.at)
     if file is not None and facts.rules >= 4 and file.id != retained.file_id:
         # One inode must not get the content of another that existed at the same time. A rollback needs both.
         move = replace(move, succeeds=file.id)
@@ -188,10 +200,16 @@ def lost_private_ancestor(ancestors: Sequence[Inode], live: Sequence[Inode]) -> 
     return None
 
 
+def _completes_upload(access: ItemAccess, destination: Access) -> bool:
+    """Return whether an unfinished upload goes to its target, and the principal may read and write both."""
+    target_id = (access.place.slot[-1].headers or {}).get(UNFINISHED)
+    return target_id == destination.inode.id and min(access.level, destination.level) >= Level.WRITE
+
+
 def _undoes_own_deletion(command: Restore, retained: Retained, place: Place, lookup: PathLookup) -> bool:
     """Return whether an owner only puts back what they deleted. They need not be able to create it, as in /home."""
     entry, user = place.slot[-1], command.principal.user
-    is_own = retained.kind is Kind.DELETED and retained.user == user == entry.owner
+    is_own = retained.kind is Kind.DELETED and retained.user == user == entry.owner and not is_unfinished(entry)
     is_free = lookup.inode is None and not lookup.missing and lookup.nearest_ancestor.id == place.slot[-2].id
     return is_own and is_free and lookup.path == entry.path
 
