@@ -103,6 +103,7 @@ KNOW_THE_UPGRADE_LEVEL = {
         "fs.accounts.invitations",
         "fs.accounts.keys",
         "fs.accounts.second_factors",
+        "fs.deliveries",
         "fs.handles.unfinished",
         "fs.history.withdrawing",
         "fs.imports.service",

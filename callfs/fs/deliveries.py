@@ -25,6 +25,7 @@ command compares again; see :mod:`callfs.metadata.decisions.tree.deliveries`.
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
@@ -36,7 +37,8 @@ from callfs import paths
 from callfs.errors import CallFSError, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.metadata.commands import MAX_RECORD_WRITES, WriteRecords
-from callfs.metadata.decisions.tree.deliveries import stamp_of
+from callfs.metadata.decisions.tree.deliveries import MAX_EMPTY_TIME, stamp_of
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range
 from callfs.model import Inode, Principal
@@ -51,7 +53,8 @@ DIRECTORY_SECONDS = 86_400
 MAX_DELIVERIES = 1000
 """Maximum number of files, and of directories, that a session is delivering. A further one ends the oldest."""
 
-_TEMPORARY_SUFFIXES = (".filepart", ".partial", ".part", ".tmp")
+_TEMPORARY_NAME = re.compile(r".*\.(filepart|partial|part|tmp)|\..+[.-][a-z0-9]{6}", re.IGNORECASE)
+"""The second form is that of rsync and GIO."""
 
 
 class Step(enum.Enum):
@@ -97,14 +100,19 @@ class Deliveries:
 
     async def note(self, principal: Principal, inode: Inode, file_seconds: float = FILE_SECONDS) -> None:
         """Record that the session has created an entry that it may not change, or has published its content."""
+        if not self._context.metadata.supports(Feature.FORMAT_5):
+            return
         earlier = self._table_of(inode).get(inode.id)
         seconds = DIRECTORY_SECONDS if inode.is_directory else file_seconds
         is_renamed = earlier is not None and earlier.terms.is_renamed
-        terms = _Terms(principal.user, principal.key_id, self._context.now() + microseconds(seconds), is_renamed)
-        await self._keep(inode, terms, is_creator=True)
+        expires_at = self._context.now() + microseconds(seconds)
+        if not inode.size:
+            expires_at = min(expires_at, inode.created_at + MAX_EMPTY_TIME)
+        terms = _Terms(principal.user, principal.key_id, expires_at, is_renamed)
+        await self._keep(inode, terms, is_creator=earlier is None or earlier.is_creator)
 
     def own_stamp(self, file: Inode) -> str | None:
-        """Return the stamp with which the session left a file. A handle that stays open keeps writing with it."""
+        """Return the stamp with which the session left a file. A handle that stays open can append with it."""
         delivery = self._files.get(file.id)
         if delivery is None or delivery.content_id != file.content_id:
             return None
@@ -164,10 +172,8 @@ class Deliveries:
                 return None
             delivery = _Delivery(stamp, inode.content_id, stored.value, is_creator=False)
         terms = delivery.terms
-        if (terms.user, terms.key_id) != (
-            principal.user,
-            principal.key_id,
-        ) or self._context.now() >= terms.expires_at:
+        is_own = (terms.user, terms.key_id) == (principal.user, principal.key_id)
+        if not is_own or self._context.now() >= terms.expires_at:
             return None
         return delivery
 
@@ -197,8 +203,7 @@ def _allows(delivery: _Delivery, inode: Inode, step: Step) -> bool:
         return inode.size == 0
     if step is Step.RENAME and delivery.is_creator:
         return True
-    name = paths.name(inode.path).lower()
-    return name.startswith(".") or name.endswith(_TEMPORARY_SUFFIXES)
+    return _TEMPORARY_NAME.fullmatch(paths.name(inode.path)) is not None
 
 
 def _drop(stamp: str) -> DropRecords:

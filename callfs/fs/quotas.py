@@ -175,6 +175,8 @@ async def _read(
     reading = await context.usage.read(context.metadata, context.clock, context.now(), accounts)
     if principal.quota is None or principal.quota.files is None:
         return reading
+    if all(2 * each.total.files < principal.quota.files for each in reading.users.values()):
+        return reading  # far from the limit, the correction is not worth its scan
     return await count_uploads_once(context.metadata, reading, completed_id)
 
 

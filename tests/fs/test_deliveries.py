@@ -5,9 +5,11 @@ from msgspec.structs import replace
 from callfs.errors import FileAlreadyExists, PermissionDenied
 from callfs.fs import deliveries
 from callfs.fs.deliveries import DELIVERIES, DIRECTORY_SECONDS, FILE_SECONDS, delete_expired_deliveries
+from callfs.fs.drive_session import DriveSession
 from callfs.fs.handles.table import OpenMode
 from callfs.fs.types import MoveRequest
 from callfs.metadata.commands import AttributeChanges
+from callfs.metadata.features import Feature
 from callfs.model import Level
 from tests.support.engine import ADMIN, ALICE, BOB, as_write
 from tests.support.handles import EDIT, LARGE, NEW, HandlesCase
@@ -72,6 +74,39 @@ class TestLimitedByKey(HandlesCase):
         await handle.write(6, b"three")
         await self.table.close(handle)
         assert await self.content("/box/a") == b"onetwothree"
+
+    async def test_an_open_handle_cannot_change_what_it_has_published(self):
+        handle = await self.table.open("/box/a.tmp", NEW)
+        await handle.write(0, b"backup")
+        await self.table.rename("/box/a.tmp", "/box/a", False)
+        await self.denied(handle.resize(5), handle.write(5, b"!"), self.table.close(handle))
+        assert await self.content("/box/a") == b"backup"
+
+    async def test_a_hidden_file_is_not_temporary(self):
+        for name in (".env", ".a.Xy12Zq"):
+            await self.send(f"/box/{name}")
+        await self.denied(self.table.remove_file("/box/.env"))
+        await self.table.remove_file("/box/.a.Xy12Zq")
+
+    async def test_filling_a_file_does_not_make_a_session_its_creator(self):
+        await self.send("/box/a", b"")
+        await self.send("/box/a", table=(other := self.begin(self.key)))
+        await self.denied(other.rename("/box/a", "/box/b", False))
+
+    async def test_a_lock_reserves_an_empty_file_for_a_day_at_most(self):
+        drive = DriveSession(self.filesystem.context, self.key)
+        await drive.save("/box/a", *as_write(b""))
+        tokens = ((await drive.lock("/box/a", 3600)).lock.token,)
+        for _ in range(28):
+            await self.advance(3000)
+            await drive.refresh_lock("/box/a", tokens, 3600)
+        await self.advance(3000)
+        await self.denied(drive.refresh_lock("/box/a", tokens, 3600), drive.save("/box/a", *as_write(b"late")))
+
+    async def test_during_an_upgrade_nothing_is_accepted_that_cannot_be_published(self):
+        self.patch(self.store, "supports", lambda feature: feature is not Feature.FORMAT_5)
+        await self.send("/box/a.tmp", b"")
+        await self.has_no_power("/box/a.tmp")
 
     async def test_closed_content_is_final_even_if_a_reader_keeps_the_file_open(self):
         handle = await self.table.open("/box/a", NEW)

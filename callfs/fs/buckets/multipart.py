@@ -23,7 +23,7 @@ from twisted.internet.defer import DeferredLock
 
 from callfs import paths
 from callfs.backends.interfaces import BlobDamaged
-from callfs.errors import BadRequest, ContentLost, PeerUnavailable, QuotaExceeded, RateLimited
+from callfs.errors import BadRequest, ContentLost, PeerUnavailable, QuotaExceeded, RateLimited, ResourceLocked
 from callfs.fs.access import access_to
 from callfs.fs.buckets.keys import check_listable
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
@@ -112,6 +112,8 @@ class _Part(Publisher):
         """Refuse the first part of an upload that could not be completed, such as one file too many."""
         try:
             await Publisher(self.context, self.principal, self.upload.path, WriteSpec()).admit()
+        except ResourceLocked:
+            return  # the lock may end before the upload does
         except QuotaExceeded:
             # A concurrent part may have been stored meanwhile, and then the upload was counted twice.
             item = await self.context.metadata.get(self.upload.item.path)

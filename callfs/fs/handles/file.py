@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import CancelledError
 
 from callfs import paths
-from callfs.errors import Conflict, MetadataUnavailable, PayloadTooLarge
+from callfs.errors import Conflict, MetadataUnavailable, PayloadTooLarge, PermissionDenied
 from callfs.fs.access import access_to
 from callfs.fs.deliveries import Step
 from callfs.fs.handles.context import Entry, SessionContext
@@ -42,6 +42,7 @@ from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import CHECKSUMS_HEADER, WriteSpec
 from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges, Written
+from callfs.metadata.decisions.tree.deliveries import stamp_of
 from callfs.metadata.system_attributes import RENAMED_FROM
 from callfs.model import FILE_MODE, Inode, Preconditions
 from callfs.permissions import OTHERS_MAY_READ
@@ -152,6 +153,8 @@ class File:
         """Like :meth:`check_writable`, for a new handle. That cannot continue what earlier ones have published."""
 
         async def check(stamp: str | None) -> Inode | None:
+            if stamp is not None and (self.inode is None or stamp != stamp_of(self.inode)):
+                stamp = None  # another file has taken the path
             await self._check_publication(stamp)
             self._is_delivery |= stamp is not None
             return self.inode
@@ -166,6 +169,11 @@ class File:
         if self.inode is None or not self._is_delivery:
             return None
         return self._state.deliveries.own_stamp(self.inode)
+
+    def _check_keeps_delivered(self, offset: int) -> None:
+        """Refuse a change from an offset on, if the key may only add to what it has published."""
+        if self._is_delivery and offset < self._stored_bytes:
+            raise PermissionDenied(f"the level append cannot change the part of {self.path} that has been stored")
 
     @property
     def _is_create_only(self) -> bool:
@@ -211,6 +219,7 @@ class File:
     async def resize(self, size: int) -> None:
         """Truncate the file, or extend it with zeros."""
         if self.error is None:
+            self._check_keeps_delivered(size)
             await self._check_change(size)  # a refusal leaves the file usable
         await self._guarded(lambda: self._resize(size))
 
@@ -294,6 +303,7 @@ class File:
     async def _write(self, offset: int, data: bytes) -> None:
         state, end = self._state, offset + len(data)
         size = max(self.size, end)
+        self._check_keeps_delivered(offset)
         await self._check_change(size)
         is_next = offset == self._sequential_bytes
         is_long_upload = is_next and offset <= MEMORY_BYTES < end

@@ -11,8 +11,12 @@ import hashlib
 
 import msgspec
 
+from callfs.metadata.history.policy import SECOND
 from callfs.model import Inode, Preconditions
 from callfs.permissions import Access
+
+MAX_EMPTY_TIME = 86_400 * SECOND
+"""How long a key can reserve an empty file for content that has yet to arrive."""
 
 
 def stamp_of(inode: Inode) -> str:

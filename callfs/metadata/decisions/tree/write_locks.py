@@ -19,7 +19,7 @@ from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.root_values import locks_in, valid_locks
 from callfs.metadata.decisions.tree import lock_records
-from callfs.metadata.decisions.tree.deliveries import continues_delivery
+from callfs.metadata.decisions.tree.deliveries import MAX_EMPTY_TIME, continues_delivery
 from callfs.metadata.decisions.tree.lock_records import StoredLock, active_locks
 from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entry
 from callfs.model import Inode, Level, Preconditions, Principal
@@ -83,16 +83,18 @@ def refresh_lock(command: RefreshLock, facts: Facts) -> Decision:
     for stored in locks:
         lock = stored.value
         if lock.token in command.tokens and lock.user == command.principal.user and covers(lock, command.path):
-            _check_may_refresh(command.principal, lock, chain[: paths.depth(lock.path) + 1])
+            _check_may_refresh(command, lock, chain[: paths.depth(lock.path) + 1])
             refreshed = msgspec.structs.replace(lock, ends_at=command.ends_at)
             flag = _flag(chain, lock.path, [refreshed, *(each.value for each in locks if each is not stored)])
             return Decision(Locked(refreshed, chain[-1]), (*lock_records.replace(stored, refreshed), flag))
     raise PreconditionFailed("you no longer hold such a lock on this path")
 
 
-def _check_may_refresh(principal: Principal, lock: WriteLock, chain: Sequence[Inode]) -> None:
+def _check_may_refresh(command: RefreshLock, lock: WriteLock, chain: Sequence[Inode]) -> None:
     """Require ``write``, unless the lock's own key has yet to deliver the content and still may."""
-    is_delivering = _is_delivered_by(lock, principal) and chain[-1].size == 0
+    principal, file = command.principal, chain[-1]
+    is_reserved = file.size == 0 and command.at < file.created_at + MAX_EMPTY_TIME
+    is_delivering = is_reserved and _is_delivered_by(lock, principal)
     if not (is_delivering and Access.along(principal, chain[:-1]).may_create(lock.path)):
         check_may_write(Access.along(principal, chain))
 
