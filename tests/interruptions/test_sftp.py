@@ -19,6 +19,7 @@ from tests.interruptions.sftp_clients import (
     LFTP,
     LFTP_ONCE,
     PSFTP,
+    RCLONE,
     SCP,
     SFTP,
     SSHFS,
@@ -63,11 +64,18 @@ def assert_completes(case, server, on_cut=None):
     assert result.status == 0, result.output
 
 
-def recovered(transfer):
-    """Wait until an unfinished upload is in the trash, restore it as its writer, and return its content."""
+def wait_until_kept(transfer):
+    """Wait until an unfinished upload is in the trash, and return its path there."""
     path = f"{transfer.remote}.unfinished"
     with Client(transfer.server.daemon.origin, transfer.server.key) as alice:
         eventually(lambda: list(alice.history(path)), what=f"{path} in the trash")
+    return path
+
+
+def recovered(transfer):
+    """Restore an unfinished upload as its writer, and return its content."""
+    path = wait_until_kept(transfer)
+    with Client(transfer.server.daemon.origin, transfer.server.key) as alice:
         alice.restore(path)
         return alice.read(path)
 
@@ -130,6 +138,19 @@ def test_each_run_continues_where_the_last_was_cut(client, server):
         assert upload(CURL, resumes=True).status != 0
         wait_for_progress(transfer, 1_700_000)
         assert upload(CURL, resumes=True).status == 0
+
+
+@each_client(LFTP_ONCE, CURL, RCLONE)
+def test_an_append_key_completes_its_interrupted_upload(client, daemon, tmp_path):
+    server, content = SftpCallFS(daemon, tmp_path, level="append"), os.urandom(5_000_000)
+    with prepared(server, "upload", content) as direct, Proxy(server.port, fault=Fault(4_000_000)) as proxy:
+        transfer = replace(direct, port=proxy.port)
+        result = attempt(client, transfer, content, None)
+        assert proxy.fired.wait(5)
+        if client.resumable:
+            wait_until_kept(transfer)
+            result = attempt(client, replace(transfer, resumes=True), content, None)
+    assert result.status == 0, result.output
 
 
 def test_paramiko_ends_its_session_without_closing_the_file(server):
