@@ -65,7 +65,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     photos = [photo(seed) for seed in range(_DISTINCT_PHOTOS)]
     with (
         closing(Daemon(directory, fresh=True, secure=True)) as node,
-        chromium() as browser,
+        chromium(is_complete=True) as browser,
         window(browser) as page,
     ):
         node.start()

@@ -35,7 +35,7 @@ _SCROLL = """(index) => {
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Open each directory in Chromium, and scroll through the two larger ones."""
     large, medium = scale.directory_entries, scale.directory_entries // 10
-    with daemon(directory / "daemon") as (node, _), chromium() as browser, window(browser) as page:
+    with daemon(directory / "daemon") as (node, _), chromium(is_complete=True) as browser, window(browser) as page:
         for count in {_SMALL, medium, large}:
             fill(node, f"/{count}", count)
         node.start()

@@ -5,6 +5,7 @@ import ssl
 import pytest
 
 from callfs.client import Client
+from tests import tiers
 from tests.acceptance.conftest import (  # noqa: F401
     alice,
     bob,
@@ -29,8 +30,10 @@ def transport():
 
 
 @pytest.fixture(scope="module")
-def browser(needs_browser):
-    with chromium() as running:
+def browser(needs_browser, request):
+    """The headless shell, or the complete Chromium in the full tier and in a module that sets ``SHOWS_PDF``."""
+    is_complete = tiers.selected == "full" or getattr(request.module, "SHOWS_PDF", False)
+    with chromium(is_complete) as running:
         yield running
 
 

@@ -138,7 +138,7 @@ def take_screenshots(browser, daemon, target):
 
 if __name__ == "__main__":
     with (
-        chromium() as running,
+        chromium(is_complete=True) as running,
         tempfile.TemporaryDirectory() as directory,
         closing(Daemon(Path(directory))) as node,
     ):

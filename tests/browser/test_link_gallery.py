@@ -95,6 +95,7 @@ def test_the_order_is_that_of_the_browser(blank):
     assert sorted(names, key=natural_key) == blank.evaluate(collate, names)
 
 
+@pytest.mark.full_if(url="public")
 def test_viewer(blank, url):
     blank.goto(url)
     viewer = blank.get_by_role("dialog")

@@ -14,6 +14,8 @@ from tests.support.browser import WAIT_MS, wait_for
 from tests.support.s3_api import RawS3, s3_client, s3_endpoint
 from tests.support.served import PASSWORD, Served
 
+SHOWS_PDF = True
+
 PUT = """async ([url, type, bytes]) => {
   const body = new Uint8Array(bytes);
   const response = await fetch(url, { method: "PUT", headers: { "Content-Type": type }, body });

@@ -59,6 +59,8 @@ def test_tiles_and_the_viewer_fall_back_to_the_original(blank, alice, home, open
 
 
 @pytest.mark.parametrize("status", [429, 503])
+@pytest.mark.full_if(open_tiles="link", status=503)
+@pytest.mark.full_if(open_tiles="web UI", status=429)
 def test_a_refused_tile_loads_later(blank, alice, home, open_tiles, status):
     alice.stored(f"{home}/a.png", picture(2000, 400))
     methods = []

@@ -31,9 +31,11 @@ expect.set_options(timeout=WAIT_MS)
 
 
 @contextmanager
-def chromium():
-    program = shutil.which("chromium")
-    assert program, "chromium is missing: install it with 'apt-get install chromium'"
+def chromium(is_complete=False):
+    """Start a browser. The headless shell needs about half the CPU time of ``chromium``, but has no PDF viewer."""
+    name = "chromium" if is_complete else "chromium-headless-shell"
+    program = shutil.which(name)
+    assert program, f"{name} is missing: install it with 'apt-get install {name}'"
     with (
         sync_playwright() as playwright,
         playwright.chromium.launch(executable_path=program, args=QUIET) as browser,

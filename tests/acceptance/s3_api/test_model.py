@@ -215,7 +215,7 @@ class Model:
         assert isinstance(self.call("delete_bucket"), dict)
 
 
-@pytest.mark.full_if(nodes=["postgres", "redis"], is_versioned=False)
+@pytest.mark.full_if(nodes=["postgres", "redis", "raft"], is_versioned=False)
 @pytest.mark.parametrize("is_versioned", [False, True], ids=["plain", "versioned"])
 def test_random_operations(nodes, is_versioned):
     clients = [s3_client(node) for node in nodes]
