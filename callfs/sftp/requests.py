@@ -249,7 +249,7 @@ class Requests:
         path = self._path(request)
         with self._log.operation("LIST"):
             self._check_room()
-            pages = self._table.list(path, _PAGE_ENTRIES)
+            pages = self._table.list(path, _PAGE_ENTRIES, is_mount=self._is_openssh)
             first, itself = await anext(pages), await self._table.stat(path)
         return self._register(_OpenDirectory(path, pages, [(".", itself), ("..", itself), *_named(first)]))
 
@@ -327,7 +327,9 @@ class Requests:
         path = self._path(request)
         if path in self._uploaded_directories and (is_lstat or self._uploaded_directories[path][1]):
             del self._uploaded_directories[path]
-        return Type.ATTRS, packets.attributes_of(await self._table.stat(path))
+        # sshfs runs OpenSSH and sends LSTAT. Clients that resume send STAT.
+        entry = await self._table.stat(path, is_mount=is_lstat and self._is_openssh)
+        return Type.ATTRS, packets.attributes_of(entry)
 
     async def _lstat(self, request: Reader) -> Reply:
         return await self._stat(request, is_lstat=True)

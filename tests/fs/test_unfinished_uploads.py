@@ -5,6 +5,7 @@ from twisted.internet.defer import fail
 
 from callfs.errors import (
     CallFSError,
+    FileNotFound,
     InsufficientStorage,
     MetadataUnavailable,
     OutcomeUnknown,
@@ -160,6 +161,11 @@ class TestUnfinished(HandlesCase):
         await (await self.sending("/sparse", b"start")).resize(MAX_SIZE)
         await self.interrupt("/log", b"two", APPEND)
         assert await self.trash() == [("/log.unfinished", b"one two"), ("/sparse.unfinished", b"start")]
+
+    async def test_restoring_the_target_names_it(self):
+        await self.interrupt("/f", b"x")
+        error = await self.refused(FileNotFound, self.filesystem.history.restore(ALICE, "/f"))
+        assert "restore /f.unfinished" in error.message
 
     async def test_a_long_name_is_shortened(self):
         await self.interrupt("/x" + "é" * 127, b"x")

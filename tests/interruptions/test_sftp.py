@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 
@@ -181,6 +182,36 @@ def test_a_log_is_open_on_sshfs_when_the_connection_drops(old, server):
             with suppress(OSError):
                 os.close(log)
         assert server.read(transfer.name) == old
+
+
+@pytest.mark.root
+def test_programs_on_sshfs_fail_on_an_unfinished_replacement(server):
+    with prepared(server, "upload", b"new", b"old") as transfer, paramiko_session(transfer) as session:
+        _unfinished = session.open(transfer.remote, "w")
+        with sshfs_mount(transfer) as mount:
+            for command in ('tar -cf - "$0"', 'echo line >>"$0"', 'cat "$0"'):
+                done = subprocess.run(
+                    ["sh", "-c", command, mount / transfer.name], capture_output=True, check=False
+                )
+                assert done.returncode != 0, command
+            assert server.read(transfer.name) == b"old"
+            os.utime(transfer.local, (1000, 1000))
+            subprocess.run(["cp", "--update", transfer.local, mount / transfer.name], check=True)
+            eventually(lambda: server.read(transfer.name) == b"new", what="the copy")
+
+
+@pytest.mark.root
+def test_sshfs_does_not_take_an_unfinished_new_file_for_delivered(server):
+    with prepared(server, "upload", b"new") as transfer, paramiko_session(transfer) as session:
+        file = session.open(transfer.remote, "w", bufsize=0)
+        file.write(bytes(2_000_000))
+        session.get_channel().close()
+        wait_until_kept(transfer)
+        with sshfs_mount(transfer) as mount:
+            assert not (mount / transfer.name).exists()
+            with (mount / transfer.name).open("ab") as log:
+                log.write(b"line")
+            eventually(lambda: server.read(transfer.name) == b"line", what="the new file")
 
 
 @each_client(*RESUMING)

@@ -7,6 +7,9 @@ upload's progress as the size.
 
 That size omits the last bytes that were kept. A client thus never takes a file that was not closed for complete,
 and by sending these bytes again it shows that it is continuing the same content.
+
+The programs on a mount do not resume. They skip a file that exists, do not open one that is empty, and may never
+learn of a failed write. A mount therefore sees no new file and no size of 0, and cannot open the file to append.
 """
 
 from __future__ import annotations
@@ -14,6 +17,8 @@ from __future__ import annotations
 import hashlib
 from contextlib import closing, suppress
 from dataclasses import dataclass
+
+from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import CallFSError, Conflict
@@ -23,6 +28,7 @@ from callfs.fs.handles.context import Entry, SessionContext
 from callfs.fs.handles.staged import Version
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.history.items import BY_PATH, index_name, is_unfinished, retained_of, unfinished_path
+from callfs.metadata.history.policy import SECOND
 from callfs.metadata.history.traces import TRACES
 from callfs.metadata.records import Stored
 from callfs.metadata.upload_marks import UPLOAD_MARKS, UploadMark, directory_prefix, mark_name
@@ -32,6 +38,8 @@ OVERLAP_BYTES = 256
 """The number of bytes by which a resumed upload is recognized."""
 RESUMABLE_BYTES = 1024 * 1024
 """The size above which a new file is worth the cost of a mark."""
+_OUTDATED = SECOND
+"""The modification time of an unfinished file, which must not make a client skip its source as older."""
 
 Mark = Stored[UploadMark]
 
@@ -52,8 +60,8 @@ def cannot_continue(path: str) -> Conflict:
 def cannot_read(path: str) -> Conflict:
     """Return the error for a client that would read the old content only up to the progress of its upload."""
     return Conflict(
-        f"an upload to {path} with this key was not finished; finish it, or download the last complete version "
-        "with another key or in the web UI"
+        f"an upload to {path} with this key was not finished; finish it, or rename the file to give it up; other "
+        "keys and the web UI read the last complete version"
     )
 
 
@@ -104,8 +112,8 @@ class Interrupted:
         """Return the attributes that its key sees."""
         size, mark = max(self.kept_bytes - OVERLAP_BYTES, self.kept_bytes // 2), self.mark.value
         if self.target is None:
-            return Entry(self.path, False, size, mark.mode, mark.at, user)
-        return Entry(self.path, False, size, self.target.mode, mark.at, self.target.owner)
+            return Entry(self.path, False, size, mark.mode, _OUTDATED, user)
+        return Entry(self.path, False, size, self.target.mode, _OUTDATED, self.target.owner)
 
     async def is_continued_by(self, context: FileContext, offset: int, data: bytes) -> bool:
         """Return whether a client's first write belongs to the same content."""
@@ -127,6 +135,8 @@ class Interruptions:
         self._state = state
         self._shown: dict[str, int] = {}
         """The progress that the client has last been given in place of a file's size, by path."""
+        self._mounted: set[str] = set()
+        """The paths of the uploads that were last looked up in the manner of a mount."""
 
     async def mark_at(self, path: str) -> Mark | None:
         """Return the key's mark, even if it is outdated."""
@@ -164,13 +174,18 @@ class Interruptions:
         ids = retained_of(item).ancestor_ids
         return chain[-1].path == paths.parent(path) and tuple(each.id for each in chain[1 : len(ids) + 1]) == ids
 
-    async def progress(self, path: str, file: Inode | None, mark: Mark | None) -> Entry | None:
+    async def progress(self, path: str, file: Inode | None, mark: Mark | None, is_mount: bool) -> Entry | None:
         """Return the attributes to give the client in place of the file's, if any."""
         upload = await self.find(path, file, mark)
+        self.forget(path)
         if upload is None or not upload.is_shown or not await self._may_finish(upload):
-            self.forget(path)
             return None
         entry = upload.entry(self._state.principal.user)
+        if is_mount:
+            self._mounted.add(path)
+            if not upload.old_bytes:
+                return None
+            entry = replace(entry, size=max(entry.size, 1))
         self._shown[path] = entry.size
         return entry
 
@@ -180,10 +195,14 @@ class Interruptions:
             return access.may_create(upload.path)
         return access.level_at(upload.path) >= Level.WRITE
 
-    async def listed(self, inode: Inode, marks: dict[str, Mark]) -> Entry:
+    async def listed(self, inode: Inode, marks: dict[str, Mark], is_mount: bool) -> Entry:
         """Return an entry of a listing, given the result of :meth:`marks_in`."""
         mark = marks.get(mark_name(self._state.principal, inode.path)) if marks else None
-        return await self.progress(inode.path, inode, mark) or Entry.of(inode)
+        return await self.progress(inode.path, inode, mark, is_mount) or Entry.of(inode)
+
+    def is_mounted(self, path: str) -> bool:
+        """Return whether the client has last looked up an unfinished file in the manner of a mount."""
+        return path in self._mounted
 
     def shown_size(self, path: str) -> int | None:
         """Return the progress that the client takes for the size of a file, if it does."""
@@ -192,6 +211,7 @@ class Interruptions:
     def forget(self, path: str) -> None:
         """Record that the client no longer has a reason to take an upload's progress for the size of a file."""
         self._shown.pop(path, None)
+        self._mounted.discard(path)
 
     async def abandon(self, path: str) -> None:
         """End the upload to a path from which the client has removed or renamed the file."""

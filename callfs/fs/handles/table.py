@@ -233,7 +233,7 @@ class HandleTable:
 
     async def _open_for_reading(self, path: str) -> File:
         if self._interruptions.shown_size(path) is not None:
-            await self.stat(path)
+            await self.stat(path, self._interruptions.is_mounted(path))
             if self._interruptions.shown_size(path) is not None:
                 raise cannot_read(path)
         opened = await self._session.open(path)
@@ -262,6 +262,11 @@ class HandleTable:
         if inode is not None and is_exclusive:
             raise FileAlreadyExists(f"{path} already exists")
         earlier, shown_size = await interruptions.find(path, inode, mark), interruptions.shown_size(path)
+        if earlier is not None and interruptions.is_mounted(path):
+            if not earlier.old_bytes:
+                earlier = None
+            elif OpenMode.APPEND in mode and OpenMode.TRUNCATE not in mode:
+                raise cannot_continue(path)
         seems_to_exist = inode is not None or (earlier is not None and earlier.is_shown)
         if OpenMode.TRUNCATE in mode or is_exclusive:
             earlier = None
@@ -329,26 +334,30 @@ class HandleTable:
 
     # Attributes.
 
-    async def stat(self, path: str) -> Entry:
-        """Return the attributes of a file or directory."""
+    async def stat(self, path: str, is_mount: bool = False) -> Entry:
+        """
+        Return the attributes of a file or directory.
+
+        :param is_mount: whether the request may come from a mount; see :mod:`callfs.fs.handles.resuming`.
+        """
         if (file := self._changed_file(path)) is not None:
             return file.entry()
         try:
             inode = await self._session.stat(path)
         except FileNotFound:
-            if (progress := await self._progress(path, None)) is None:
+            if (progress := await self._progress(path, None, is_mount)) is None:
                 raise
             return progress
         # curl asks for the size of a download after opening it.
         is_being_read = any(each.readers and each.path == path for each in self._usable_files())
         if inode.is_directory or is_being_read:
             return Entry.of(inode)
-        return await self._progress(path, inode) or Entry.of(inode)
+        return await self._progress(path, inode, is_mount) or Entry.of(inode)
 
-    async def _progress(self, path: str, inode: Inode | None) -> Entry | None:
-        return await self._interruptions.progress(path, inode, await self._interruptions.mark_at(path))
+    async def _progress(self, path: str, inode: Inode | None, is_mount: bool = False) -> Entry | None:
+        return await self._interruptions.progress(path, inode, await self._interruptions.mark_at(path), is_mount)
 
-    async def list(self, path: str, page_size: int) -> AsyncIterator[list[Entry]]:
+    async def list(self, path: str, page_size: int, is_mount: bool = False) -> AsyncIterator[list[Entry]]:
         """Yield the entries of a directory in pages, at least one. Pages may be empty."""
         page = await self._session.list_page(path, limit=page_size)
         files = (file for file in self._usable_files() if file.is_dirty and paths.parent(file.path) == path)
@@ -362,7 +371,9 @@ class HandleTable:
                 marks.pop(mark_name(self.state.principal, file.path), None)
         while True:
             yield [
-                await self._interruptions.listed(each, marks) for each in page.entries if each.path not in changed
+                await self._interruptions.listed(each, marks, is_mount)
+                for each in page.entries
+                if each.path not in changed
             ]
             if page.after is None:
                 return

@@ -25,7 +25,7 @@ from callfs.fs.types import OpenFile
 from callfs.metadata.commands import Purge, PurgeReason
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.access import access_to_item
-from callfs.metadata.history.items import HISTORY_KINDS, Kind
+from callfs.metadata.history.items import HISTORY_KINDS, Kind, unfinished_path
 from callfs.metadata.history.periods import NEVER
 from callfs.metadata.history.traces import NO_NAME, Cause, Trace
 from callfs.metadata.interfaces import StoredFile
@@ -239,6 +239,10 @@ class History:
             losses, _ = await self.losses(principal, path, recursive=False)
             if any(lost.path == path and version in (None, lost.version) for _, lost in losses):
                 raise FileNotFound(f"{path} was purged before it expired; restore it from a backup") from None
+            if version is None and await self._has_unfinished(principal, path):
+                raise FileNotFound(
+                    f"the history has only an unfinished upload to {path}; restore {unfinished_path(path)}"
+                ) from None
             raise
         losses, _ = await self.losses(principal, path, recursive=False) if version is None else ((), None)
         if later := [lost.path for _, lost in losses if lost.retained.at > item.retained.at]:
@@ -251,6 +255,9 @@ class History:
         restored = await Restoring(self._context, principal, reader).restore(item, destination, overwrite)
         await report.verify(ways, restored.inode.path)
         return Recovered(restored.inode, restored.is_partial, tuple(report.reopened), tuple(report.lost))
+
+    async def _has_unfinished(self, principal: Principal, path: str) -> bool:
+        return path != principal.scope and bool((await self.list(principal, unfinished_path(path), limit=1)).items)
 
     async def _access_report(self, principal: Principal, time: int = NEVER) -> AccessReport:
         links = LinkIndex([link async for link in self._links.unexpired()])
