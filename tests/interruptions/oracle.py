@@ -38,6 +38,10 @@ def check(case, server, reference=None):
         run(case, server)
     except FalseSuccess:
         is_known = any(applies(case) for applies in case.client.known_failures.values())
+        if (case.direction, case.moment) == ("upload", "after"):
+            # The client has looked before the server had stored the body. On the reference server, only a cut just
+            # before the end of the body reproduces that order reliably.
+            case = replace(case, moment="within", fraction=0.95)
         if not (is_known and succeeds_falsely(case, reference)):
             raise
 
