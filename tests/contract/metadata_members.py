@@ -149,12 +149,12 @@ class MemberContract(SaveSteps):
         await self.check_store()
 
     async def test_an_unfinished_upload_is_an_item_until_it_is_restored(self):
-        await self.apply(self.make.make_directory("/d", principal=BOB))
-        command = KeepUnfinished(**asdict(self.make.create("/d/f", principal=BOB)))
+        await self.apply(self.make.make_directory("/d", principal=ADMIN))
+        command = KeepUnfinished(**asdict(self.make.create("/d/f", principal=ADMIN)))
         item = (await self.apply(command)).inode
         assert (item.parent_id, item.mode, item.blob) == (HISTORY_ID, 0o600, command.blob)
         await check_indexes(self.store)
         assert await self.store.verify() == []
-        restored = await filesystem_over(self).history.restore(BOB, "/d/f.unfinished")
+        restored = await filesystem_over(self).history.restore(ADMIN, "/d/f.unfinished")
         assert not is_unfinished(restored.inode)
         await check_indexes(self.store)

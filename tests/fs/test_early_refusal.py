@@ -175,7 +175,8 @@ class TestMultipart(EarlyCase):
         await self.refused(QuotaExceeded, self.add(await self.begin("/dave/d"), 1, unread(1)))
         await self.complete(await self.begin("/dave/a", 2), self.user)
         await self.filesystem.session(ADMIN).lock("/dave/a", 60)
-        assert "is locked" in (await refusal_of(self.add(await self.begin("/dave/a"), 1, unread(1)))).message
+        upload = await self.begin("/dave/a", 1)  # a lock may end before the upload does
+        assert "is locked" in (await refusal_of(self.complete(upload, self.user))).message
 
     async def test_protected_history_refuses_a_part_before_its_content(self):
         await self.discard("/dave/0", "/dave/1", "/dave/2")
