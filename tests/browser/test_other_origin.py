@@ -111,12 +111,12 @@ def test_upload_and_show(application, upload, video, node):
     image = upload("a.png", "image/png", picture(200, 200))
     film = upload("a.webm", "video/webm", video)
     size = "width=380 height=330"
-    application.set_content(
-        f"<iframe src='{pdf}' {size}></iframe><embed src='{pdf}' {size}><object data='{pdf}' {size}></object>"
-        f"<img src='{image}'><video src='{film}'></video>"
-    )
-    for name, color in (("iframe", RED), ("embed", RED), ("object", RED), ("img", TEAL)):
-        wait_for(application, lambda name=name, color=color: shows(application.locator(name), color))
+    # One at a time, because each PDF viewer takes seconds of CPU time to start.
+    for name, attribute in (("iframe", "src"), ("embed", "src"), ("object", "data")):
+        application.set_content(f"<{name} {attribute}='{pdf}' {size}></{name}>")
+        wait_for(application, lambda name=name: shows(application.locator(name), RED))
+    application.set_content(f"<img src='{image}'><video src='{film}'></video>")
+    wait_for(application, lambda: shows(application.locator("img"), TEAL))
     assert_plays(application)
     assert application.locator("video").evaluate("player => player.videoWidth") == 320
     assert application.evaluate("async url => (await fetch(url)).status", image) == 200, "despite the cached copy"
