@@ -2,25 +2,28 @@
 
 from functools import partial
 
+import pytest
 from msgspec.structs import asdict, replace
 
 from callfs.errors import Conflict, FileNotFound, PermissionDenied
+from callfs.fs.drive_session import DriveSession
 from callfs.grants import settings_of
 from callfs.metadata.buckets.publishing import SetPublication
 from callfs.metadata.buckets.versions import SetVersioning
-from callfs.metadata.commands import SetDirectory
+from callfs.metadata.commands import AttributeChanges, SetDirectory
 from callfs.metadata.decisions.history.unfinished import KeepUnfinished
 from callfs.metadata.decisions.namespace.grants import SHARED, SetAccess
 from callfs.metadata.decisions.namespace.retained_access import RevokeRetained, Withdraw
 from callfs.metadata.history.items import is_unfinished
 from callfs.metadata.quotas import charged_user
-from callfs.model import HISTORY_ID, Level, Principal
+from callfs.model import HISTORY_ID, Level, Preconditions, Principal
 from callfs.publishing import AccessBlock
 from callfs.sharing import Sharing
 from tests.contract.history_model import check_indexes, restore, set_history
 from tests.contract.metadata_keys import filesystem_over
 from tests.contract.metadata_saves import BOB, SaveSteps
 from tests.support.commands import ADMIN
+from tests.support.engine import as_write
 
 ANN, BEN = (Principal(name, is_restricted=True, groups=("team",)) for name in ("ann", "ben"))
 GUEST = Principal("guest", is_restricted=True)
@@ -158,3 +161,23 @@ class MemberContract(SaveSteps):
         restored = await filesystem_over(self).history.restore(ADMIN, "/d/f.unfinished")
         assert not is_unfinished(restored.inode)
         await check_indexes(self.store)
+
+    async def test_a_delivery_ends_with_its_content_or_with_another_users_properties(self):
+        await self.apply(self.make.make_directory("/box", principal=ADMIN))
+        await self.apply(self.granting("/box", "user:guest", Level.APPEND))
+        context = filesystem_over(self).context
+        guest, admin = DriveSession(context, GUEST), DriveSession(context, ADMIN)
+        await guest.save("/box/f", *as_write(b""))
+        held = Preconditions(lock_tokens=((await guest.lock("/box/f", 600)).lock.token,))
+        await guest.save("/box/f", *as_write(b"content", preconditions=held))
+        with pytest.raises(PermissionDenied):
+            await guest.save("/box/f", *as_write(b"other", preconditions=held))
+
+        def annotate(session, text):
+            return session.set_properties("/box/d", AttributeChanges(headers={"{n}note": text}), Preconditions())
+
+        await guest.create_directory("/box/d")
+        for session, text in ((guest, "first"), (guest, "second"), (admin, "checked")):
+            await annotate(session, text)
+        with pytest.raises(PermissionDenied):
+            await annotate(guest, "third")

@@ -11,6 +11,7 @@ import hashlib
 
 import msgspec
 
+from callfs.metadata.decisions.tree.properties import property_names
 from callfs.metadata.history.policy import SECOND
 from callfs.model import Inode, Preconditions
 from callfs.permissions import Access
@@ -22,7 +23,10 @@ MAX_EMPTY_TIME = 86_400 * SECOND
 def stamp_of(inode: Inode) -> str:
     """Return the stamp of an entry. Raft entries contain stamps, so this function must never change."""
     state: tuple[object, ...] = (inode.id, inode.path, inode.owner, inode.mode)
-    if not inode.is_directory:  # the times of a directory change with its entries
+    if inode.is_directory:  # its times change with its entries
+        headers = inode.headers or {}
+        state += tuple((name, headers[name]) for name in sorted(property_names(headers)))
+    else:
         state += (inode.content_id, inode.ctime, inode.mtime)
     return hashlib.sha256(msgspec.msgpack.encode(state)).hexdigest()[:32]
 
