@@ -238,7 +238,8 @@ class SourceTests(SiteCase):
             wire.send_request("GET", "/v1/files/x", KEY)
             return wire.read_to_end()
 
-        assert b"0\r\n\r\n" not in await self.talk(client)
+        _, _, body = (await self.talk(client)).partition(b"\r\n\r\n")
+        assert body == b"4\r\none\n\r\n"
         await self.settled()
         assert len(self.faults()) == 1
         assert self.ended()[0]["aborted"] is True
