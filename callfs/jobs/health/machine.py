@@ -17,6 +17,7 @@ from cryptography import x509
 from callfs.config.schema import Config
 from callfs.jobs.health.acme import AcmeState, check_acme
 from callfs.jobs.health.arrays import check_arrays
+from callfs.jobs.health.offsite import check_offsite
 from callfs.runtime.copy_on_write import btrfs_of, has_no_cow
 from callfs.runtime.disk_space import DiskState, describe_free_space, disk_state
 from callfs.runtime.quantities import size_text
@@ -42,6 +43,7 @@ def check_machine(config: Config, pid: int | None, acme: AcmeState | None = None
         *check_copy_on_write(config),
         *check_certificates(config),
         *([check_acme(config, time.time(), acme)] if config.server.acme_domains else []),
+        *check_offsite(config, time.time_ns() // 1000),
         _open_files(pid),
     ]
 

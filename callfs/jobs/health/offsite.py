@@ -1,0 +1,107 @@
+"""
+The results of a node's off-site backups, and the findings about them. Everything in this module blocks.
+
+Like the record of the last backup, each result is a hidden file beside the node's data.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from callfs.config.schema import Config
+from callfs.jobs.health.last_backup import record_directory
+from callfs.runtime.durable_files import replace_durably
+from callfs.storage.findings import Finding, Verdict, time_text
+
+SUBJECT = "off-site backup"
+_PREFIX = ".offsite-backup-"
+_HOUR = 3600 * 1_000_000
+_RUN_AGAIN = "run the backup again (systemctl start callfs-backup)"
+
+
+class OffsiteRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """
+    The state of the backups to one repository.
+
+    :param repository: its address, without any password.
+    :param since: the time of the first attempt.
+    :param at: the time of the newest complete backup that it has, if any.
+    :param checks: the number of checks that it has passed. A failed check is therefore repeated on the same data.
+    :param failure: why the latest attempt failed, if it did.
+    :param is_damaged: whether that was because of damage in the repository.
+    """
+
+    repository: str
+    since: int
+    at: int | None = None
+    checks: int = 0
+    failure: str = ""
+    is_damaged: bool = False
+
+
+def record_path(config: Config, repository_file: Path) -> Path | None:
+    """Return the record for a file that describes a repository, or ``None`` if the node has no disk."""
+    if (directory := record_directory(config)) is None:
+        return None
+    return directory / (_PREFIX + hashlib.sha256(os.fsencode(repository_file.resolve())).hexdigest()[:8])
+
+
+def read_record(path: Path | None) -> OffsiteRecord | None:
+    """Return a record, if it exists and can be read."""
+    if path is not None:
+        with suppress(OSError, ValueError, msgspec.MsgspecError):
+            return msgspec.json.decode(path.read_bytes(), type=OffsiteRecord)
+    return None
+
+
+def write_record(path: Path, record: OffsiteRecord) -> None:
+    """Replace a record, or raise ``OSError``."""
+    status = path.parent.stat()
+    owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 else None
+    replace_durably(path, msgspec.json.encode(record), 0o644, owner)
+
+
+def check_offsite(config: Config, now: int) -> list[Finding]:
+    """Return a finding for each repository to which this node sends backups."""
+    if (directory := record_directory(config)) is None:
+        return []
+    paths = sorted(directory.glob(_PREFIX + "?" * 8))
+    return [describe(path, read_record(path), now, config.integrity.max_backup_age) for path in paths]
+
+
+def describe(path: Path, record: OffsiteRecord | None, now: int, max_age_seconds: float) -> Finding:
+    """
+    Return the finding for the record in a file.
+
+    :param max_age_seconds: the age at which a backup is overdue, or 0 if it never is.
+    """
+
+    def problem(text: str, step: str) -> Finding:
+        step += f"; if you have stopped these backups, delete {path}"
+        return Finding(SUBJECT, text, step, Verdict.NEEDS_ATTENTION, alarm="offsite_backup", is_advisory=True)
+
+    if record is None:
+        return problem("its record cannot be read", _RUN_AGAIN)
+    if record.at is None:
+        text = f"{record.repository} has no complete backup from this node yet"
+    else:
+        text = f"{record.repository} has the backup of {time_text(record.at)}"
+    if record.is_damaged:
+        step = (
+            f"start a new repository with callfs setup --offsite REPOSITORY, or repair this one with restic and "
+            f"{_RUN_AGAIN}"
+        )
+        return problem(f"{record.repository} is damaged: {record.failure}", step)
+    if record.failure:
+        return problem(f"{text}; the last attempt failed: {record.failure}", f"correct the cause, and {_RUN_AGAIN}")
+    age = now - (record.at or record.since)
+    if age < -_HOUR:  # such a record would hide that the backups have stopped
+        return problem(f"{text}; its record is dated in the future", f"check the clock, and {_RUN_AGAIN}")
+    if 0 < max_age_seconds * 1_000_000 < age:
+        return problem(f"{text}; the next is overdue", f"see journalctl -u callfs-backup, and {_RUN_AGAIN}")
+    return Finding(SUBJECT, text)

@@ -1,0 +1,8 @@
+"""
+Off-site copies of backups, in a restic repository. Everything in this package blocks.
+
+- ``repository``: the address, the password and the credentials, and the file that holds them.
+- ``restic``: runs the program.
+- ``snapshots``: identifies the snapshots of CallFS, and decides which to restore and which to remove.
+- ``transfer``: sends, checks, expires and fetches them.
+"""
