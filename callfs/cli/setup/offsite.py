@@ -1,4 +1,4 @@
-"""The off-site repository in ``callfs setup``: its password and credentials, its creation, and a download from it."""
+"""The off-site repository in ``callfs setup``: its credentials, its creation, and a download from it."""
 
 from __future__ import annotations
 
@@ -80,15 +80,16 @@ def ask_repository(
     """
     Return a repository with its password and credentials. Nothing is contacted.
 
-    They come from the file if there is one. Otherwise they come from the environment, from ``present`` if it has the
-    same address, and then from the terminal.
+    They come from the file if there is one. Otherwise they come from the environment, from ``present`` if it has
+    the same address, and then from the terminal.
 
     :raises WrongAnswer: something is wrong or missing.
     """
     address = address.strip()
     if not address or (":" in address.partition("/")[0] and not has_backend(address)):
         raise WrongAnswer(
-            "that is not the address of a restic repository; use one like s3:https://HOST/BUCKET or sftp:USER@HOST:PATH"
+            "that is not the address of a restic repository; use one like s3:https://HOST/BUCKET or "
+            "sftp:USER@HOST:PATH"
         )
     if (directory := Repository({ADDRESS: address}).directory) is not None:
         address = os.path.realpath(directory.expanduser())
@@ -219,7 +220,7 @@ def summary(repository: Repository, config: Config, config_file: Path) -> Iterat
     yield f"Each backup is also sent to {repository}."
     if not has_backup(repository, config, config_file):
         yield "The first off-site backup is outstanding. 'callfs status' will show its result."
-    yield f"Keep a copy of {repository_file(config_file)} away from this machine, for example in a password manager."
+    yield f"Keep a copy of {repository_file(config_file)} away from this machine, such as in a password manager."
     yield "Without the password and the credentials in it, nobody can restore the off-site backup."
 
 
