@@ -378,6 +378,7 @@ def build(
         settings=settings,
         now=wall_clock,
         lower_bound=CLOCK.earliest,
+        credential_clock=CLOCK.for_credentials,
         clock=reactor,
         token_bytes=random_source(),
         metrics=metrics,
@@ -415,10 +416,11 @@ def build(
         settings=settings,
         now=wall_clock,
         lower_bound=CLOCK.earliest,
+        credential_clock=CLOCK.for_credentials,
         clock=reactor,
         token_bytes=random_source(),
         metrics=metrics,
-        users=Users(configured_users(config), store, wall_clock, time.monotonic),
+        users=Users(configured_users(config), store, CLOCK.for_credentials, time.monotonic),
         peers=peer_clients.peers,
         on_garbage_queued=processes.notifier("garbage", janitor.kick),
         on_replication_queued=processes.notifier("replication", reconciler.kick),
@@ -460,7 +462,7 @@ def build(
     )
     authenticator = Authenticator(
         keys,
-        wall_clock,
+        CLOCK.for_credentials,
         users=filesystem.users,
         lookups=KeyLookups(filesystem.users, reactor),
         limit=limits.auth_failures,
@@ -565,7 +567,7 @@ def build(
     resources.append(
         ClusterResource(membership.raft, membership.tick_seconds, keyring) if membership else ClusterResource(None)
     )
-    enrollment = EnrollmentResource(config, wall_clock)
+    enrollment = EnrollmentResource(config, CLOCK.for_credentials)
     resources.append(enrollment)
 
     resources = [processes.wrap_resource(each) for each in resources]
@@ -683,7 +685,7 @@ def _resources(
         # This comes second, because its pattern also matches a URL without a path.
         BrowseResource(filesystem, limits=link_limits, metrics=metrics, base_path=base_path),
         LinkUploadResource(filesystem, limits=link_limits, metrics=metrics, max_upload_bytes=max_bytes),
-        SessionResource(keys.sessions, wall_clock, base_path),
+        SessionResource(keys.sessions, CLOCK.for_credentials, base_path),
         UserResource(filesystem, lambda user: keys.counts[user]),
         GroupResource(filesystem),
         KeyResource(filesystem, keys.signing),

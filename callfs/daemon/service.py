@@ -198,6 +198,7 @@ class NodeService(Service):
         await self._start_raft()
         await self._retry_until_available(lambda: self._identity_checks.open_store(expected_id))
         self._node.locks.start()
+        await self._retry_until_available(node.clock_watch.note_last_run)
         await self._retry_until_available(self._identity_checks.verify_data_directory)
         await self._retry_until_available(node.encryption.confirm)
         self._report_foreign_files(data_directory_notice(self._loaded))

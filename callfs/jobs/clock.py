@@ -6,7 +6,8 @@ which is the last accepted time advanced by the uptime. The time on which most w
 accepted. A node with a wrong clock therefore keeps working, with the time of the others.
 
 Otherwise the time is in doubt: periods start at the latest possible time and expire by the earliest. A node without
-live peers accepts a step of its clock once it has lasted as long as its size, or :data:`MAX_DOUBT`.
+live peers accepts a step of its clock once it has lasted as long as its size, or :data:`MAX_DOUBT`. The time
+for which it was off is such a step. If its runs are too short for that, each believes what an earlier one has seen.
 
 All times in this module are in microseconds, and all witnesses are offsets from the uptime.
 """
@@ -38,7 +39,9 @@ MAX_DOUBT = _DAY
 MAX_DOUBT_BACKWARD = microseconds(600)
 """The limit for a step back. It is short, because timestamps lie in the future meanwhile if the step was right."""
 MAX_DOWNTIME = 7 * _DAY
-"""The longest time since its last run that a single node believes at startup."""
+"""The longest time since its last run that is ordinary for a single node, and raises no alarm."""
+MAX_DOUBT_DOWNTIME = microseconds(3600)
+"""The limit for an ordinary downtime. NTP corrects a clock long before."""
 _SAVE_INTERVAL = microseconds(3600)
 _NOTABLE_SKEW = microseconds(1)
 
@@ -46,10 +49,17 @@ _log = Logger()
 
 
 class _Saved(msgspec.Struct, frozen=True):
-    """A recent accepted time, and the system time at which a step forward began that is still in doubt."""
+    """
+    The judgement that survives a restart.
+
+    :param seen_at: a recent accepted time.
+    :param jumped_at: the system time at which a step forward began that is still in doubt.
+    :param is_ordinary: whether that step is an ordinary downtime.
+    """
 
     seen_at: int
     jumped_at: int | None = None
+    is_ordinary: bool = False
 
 
 _SAVED = RecordKind("job", _Saved)
@@ -71,6 +81,11 @@ class _Heartbeat(NamedTuple):
 
 def _agree(one: int, other: int | None) -> bool:
     return other is not None and abs(one - other) <= TOLERANCE
+
+
+def _is_accepted(heartbeat_at: int, saved: _Saved | None) -> bool:
+    """Return whether this node's clock was trusted at one of its heartbeats. A restored store has saved nothing."""
+    return saved is None or (saved.jumped_at is None and heartbeat_at - saved.seen_at <= _SAVE_INTERVAL + TOLERANCE)
 
 
 def majority(own: int, anchor: int | None, peers: Sequence[int]) -> int | None:
@@ -101,9 +116,23 @@ class ClockWatch(PeriodicService):
         self._anchor: int | None = None
         self._floor = 0
         """The offset that the stored times proved at startup. It stands in for the anchor until there is one."""
+        self._proven = 0
+        """The same offset, or 0 if there were no stored times."""
         self._own = self._own_since = 0
         """The offset of the system clock, and the uptime of its last step."""
         self._saved: _Saved | None = None
+        self._jumped_at = 0
+        """The system time of that step, which may have been in an earlier run."""
+        self._is_ordinary = False
+        """Whether the only doubt is about a single node's downtime of up to :data:`MAX_DOWNTIME`."""
+        self._last_run_at: int | None = None
+
+    @returns_deferred
+    async def note_last_run(self) -> None:
+        """Remember this node's last heartbeat. Call this before the node registers again."""
+        for node in await self._context.metadata.instances():
+            if node.id == self._context.settings.instance_id:
+                self._last_run_at = node.last_seen_at
 
     async def _run(self) -> None:
         with suppress(MetadataUnavailable):  # the store logs its own outages, and the last judgement stands
@@ -122,13 +151,12 @@ class ClockWatch(PeriodicService):
         uptime = clock.uptime()
         own = clock.system() - uptime
         if not _agree(own, self._own):
-            self._own, self._own_since = own, uptime
+            self._is_ordinary &= self._floor < own < self._own
+            self._own, self._own_since, self._jumped_at = own, uptime, own + uptime
         peers = self._peer_offsets(others, self._anchor or own, uptime)
         accepted, previous = majority(own, self._anchor, peers), self._anchor or self._floor
         alone_since = max([self._own_since, *(each.uptime for each in self._heartbeats.values())])
-        has_lasted = uptime - alone_since >= min(
-            abs(own - previous), MAX_DOUBT if own > previous else MAX_DOUBT_BACKWARD
-        )
+        has_lasted = uptime - alone_since >= self._doubt_about(own - previous)
         if accepted is None and not peers and (has_lasted or _agree(own, previous)):
             accepted = own
         if accepted is None:
@@ -139,14 +167,20 @@ class ClockWatch(PeriodicService):
             is_confirmed = any(_agree(accepted, each) for each in peers)
             earliest, latest = accepted if is_confirmed else min([accepted, *peers]), accepted
         self._anchor = accepted or self._anchor
-        clock.set(earliest, latest)
+        self._is_ordinary &= accepted is None and not peers
+        clock.set(earliest, latest, self._proven)
         self.may_be_behind = max([latest, *peers]) - own > _NOTABLE_SKEW
         self._report(own, earliest, latest, is_downtime=self._anchor is None and not peers and own == latest)
-        is_ahead = accepted is None and own > earliest
-        if accepted is not None or is_ahead:
-            await self._save(
-                _Saved(uptime + (accepted or earliest), self._own_since + self._own if is_ahead else None)
-            )
+        if accepted is not None:
+            await self._save(_Saved(uptime + accepted))
+        elif own > earliest:
+            await self._save(_Saved(uptime + earliest, self._jumped_at, self._is_ordinary))
+
+    def _doubt_about(self, step: int) -> int:
+        """Return how long a node without peers doubts a step."""
+        if step < 0:
+            return min(-step, MAX_DOUBT_BACKWARD)
+        return min(step, MAX_DOUBT_DOWNTIME if self._is_ordinary else MAX_DOUBT)
 
     def _plausible(self, peers: Sequence[int], own: int) -> Sequence[int]:
         """Omit the peers that are far ahead, unless the saved time shows that this node is behind."""
@@ -160,13 +194,24 @@ class ClockWatch(PeriodicService):
         stored = await _SAVED.read(metadata, _NAME)
         uptime, system = self._clock.uptime(), self._clock.system()
         self._saved = saved = None if stored is None else stored.value
-        self._own, self._own_since = system - uptime, uptime
-        known_at = max([node.last_seen_at for node in others] + ([saved.seen_at] if saved else []), default=system)
-        if saved is not None and saved.jumped_at is not None and 0 <= system - saved.jumped_at < 2 * MAX_DOUBT:
-            self._own_since -= system - saved.jumped_at  # a restart does not end the doubt
-        elif not others and system - known_at <= MAX_DOWNTIME:
-            known_at = system
-        self._floor = max(min(known_at, system), saved.seen_at if saved else 0) - uptime
+        self._own, self._own_since, self._jumped_at = system - uptime, uptime, system
+        known = [node.last_seen_at for node in others]
+        if self._last_run_at is not None and _is_accepted(self._last_run_at, saved):
+            known.append(self._last_run_at)
+        is_ordinary = not others
+        if saved is not None:
+            known.append(saved.seen_at)
+            if saved.jumped_at is not None and saved.jumped_at + MAX_DOUBT <= system:
+                known.append(saved.jumped_at)  # two runs, a day apart, agree that this time has passed
+            elif saved.jumped_at is not None and saved.jumped_at <= system:
+                self._jumped_at = saved.jumped_at
+                is_ordinary &= saved.is_ordinary
+                if not is_ordinary:
+                    self._own_since -= system - saved.jumped_at  # a restart does not end the doubt
+            is_ordinary &= self._jumped_at == saved.jumped_at or system - max(known) <= MAX_DOWNTIME
+        self._floor = max(min(max(known, default=system), system), saved.seen_at if saved else 0) - uptime
+        self._proven = self._floor if known else 0
+        self._is_ordinary = is_ordinary and self._floor < self._own
 
     def _peer_offsets(self, others: Sequence[Instance], expected: int, uptime: int) -> list[int]:
         """Return the offsets of the nodes that are sending heartbeats."""
@@ -183,7 +228,7 @@ class ClockWatch(PeriodicService):
 
     def _report(self, own: int, earliest: int, latest: int, is_downtime: bool) -> None:
         alarms, error = self._context.alarms, max(own - earliest, own - latest, key=abs)
-        if not error:
+        if not error or self._is_ordinary:
             alarms.set("clock", None)
             return
         text = f"the system clock is {abs(error) // MICROSECONDS} s {'ahead of' if error > 0 else 'behind'}"

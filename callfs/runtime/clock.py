@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 TOLERANCE = 60_000_000
 """The difference, in microseconds, up to which two clocks agree."""
-SHARED_BYTES = 16
+SHARED_BYTES = 24
 
 
 def system_clock() -> int:
@@ -38,9 +38,13 @@ class NodeClock:
         """Keep the offsets in :data:`SHARED_BYTES` of memory that the node's processes share."""
         self._offsets = memoryview(mmap.mmap(descriptor, 0)).cast("q")
 
-    def set(self, earliest: int, latest: int) -> None:
-        """Set the offsets between which the true time lies."""
-        self._offsets[0], self._offsets[1] = earliest, latest
+    def set(self, earliest: int, latest: int, proven: int = 0) -> None:
+        """
+        Set the offsets between which the true time lies.
+
+        :param proven: the offset that the node's earlier runs have reached, if any.
+        """
+        self._offsets[0], self._offsets[1], self._offsets[2] = earliest, latest, proven
 
     @property
     def is_in_doubt(self) -> bool:
@@ -58,6 +62,16 @@ class NodeClock:
     def likeliest(self) -> int:
         """Return the time for signatures, which other machines compare with their own clocks."""
         return self.system() if self.is_in_doubt else self.now()
+
+    def for_credentials(self) -> int:
+        """
+        Return the time by which links, keys, sessions and one-time codes are valid.
+
+        It follows a corrected clock at once. A clock that falls behind the last run revives nothing while in doubt.
+        """
+        if not self.is_in_doubt:
+            return self.now()
+        return min(self.now(), max(self.system(), self._read(self._offsets[2])))
 
     def _read(self, offset: int) -> int:
         system, steady = self.system(), self.uptime() + offset

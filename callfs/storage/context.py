@@ -119,6 +119,7 @@ class StorageContext:
     :param peers: the other nodes.
     :param now: a function that returns the current wall-clock timestamp.
     :param lower_bound: the function behind :meth:`earliest`, or ``None`` if ``now`` is never in doubt.
+    :param credential_clock: the function behind :meth:`credential_time`, or ``None`` in the same case.
     :param recent_metadata: the store's view behind :attr:`recent`, or ``None`` if it has none.
     :param failpoint: a hook called at named points, where a test can terminate the process.
     :param background: the runner for work that must complete even if its caller is cancelled.
@@ -139,6 +140,7 @@ class StorageContext:
     token_bytes: TokenBytes
     metrics: Metrics
     lower_bound: Callable[[], int] | None = None
+    credential_clock: Callable[[], int] | None = None
     recent_metadata: IMetadataStore | None = None
     failpoint: Failpoint = no_failpoint
     background: BackgroundTasks = field(default_factory=BackgroundTasks)
@@ -166,6 +168,10 @@ class StorageContext:
     def earliest(self) -> int:
         """Return a time that has certainly been reached. Only this may decide that data has expired."""
         return (self.lower_bound or self.now)()
+
+    def credential_time(self) -> int:
+        """See :meth:`callfs.runtime.clock.NodeClock.for_credentials`."""
+        return (self.credential_clock or self.now)()
 
     async def encryption(self) -> Encryption:
         """Return the encryption state for new content, which may be :data:`ENCRYPTION_CACHE_SECONDS` old."""

@@ -53,7 +53,7 @@ class Invitations:
             if account.user.is_disabled:
                 raise Conflict(f"{name} is disabled; enable the user first")
             token = f"{name}.{context.token_bytes(_SECRET_BYTES).hex()}"
-            invitation = Invitation(digest_of(token), context.now() + seconds * MICROSECONDS, issuer)
+            invitation = Invitation(digest_of(token), context.credential_time() + seconds * MICROSECONDS, issuer)
             writes = tuple(account.replace(replace(account.user, invitation=invitation)))
             return Change((token, invitation), writes, invalidates=False)
 
@@ -71,7 +71,7 @@ class Invitations:
     async def pending(self, user: User) -> Invitation | None:
         """Return a user's invitation, unless it has expired or its issuer is no longer an administrator."""
         invitation = user.invitation
-        if invitation is None or invitation.is_expired(self._context.now()):
+        if invitation is None or invitation.is_expired(self._context.credential_time()):
             return None
         if invitation.issuer is None:
             return invitation

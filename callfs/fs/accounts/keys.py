@@ -70,7 +70,13 @@ def new_key(context: FileContext, name: str, user: User, key_id: str | None = No
     """Return a key with all of a user's permissions. The caller stores it."""
     key_id = key_id or context.token_bytes(8).hex()
     token = _new_token(context, key_id)
-    key = Key(user=name, user_id=user.id, digests=(digest_of(token),), created_at=context.now(), level=Level.MANAGE)
+    key = Key(
+        user=name,
+        user_id=user.id,
+        digests=(digest_of(token),),
+        created_at=context.credential_time(),
+        level=Level.MANAGE,
+    )
     return NewKey(key_id, key, token)
 
 
@@ -148,7 +154,7 @@ class Keys:
         if credential is None:
             raise AuthenticationFailed("the credentials are no longer valid")
         if credential.key.expires_at is not None:
-            left = (credential.key.expires_at - self._context.now()) // MICROSECONDS
+            left = (credential.key.expires_at - self._context.credential_time()) // MICROSECONDS
             if seconds is None or seconds > left:
                 raise PermissionDenied(
                     f"your key expires in {left} seconds, so it cannot set a password or create a key that lasts "
@@ -243,7 +249,7 @@ class Keys:
             raise AuthenticationFailed("this account is disabled")
 
         async def plan() -> Change[NewKey]:
-            now = context.now()
+            now = context.credential_time()
             expires_at = now + terms.seconds * MICROSECONDS
             new = new_key(context, name, verified, _session_prefix(expires_at) + context.token_bytes(8).hex())
             key = replace(new.key, expires_at=expires_at, session_epoch=verified.session_epoch, root_tag=root_tag)
@@ -263,7 +269,7 @@ class Keys:
     async def _check_unregistered(self, account: Account, ssh_fingerprint: str) -> None:
         key_id = account.user.ssh_keys.get(ssh_fingerprint)
         existing = None if key_id is None else await KEYS.read(self._context.metadata, key_id)
-        if existing is not None and not existing.value.is_expired(self._context.now()):
+        if existing is not None and not existing.value.is_expired(self._context.credential_time()):
             raise Conflict(
                 f"{account.name} already has this SSH public key, as key {key_id}; to change its limits, revoke "
                 "that key first"

@@ -285,7 +285,7 @@ async def was_used(context: FileContext, name: str) -> bool:
         or await REMOVED_USERS.read(metadata, name) is not None
         or await metadata.get(f"{HOMES}/{name}") is not None
         or await SHARED.read_page(metadata, USER + name + SEPARATOR, limit=1)
-        or await metadata.list_links(name, (context.now(), b""), 1)
+        or await metadata.list_links(name, (context.credential_time(), b""), 1)
     ):
         return True
     account = user_account(name)

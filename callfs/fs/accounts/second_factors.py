@@ -52,7 +52,7 @@ class SecondFactors:
         :raises BadRequest: the code does not belong to the secret.
         :raises Conflict: the user has no password, or already has a second factor.
         """
-        step = codes.step_of(secret, code, self._context.now() // MICROSECONDS)
+        step = codes.step_of(secret, code, self._context.credential_time() // MICROSECONDS)
         if step is None:
             raise BadRequest("the code is incorrect; enter the app's current code, and check the device's clock")
         recovery_codes, digests = self._new_recovery_codes(verified)
@@ -107,7 +107,7 @@ class SecondFactors:
 
     def _spend_totp(self, user: User, factor: SecondFactor, code: str) -> tuple[bool, SecondFactor]:
         """Return whether a code is accepted, and the factor to store."""
-        now = self._context.now()
+        now = self._context.credential_time()
         if wait := _seconds_to_wait(factor, now):
             raise RateLimited(
                 f"too many incorrect codes; try again in {math.ceil(wait / 60)} min, or use a recovery code",

@@ -31,7 +31,7 @@ class Sessions:
     async def of_user(self, name: str) -> list[Stored[Key]]:
         """Return a user's valid sessions, newest first. This reads the sessions of all users."""
         context = self._context
-        user, now = (await read_account(context, name)).user, context.now()
+        user, now = (await read_account(context, name)).user, context.credential_time()
         found = [
             each
             async for each in SESSIONS.read_all(context.metadata)
@@ -94,7 +94,7 @@ class Sessions:
         confirmation = (await self._read(principal)).value.confirmation
         if confirmation is None:
             return
-        now = self._context.now()
+        now = self._context.credential_time()
         if confirmation.at is not None and abs(now - confirmation.at) < CONFIRMATION_SECONDS * MICROSECONDS:
             return
         if confirmation.method == "provider":
@@ -108,7 +108,7 @@ class Sessions:
             stored = await self._read(principal)
             if stored.value.confirmation is None:
                 return Change(None, invalidates=False)
-            confirmation = replace(stored.value.confirmation, at=self._context.now())
+            confirmation = replace(stored.value.confirmation, at=self._context.credential_time())
             confirmed = replace(stored.value, confirmation=confirmation)
             return Change(None, (stored.replace(confirmed),), invalidates=False)
 
@@ -127,7 +127,7 @@ class Sessions:
 
         :param changed: the record that the change stored.
         """
-        seconds = ((ended.expires_at or 0) - self._context.now()) // MICROSECONDS
+        seconds = ((ended.expires_at or 0) - self._context.credential_time()) // MICROSECONDS
         terms = SessionTerms(ended.client_address, ended.label, seconds, ended.confirmation)
         CALLER.set(None)  # their credentials have just ended
         return await self._keys.create_session(ended.user, changed, ended.root_tag, terms)

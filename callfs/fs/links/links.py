@@ -49,7 +49,7 @@ async def issue(
         terms = msgspec.structs.replace(terms, key_id=principal.key_id)
     salt = context.token_bytes(SALT_BYTES)
     random = tokens.new_random(salt)
-    at = context.now()
+    at = context.credential_time()
     link = await context.metadata.apply(
         IssueLink(
             at=at,
@@ -114,7 +114,7 @@ async def find(context: FileContext, tokens: LinkTokens, token: str) -> FoundLin
     if link is None or not tokens.is_authentic(random, signature, link):
         raise LinkNotFound(NOT_FOUND)
     inode = await _link_target(context, link)
-    if context.now() >= context.link_lifetime.end_of(link):
+    if context.credential_time() >= context.link_lifetime.end_of(link):
         raise LinkExpired("the link has expired")
     if link.used_at is not None:
         raise LinkUsed("the link has been used")
@@ -164,4 +164,4 @@ async def redeem(context: FileContext, tokens: LinkTokens, token: str) -> OpenFi
 @returns_deferred
 async def _consume(context: FileContext, token: str) -> None:
     random, _ = parse_token(token)
-    await context.metadata.apply(ConsumeLink(at=context.now(), token_hash=token_hash(random)))
+    await context.metadata.apply(ConsumeLink(at=context.credential_time(), token_hash=token_hash(random)))

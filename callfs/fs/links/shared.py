@@ -168,7 +168,7 @@ class SharedLinks:
 
         :raises callfs.errors.LinkUsed: other transfers have claimed all remaining uses.
         """
-        terms, now = found.link.terms, self._context.now()
+        terms, now = found.link.terms, self._context.credential_time()
         if terms.max_uses == UNLIMITED_USES:
             return
         active = [claim for claim in terms.claims if claim.until_at > now]
@@ -220,7 +220,7 @@ class SharedLinks:
     async def reaching(self, chain: Sequence[Inode]) -> AsyncIterator[ListedLink]:
         """Yield the working links of all users that give access to the last inode of a chain, ordered by expiry."""
         targets, inode = {each.id: each for each in chain}, chain[-1]
-        now, stored = self._context.now(), await self._context.metadata.links_to(list(targets))
+        now, stored = self._context.credential_time(), await self._context.metadata.links_to(list(targets))
         for link in sorted(stored, key=lambda link: (link.expires_at, link.token_hash)):
             if link.used_at is not None or now >= self.lifetime.end_of(link):
                 continue
@@ -269,7 +269,7 @@ class SharedLinks:
 
     async def unexpired(self, user: str = ANY_CREATOR, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
         """Yield the links that have uses left, and that have ended neither by time nor with their key."""
-        context, now = self._context, self._context.now()
+        context, now = self._context, self._context.credential_time()
         has_key: dict[str | None, bool] = {None: True}
         async for link in self._stored(user, after):
             key_id = link.terms.key_id
@@ -279,7 +279,7 @@ class SharedLinks:
                 yield link
 
     async def _stored(self, user: str, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
-        after = max(after, (self._context.now(), b""))
+        after = max(after, (self._context.credential_time(), b""))
         while True:
             page = await self._context.metadata.list_links(user, after, PAGE_SIZE)
             for link in page:
@@ -302,7 +302,7 @@ class SharedLinks:
                 return False
             is_older = link.terms.closed is None and link.used_at is None and is_by_admin(link)
             if is_older and (closed := await closed_for_older_link(context, link)) is not None:
-                command = RecordLinkPrivacy(at=context.now(), token_hash=link.token_hash, closed=closed)
+                command = RecordLinkPrivacy(at=context.credential_time(), token_hash=link.token_hash, closed=closed)
                 await context.metadata.apply(command)
         return True
 
@@ -345,7 +345,9 @@ class SharedLinks:
             is_own = link is not None and link.created_by == principal.user
             if link is not None and is_own and not _key_covers(principal, link, await self.path_for_log(link_id)):
                 raise PermissionDenied("revoking a link of another key requires a write key for the link's target")
-        command = RevokeLink(at=self._context.now(), principal=principal, token_hash=_token_hash_of(link_id))
+        command = RevokeLink(
+            at=self._context.credential_time(), principal=principal, token_hash=_token_hash_of(link_id)
+        )
         await self._context.metadata.apply(command)
 
     async def recall(self, principal: Principal, link_id: str) -> IssuedLink:

@@ -88,7 +88,7 @@ class LinkUse:
     async def _claim(self) -> None:
         if self._ended:
             return
-        now = self._context.now()
+        now = self._context.credential_time()
         until_at = now + microseconds(CLAIM_SECONDS)
         claim = Claim(
             self._id, self._context.settings.instance_id, until_at, self._is_stalled, self._progress() or UNSET
@@ -155,7 +155,11 @@ class LinkUse:
         context = self._context
         for _ in range(_MAX_SETTLE_ATTEMPTS):
             command = SettleClaim(
-                at=context.now(), token_hash=self._token_hash, claim_id=self._id, used=completed, delivery=delivery
+                at=context.credential_time(),
+                token_hash=self._token_hash,
+                claim_id=self._id,
+                used=completed,
+                delivery=delivery,
             )
             try:
                 await context.metadata.apply(command)

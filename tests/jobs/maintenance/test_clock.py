@@ -27,6 +27,7 @@ class TestClock(EngineCase):
         self.node_clock = NodeClock(lambda: self.time(self.error), lambda: self.seconds * SECOND)
         self.alarms = Alarms()
         self.watch = ClockWatch(replace(self.filesystem.context, alarms=self.alarms), self.node_clock)
+        await self.watch.note_last_run()
         return await self.after(0)
 
     async def after(self, seconds=5):
@@ -57,12 +58,65 @@ class TestClock(EngineCase):
         self.error = 0
         assert [await self.after(), await self.after(600)] == [(0, 4 * DAY, True), (0, 0, False)]
 
-    async def test_a_single_node_believes_a_week_of_downtime(self):
+    async def beat(self):
+        own = {"instance_id": self.filesystem.context.settings.instance_id, "root_id": None, "api_endpoint": ""}
+        await self.store.apply(RegisterInstance(at=self.time(self.error), **own))
+
+    async def test_a_single_node_believes_a_week_of_downtime_after_an_hour(self):
         await self.start()
         self.seconds += 7 * DAY
-        assert await self.start() == (0, 0, False)
+        assert await self.start() == await self.after(3590) == (-7 * DAY, 0, False)
+        assert await self.after(10) == (0, 0, False)
         self.error = 8 * DAY
-        assert await self.start() == (0, 8 * DAY, True)
+        assert await self.start() == await self.after(DAY - 10) == (0, 8 * DAY, True)
+
+    async def test_a_quick_restart_causes_no_doubt(self):
+        await self.start()
+        await self.after(3000)
+        await self.beat()
+        assert await self.start() == (0, 0, False)
+
+    async def test_starts_with_a_fast_clock_expire_nothing(self):
+        await self.start()
+        for self.error in (4 * DAY, 4 * DAY + 7200, 1800, 3000):
+            assert await self.start() == await self.after(0) == (0, self.error, False)
+            await self.beat()
+        self.error = 0
+        assert await self.after() == await self.start() == (0, 0, False)
+
+    async def test_a_restored_store_doubts_the_time_since_its_backup(self):
+        await self.beat()
+        self.seconds += 30 * DAY
+        assert await self.start() == await self.start() == (-30 * DAY, 0, False)
+        assert await self.after(3600) == (0, 0, False)
+
+    async def test_a_step_after_a_start_is_not_taken_for_downtime(self):
+        await self.start()
+        self.seconds += 600
+        await self.start()
+        self.error = 4 * DAY
+        assert await self.after() == await self.after(7200) == (-600, 4 * DAY, True)
+
+    async def test_expiry_resumes_on_a_node_that_only_runs_briefly(self):
+        await self.start()
+        self.seconds += 30 * DAY
+        assert await self.start() == (-30 * DAY, 0, True)
+        for _ in range(3):
+            self.seconds += 3 * DAY
+            assert await self.start() == (-3 * DAY, 0, False)
+        for _ in range(20):
+            self.seconds += DAY // 4
+            earliest, _, _ = await self.start()
+        assert earliest >= -2 * DAY
+
+    async def test_credentials_follow_a_correction_but_not_behind_the_last_run(self):
+        await self.start()
+        self.error = 7200
+        await self.start()
+        assert await self.after(3600) == (7200, 7200, False)
+        for self.error in (0, -400 * DAY):
+            assert await self.after() == (self.error, 7200, True)
+            assert self.node_clock.for_credentials() == self.time()
 
     async def test_one_peer_and_the_uptime_outvote_a_step(self):
         self.peers = (0,)
