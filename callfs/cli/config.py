@@ -20,6 +20,7 @@ from callfs.config.rules import worker_count
 from callfs.config.schema import AUTO
 from callfs.config.sources import DEFAULT
 from callfs.runtime.cores import usable_cores
+from callfs.runtime.disk_check import require_disk
 from callfs.runtime.durable_files import sync_directory
 from callfs.runtime.quantities import text_from_bytes
 
@@ -108,6 +109,8 @@ def init(directory: Path | None, data: Path | None) -> None:
     key = new_key()
     content = initial_configuration(Path("data") if data is None else data.absolute(), new_key, key)
     try:
+        for path in filter(None, (target, data)):
+            require_disk(path)
         target.parent.mkdir(parents=True, exist_ok=True)
         write_new(target, content)
         (target.parent / "data" if data is None else data).mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -115,7 +118,7 @@ def init(directory: Path | None, data: Path | None) -> None:
         click.echo(f"{error.filename} already exists and was left unchanged.", err=True)
         sys.exit(1)
     except OSError as error:
-        click.echo(f"{error.filename or target}: {error.strerror}", err=True)
+        click.echo(f"{error.filename or target}: {error.strerror or error}", err=True)
         sys.exit(1)
     click.echo(f"Wrote {target}. The API key of the user admin is:\n{key}")
 

@@ -29,6 +29,7 @@ from callfs.config.files import read_value
 from callfs.config.loader import check_short_names
 from callfs.config.schema import BUCKET, Config
 from callfs.config.sources import Origin
+from callfs.runtime.disk_check import require_disk
 
 _STARTUP_TIMEOUT_SECONDS = 30
 _S3_ADDRESS = "127.0.0.1:9000"
@@ -81,7 +82,7 @@ def serve(folder: Path, listen: str | None, source: str | None, buckets: tuple[s
     try:
         _create_configuration(path)
     except OSError as error:
-        click.echo(f"callfs serve: {error.filename or path}: {error.strerror}", err=True)
+        click.echo(f"callfs serve: {error.filename or path}: {error.strerror or error}", err=True)
         sys.exit(1)
     loaded = load_configuration(path, warn=False)
     config: Config = loaded.config
@@ -138,6 +139,7 @@ def _create_configuration(path: Path) -> None:
         return
     with exit_if_invalid():
         check_short_names(os.environ, Path.cwd())
+    require_disk(folder)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     _check_empty(folder)
     write_new(path, initial_configuration(Path("data"), new_key))

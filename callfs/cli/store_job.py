@@ -34,6 +34,7 @@ from callfs.offline.reporting import CommandFailed as CommandFailed
 from callfs.offline.reporting import Environment, Reporter
 from callfs.offline.store_files import is_member as is_member
 from callfs.offline.store_files import read_snapshot_meta
+from callfs.runtime.disk_check import require_disk
 from callfs.runtime.file_owner import preserve_ownership
 from callfs.runtime.imports import frozen_imports
 from callfs.runtime.threads import ResilientThreadPool
@@ -111,6 +112,8 @@ async def _run_job(command: str, reactor: Any, config: Config, job: Job, read_on
     store = tool_store(config, reactor, pool, read_only=read_only)
     try:
         pool.start()
+        for path in () if read_only else config.data_paths():
+            require_disk(path)
         if config.raft_metadata and read_only:
             click.echo(describe_local_copy(config.raft.data_dir, config.raft_node_id), err=True)
         await job(store, reactor, pool)

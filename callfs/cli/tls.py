@@ -19,6 +19,7 @@ from callfs.runtime.certificates import (
     key_pem,
     self_signed_certificate,
 )
+from callfs.runtime.disk_check import require_disk
 
 
 def self_signed_pair(names: Sequence[str], days: int) -> tuple[str, str]:
@@ -81,6 +82,7 @@ def self_signed(directory: Path, names: tuple[str, ...], days: int) -> None:
         raise click.UsageError(f"--name must be a host name or an IP address: {error}") from error
     cert_file, key_file = (directory / name for name in ("server.crt", "server.key"))
     try:
+        require_disk(directory)
         directory.mkdir(parents=True, exist_ok=True)
         if cert_file.exists():
             raise FileExistsError(0, "", str(cert_file))
@@ -91,7 +93,7 @@ def self_signed(directory: Path, names: tuple[str, ...], days: int) -> None:
         click.echo(f"{error.filename} already exists and was left unchanged.", err=True)
         sys.exit(1)
     except OSError as error:
-        click.echo(f"{error.filename or directory}: {error.strerror}", err=True)
+        click.echo(f"{error.filename or directory}: {error.strerror or error}", err=True)
         sys.exit(1)
     click.echo(f"Wrote a certificate for {', '.join(chosen)}. Add this to the configuration:\n")
     click.echo(f"server:\n  cert_file: {cert_file.resolve()}\n  key_file: {key_file.resolve()}")

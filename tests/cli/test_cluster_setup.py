@@ -24,7 +24,7 @@ import yaml
 from click.testing import CliRunner
 
 from callfs.cli import main
-from callfs.cli.cluster import node_files, unused_store
+from callfs.cli.cluster import node_files
 from callfs.cli.cluster.enrollment import KnownNodes
 from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.cluster.node_files import read_certificate
@@ -323,7 +323,7 @@ def test_a_member_without_its_disk_starts_no_other_cluster(member, node, tmp_pat
 def test_an_unmounted_disk_is_refused(member, node, tmp_path, monkeypatch):
     configured = Node(tmp_path / "configured")
     configured.configure(member.url, member.token(), "--node-id", "new")
-    monkeypatch.setattr(unused_store, "missing_mount", lambda paths: paths[-1])
+    monkeypatch.setattr("callfs.runtime.disk_check.missing_mount", lambda paths: paths[-1])
     for result in (
         callfs("cluster", "init", *node.options, "--no-start"),
         node.configure(member.url, member.token()),

@@ -17,8 +17,8 @@ from callfs.config.schema import Config
 from callfs.metadata.interfaces import StoreUnusable
 from callfs.metadata.raft.state_files import current_state
 from callfs.metadata.sqlite.database_file import DatabaseFile
+from callfs.runtime.disk_check import DiskNotMounted, require_disk
 from callfs.runtime.durable_files import sync_path
-from callfs.runtime.mounts import missing_mount
 
 _BUSY_SECONDS = 10.0
 _HAS_DATA = """
@@ -60,11 +60,11 @@ def require_mounted(config: Config) -> None:
 
     :raises SetupFailed: it is not.
     """
-    if (mount_point := missing_mount(config.data_paths())) is not None:
-        raise SetupFailed(
-            f"{mount_point} is not mounted, although /etc/fstab lists it, so nothing was changed. Mount it, or "
-            "remove its line from /etc/fstab if it is not needed"
-        )
+    try:
+        for path in config.data_paths():
+            require_disk(path)
+    except DiskNotMounted as error:
+        raise SetupFailed(f"{error}. Nothing was changed") from None
 
 
 def require_unused(*configs: Config) -> None:

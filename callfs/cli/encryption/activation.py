@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,9 @@ from callfs.config.schema import Config
 from callfs.encryption.key_file import load_keyring
 from callfs.encryption.keys import Keyring, conflicting
 from callfs.errors import Conflict, KeysUnusable
+from callfs.jobs.health.arrays import is_on_other_disk
 from callfs.offline.generation import NoBackup, generations, read_identity
+from callfs.runtime.disk_check import require_disk
 from callfs.storage.context import ENCRYPTION_CACHE_SECONDS
 
 
@@ -54,6 +56,7 @@ def enable(config: Config, client: DaemonClient, saved_copy: Path, except_disks:
         raise KeysUnusable(
             "encryption.key_file is not set; set it to the file from callfs encryption keygen, and reload the node"
         )
+    require_disk(saved_copy)
     saved = load_keyring(saved_copy)
     with suppress(OSError):  # only the daemon may be able to see its key file
         if saved_copy.samefile(key_file):
@@ -86,6 +89,14 @@ def _check_place(config: Config, saved_copy: Path) -> None:
     for directory in protected:
         if path.is_relative_to(os.path.realpath(directory)):
             raise KeysUnusable(f"{saved_copy} is in {directory}, beside the content that it protects; move it away")
+
+
+def saved_copy_warnings(copy: Path, key_file: Path, data: list[Path], backups: Path | None) -> Iterator[str]:
+    """Yield the risks of the place of the saved copy."""
+    if not is_on_other_disk(copy.parent, [key_file.parent, *data]):
+        yield f"{copy} is not on a separate disk, so it can be lost together with the key file or the data"
+    if backups is not None and not is_on_other_disk(copy.parent, [backups if backups.exists() else backups.parent]):
+        yield f"{copy} may be on the same disk as the backups, so anyone who has that disk can read them"
 
 
 def disable(config: Config, client: DaemonClient) -> None:

@@ -28,6 +28,8 @@ from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
 from callfs.encryption.key_file import add_key
 from callfs.errors import KeysUnusable
+from callfs.jobs.health.last_backup import read_backups
+from callfs.runtime.disk_check import DiskNotMounted, require_disk
 from callfs.runtime.quantities import count_text
 
 
@@ -45,7 +47,7 @@ def encryption() -> None:
 def _run(name: str, job: Callable[[], None]) -> None:
     try:
         run_or_exit(f"encryption {name}", job)
-    except KeysUnusable as error:
+    except (KeysUnusable, DiskNotMounted) as error:
         click.echo(f"callfs encryption {name}: {error}", err=True)
         sys.exit(USAGE_STATUS)
 
@@ -65,6 +67,7 @@ def keygen(file: Path) -> None:
     def job() -> None:
         with exit_if_invalid() if config_path() else suppress(ConfigurationError):  # it needs no configuration
             activation.require_all_keys(load(config_path(), os.environ, Path.cwd()).config, file)
+        require_disk(file)
         key = add_key(file, secrets.token_bytes)
         record(key=key.number, fingerprint=key.fingerprint)
         named = f"key {key.number} (fingerprint {key.fingerprint})"
@@ -111,6 +114,7 @@ def enable(url: str | None, saved_copy: Path, except_disks: bool) -> None:
         before = client.get(ROUTES)
         record(key=activation.enable(config, client, saved_copy, except_disks))
         click.echo(report.state_line(client.get(ROUTES)))
+        _warn_of_place(config, saved_copy)
         if before["active"] and before["except_disks"] != except_disks:
             effect, undo = ("decrypts", "without") if except_disks else ("also encrypts", "with")
             advice = f"If you did not intend that, repeat this command {undo} --except-disks"
@@ -118,6 +122,15 @@ def enable(url: str | None, saved_copy: Path, except_disks: bool) -> None:
         click.echo("To convert existing content, run: callfs encryption rewrite")
 
     _run("enable", job)
+
+
+def _warn_of_place(config: Config, saved_copy: Path) -> None:
+    assert config.encryption.key_file is not None
+    newest = max(read_backups(config), key=lambda each: each.at, default=None)
+    backups = None if newest is None else Path(newest.destination).parent
+    data = list(config.data_paths())
+    for warning in activation.saved_copy_warnings(saved_copy.resolve(), config.encryption.key_file, data, backups):
+        click.echo(f"Warning: {warning}.", err=True)
 
 
 @encryption.command()

@@ -30,6 +30,7 @@ from callfs.offline.content import ContentReader
 from callfs.offline.generation import BLOBS, IDENTITY, MANIFEST
 from callfs.offline.keys import confirm_directory
 from callfs.offline.tree_writer import TreeWriter
+from callfs.runtime.disk_check import require_disk
 
 
 def _canonical(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
@@ -105,6 +106,7 @@ def export(directory: Path, path: str | None, data_dirs: Sequence[Path]) -> None
 
 def write_tree(catalog: Catalog, reader: ContentReader, directory: Path, failures: Failures) -> None:
     """Write a catalog to a directory, and print a summary."""
+    require_disk(directory, remember=True)
     # The writer holds a descriptor for each level of the tree.
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     writer = TreeWriter(catalog, reader, TerminalObserver(failures))

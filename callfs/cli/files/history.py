@@ -34,6 +34,7 @@ from callfs.client import (
     Rollback,
     RollbackStep,
 )
+from callfs.runtime.disk_check import require_disk
 
 _TRASH_KINDS = ("deleted", "replaced")
 _MAX_NOTED_LOSSES = 5
@@ -265,6 +266,7 @@ def _download(client: Client, remote: RemotePath, version: str, output: str | No
             sys.stdout.buffer.writelines(iter(file.read1, b""))
         sys.stdout.buffer.flush()
         return
+    require_disk(output)
     target = Path(output, remote.name) if Path(output).is_dir() else Path(output)
     # The directory that the version was in may have been private.
     client.download(remote.path, target, version=version, private=True)

@@ -30,6 +30,7 @@ from callfs.cli.files.trees import Item, Tree
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import is_recording, json_report, record_item
 from callfs.client.readers import PRIVATE
+from callfs.runtime.disk_check import require_disk
 
 STDIO = "-"
 
@@ -90,6 +91,7 @@ def get(sources: tuple[str, ...], excludes: tuple[str, ...], dry_run: bool, defa
                 raise UsageFailure("--exclude, --dry-run and --json cannot be combined with the TARGET '-'")
             write_to_stdout(servers, remotes, failures)
             return
+        require_disk(destination)
         target_is_directory = destination.endswith("/") or Path(destination).is_dir()
         has_several = len(remotes) > 1 or len(set(patterns)) > 1
         if has_several and not target_is_directory:
@@ -249,6 +251,7 @@ def put(
                     record_item("changes", action="copy", path=STDIO, type="file", size=None)
                     continue
                 with pool.continuing(source):
+                    require_disk(source)
                     tree = LocalTree(source, is_source=True)
                     with hint(FileNotFoundError if is_remote(source) else (), "SOURCE must be a local path"):
                         root = tree.stat("")

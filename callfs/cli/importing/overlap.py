@@ -14,6 +14,7 @@ from callfs.cli.files.failures import UsageFailure
 from callfs.cli.importing.directory import Identity
 from callfs.config.addresses import tcp_address
 from callfs.config.schema import Config
+from callfs.runtime.disk_check import require_disk
 
 _SQLITE_SUFFIXES = ("-wal", "-shm", "-journal")
 
@@ -35,7 +36,9 @@ def check_directory(source: str, own: Iterable[Path]) -> set[Identity]:
 
     :return: the identities of those paths.
     :raises UsageFailure: it does, possibly through a symlink or a bind mount.
+    :raises callfs.runtime.disk_check.DiskNotMounted: it is a bare mount point.
     """
+    require_disk(source)
     identities = set()
     around_source = _lineage(source)
     for path in own:

@@ -34,6 +34,7 @@ from callfs.offline.catalog import FileFinder, read_records
 from callfs.offline.keys import confirm_store
 from callfs.offline.new_store import NewStore
 from callfs.offline.reporting import CommandFailed
+from callfs.runtime.disk_check import require_disk
 from callfs.runtime.durable_files import sync_directory
 from callfs.storage.display import display_path
 
@@ -211,6 +212,7 @@ def open_output(name: str) -> Iterator[BinaryIO]:
         with _open_stdout() as stream:
             yield stream
         return
+    require_disk(name)
     descriptor = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
         with cleanup_on_signal(lambda: os.unlink(name)), open(descriptor, "wb") as file:

@@ -28,7 +28,7 @@ from callfs.config.addresses import HostPort, is_host
 from callfs.config.files import HIDDEN_DIRECTORIES
 from callfs.daemon.tls.server_tls import Credentials, UnusableCertificate
 from callfs.offline.reporting import CommandFailed
-from callfs.runtime.mounts import missing_mount
+from callfs.runtime.disk_check import DiskNotMounted, require_disk
 
 _CA_TIMEOUT_SECONDS = 30
 _MAX_DIRECTORY_BYTES = 65_536
@@ -143,8 +143,7 @@ def check_backup_directory(given: Path, account: pwd.struct_passwd, data_directo
     """Return the real path of a directory that the backup unit can use once it is created or handed over."""
     path = Path(os.path.realpath(given.expanduser()))
     _check_visible(path, "mount the disk below /mnt or /srv")
-    if mount_point := missing_mount([path]):
-        raise WrongAnswer(f"{mount_point} is in /etc/fstab but is not mounted; mount it")
+    check_mounted(path)
     for data in data_directories:
         if path.is_relative_to(data.resolve()):
             raise WrongAnswer(f"{path} is in the data directory {data}; choose a directory on another disk")
@@ -160,6 +159,14 @@ def check_backup_directory(given: Path, account: pwd.struct_passwd, data_directo
     if path.exists() and not may_access(account, "-w", path) and set(os.listdir(path)) - {"lost+found"}:
         raise WrongAnswer(f"{user} cannot write to {path}, which has other files; use {path / 'callfs'} instead")
     return path
+
+
+def check_mounted(path: Path) -> None:
+    """Check that the disk of a path is mounted."""
+    try:
+        require_disk(path)
+    except DiskNotMounted as error:
+        raise WrongAnswer(str(error)) from None
 
 
 def _check_visible(path: Path, advice: str) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import secrets
 import shlex
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,15 +14,13 @@ from callfs.cli.encryption.nodes import ROUTES
 from callfs.cli.encryption.report import count_usage
 from callfs.cli.encryption.rewriting import Rewrite
 from callfs.cli.node import BATCH_TIMEOUT_SECONDS
-from callfs.cli.setup.checks import WrongAnswer
+from callfs.cli.setup.checks import WrongAnswer, check_mounted
 from callfs.cli.setup.installation import Installation
 from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
 from callfs.encryption.key_file import add_key, load_keyring
 from callfs.errors import KeysUnusable
-from callfs.jobs.health.arrays import is_on_other_disk
 from callfs.runtime.durable_files import sync_directory
-from callfs.runtime.mounts import missing_mount
 
 _KEEP_OLD_SECONDS = 30 * 86_400
 
@@ -68,8 +65,7 @@ def choose_key_file(installation: Installation) -> Path:
 def check_saved_copy(given: Path, key_file: Path, installation: Installation, backups: Path | None) -> Path:
     """Return the real path for the saved copy. The file is missing, or has the same keys as the key file."""
     path = Path(os.path.realpath(given.expanduser()))
-    if mount_point := missing_mount([path]):
-        raise WrongAnswer(f"{mount_point} is in /etc/fstab but is not mounted; mount it")
+    check_mounted(path)
     for directory in filter(None, (*installation.data_directories, backups)):
         if path.is_relative_to(directory.resolve()):
             raise WrongAnswer(f"{path} is in {directory}, beside the content that it protects; choose another disk")
@@ -92,14 +88,6 @@ def check_saved_copy(given: Path, key_file: Path, installation: Installation, ba
         if saved.fingerprints == load_keyring(key_file).fingerprints:
             return path
     raise WrongAnswer(f"{path} exists, and is not a copy of {key_file}; choose another name")
-
-
-def saved_copy_warnings(copy: Path, key_file: Path, data: list[Path], backups: Path | None) -> Iterator[str]:
-    """Yield the risks of the place of the saved copy."""
-    if not is_on_other_disk(copy.parent, [key_file.parent, *data]):
-        yield f"{copy} is not on a separate disk, so it can be lost together with the key file or the data"
-    if backups is not None and not is_on_other_disk(copy.parent, [backups if backups.exists() else backups.parent]):
-        yield f"{copy} may be on the same disk as the backups, so anyone who has that disk can read them"
 
 
 def provide_key_file(path: Path, group: int) -> None:

@@ -20,6 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from callfs.cli.encryption.activation import saved_copy_warnings
 from callfs.cli.files.failures import EXPECTED_ERRORS, format_error
 from callfs.cli.setup import checks, encryption, systemd
 from callfs.cli.setup.backups import Retention, hand_over, has_backup
@@ -109,7 +110,7 @@ class Plan:
             yield "the node is configured for a reverse proxy, which will have to connect with HTTPS"
         if self._answers.keys is not None:
             key_file, copy = self._answers.keys
-            yield from encryption.saved_copy_warnings(copy, key_file, before.data_directories, directory)
+            yield from saved_copy_warnings(copy, key_file, before.data_directories, directory)
         if directory is None:
             return
         if self._encryption and has_backup(self.config, directory):

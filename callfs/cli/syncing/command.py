@@ -24,6 +24,7 @@ from callfs.cli.output import count_text, size_text
 from callfs.cli.syncing.start import SourceCheck, start_watching
 from callfs.cli.syncing.state import store_of
 from callfs.cli.syncing.task import Task
+from callfs.runtime.disk_check import forget_disk, require_disk
 
 
 @click.command(epilog=STATUS_HELP)
@@ -107,6 +108,8 @@ def sync(
             conflict_hint="use --delete to replace it",
         )
         report = (_report_json if as_json else _report) if verbose or dry_run or as_json else None
+        for local in (each for each in (source, target) if not is_remote(each) and not forget):
+            require_disk(local, remember=not dry_run)
         if not is_remote(source):
             totals = _upload(source, parse(target), options, jobs, report, failures)
         else:
@@ -150,6 +153,8 @@ def _run_once(task: Task, failures: Failures) -> SyncTotals:
 
 
 def _forget(task: Task, target: str, failures: Failures) -> None:
+    if isinstance(task.target, str):
+        forget_disk(task.target)
     if not store_of(task).forget():
         raise FileNotFoundError(f"{target} has no sync to forget")
     failures.note(f"{target} has forgotten its source; its files are unchanged, and the next sync starts anew")

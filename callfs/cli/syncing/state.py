@@ -11,7 +11,6 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
-from pathlib import Path
 from typing import Any, Protocol
 
 import click
@@ -19,6 +18,7 @@ import click
 from callfs.cli.files.failures import EXPECTED_ERRORS, UsageFailure, hint
 from callfs.cli.syncing.task import Task
 from callfs.client import Client, ContentChanged, FileNotFound, NotADirectory, PreconditionFailed, SyncState
+from callfs.runtime.disk_check import state_directory
 from callfs.runtime.durable_files import replace_durably
 
 HEARTBEAT_SECONDS = 15.0
@@ -88,9 +88,8 @@ class LocalStore:
 
     def __init__(self, directory: str) -> None:
         self._directory = directory
-        base = os.environ.get("XDG_STATE_HOME") or os.path.join(os.path.expanduser("~"), ".local", "state")
         name = hashlib.sha256(os.fsencode(os.path.realpath(directory))).hexdigest()[:32]
-        self._path = Path(base, "callfs", "sync", f"{name}.json")
+        self._path = state_directory() / "sync" / f"{name}.json"
         self._root: os.stat_result | None = None
 
     def load(self) -> SyncState | None:

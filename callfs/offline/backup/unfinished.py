@@ -41,9 +41,9 @@ from callfs.offline.generation import (
 from callfs.offline.keys import NO_KEYS, BackupKeys, confirm_backup, confirm_store, read_encryption
 from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.saved_secrets import SavedSecrets
+from callfs.runtime.disk_check import DiskNotMounted, require_disk
 from callfs.runtime.durable_files import make_directories, sync_directory
 from callfs.runtime.file_owner import copy_owner
-from callfs.runtime.mounts import missing_mount
 
 _PREFETCH_DIRECTORY = "early"
 """The directory for blobs that are collected before the metadata export shows which ones are referenced."""
@@ -168,10 +168,10 @@ class UnfinishedBackup:
         return is_linked
 
     def _acquire_lock(self) -> None:
-        if mount_point := missing_mount([self._directory]):
-            raise CommandFailed(
-                f"{mount_point} is in /etc/fstab but is not mounted; mount it. Nothing was backed up"
-            )
+        try:
+            require_disk(self._directory, self._root, remember=True)
+        except DiskNotMounted as error:
+            raise CommandFailed(f"{error}. Nothing was backed up") from None
         if not self._directory.exists():
             if not self._directory.parent.is_dir():
                 raise CommandFailed(

@@ -33,7 +33,6 @@ from callfs.model import (
     S3Placement,
 )
 from callfs.offline import catalog
-from callfs.offline.backup import unfinished
 from callfs.offline.backup.node import BackupBuilder
 from callfs.offline.backup.rotation import prune_backups
 from callfs.offline.blob_tree import BlobTree
@@ -436,7 +435,7 @@ def test_missing_parent(node: Node, tmp_path: Path) -> None:
 
 def test_unmounted_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """An empty mount point is refused if /etc/fstab lists it."""
-    monkeypatch.setattr(unfinished, "missing_mount", lambda paths: paths[0])
+    monkeypatch.setattr("callfs.runtime.disk_check.missing_mount", lambda paths: paths[0])
     with pytest.raises(CommandFailed, match="is not mounted"):
         node.backup()
 

@@ -1,0 +1,105 @@
+"""
+The one check that a path is on its disk, and not on the bare mount point. Everything in this module blocks.
+
+There are two witnesses: ``/etc/fstab``, and a record of the file system on which a directory was last found.
+The record decides only while the directory is empty or missing, so that content may be moved to another disk.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shlex
+from contextlib import suppress
+from pathlib import Path
+
+from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.file_owner import copy_owner
+from callfs.runtime.mounts import missing_mount, mount_of
+
+_WITH_STABLE_ID = ("ext2", "ext3", "ext4", "btrfs", "zfs")
+"""The file systems whose ID does not depend on the device number or on the boot."""
+
+
+class DiskNotMounted(FileNotFoundError):
+    """The disk of a path is absent. The message names the remedy."""
+
+
+def state_directory() -> Path:
+    """Return the directory in which the user's commands keep their state."""
+    return Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"), "callfs")
+
+
+def require_disk(path: Path | str, records: Path | None = None, *, remember: bool = False) -> None:
+    """
+    Check that the disk of a file or directory is mounted. The path need not exist.
+
+    :param records: the directory of the records, if not the user's.
+    :param remember: whether to record the file system of the path, a directory that is used regularly.
+    :raises DiskNotMounted: it is not.
+    """
+    real = Path(os.path.realpath(path))
+    if mount_point := missing_mount([real]):
+        raise DiskNotMounted(f"{mount_point} is in /etc/fstab but is not mounted; mount it")
+    for place in (real, *real.parents):
+        record = _record_of(place, records)
+        recorded = _read(record)
+        if recorded and _is_empty(place) and recorded != _identify(place):
+            raise DiskNotMounted(
+                f"{place} is empty or missing, and not on the same file system as before; mount its disk. If the "
+                f"disk was replaced, run 'rm {shlex.quote(str(record))}'"
+            )
+    if remember and os.path.exists(real.parent):
+        with suppress(OSError):  # the user may have no home directory, and /etc/fstab still applies
+            _remember(real, records)
+
+
+def forget_disk(path: Path | str, records: Path | None = None) -> None:
+    """Delete the record of a directory, so that any file system is accepted for it."""
+    with suppress(FileNotFoundError, NotADirectoryError):
+        _record_of(Path(os.path.realpath(path)), records).unlink()
+
+
+def _remember(place: Path, records: Path | None) -> None:
+    record, identity = _record_of(place, records), _identify(place)
+    if _nearest(place).stat().st_dev == os.stat("/").st_dev:  # that disk cannot be absent
+        record.unlink(missing_ok=True)
+    elif identity != _read(record):
+        if records is None:
+            record.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        replace_durably(record, identity, 0o644)
+        copy_owner(record, record.parent)
+
+
+def _record_of(place: Path, records: Path | None) -> Path:
+    return (records or state_directory()) / f".disk-{hashlib.sha256(os.fsencode(place)).hexdigest()[:16]}"
+
+
+def _read(record: Path) -> bytes:
+    with suppress(OSError):
+        return record.read_bytes()
+    return b""
+
+
+def _nearest(place: Path) -> Path:
+    return next(each for each in (place, *place.parents) if os.path.exists(each))
+
+
+def _identify(place: Path) -> bytes:
+    """Return a name for the file system that has, or would get, a directory."""
+    existing = _nearest(place)
+    mount = mount_of(str(existing))
+    if mount is None:
+        return b"unknown\n"
+    if mount.kind in _WITH_STABLE_ID:
+        return f"{mount.kind} {os.statvfs(existing).f_fsid}\n".encode()
+    # The path from the top of the file system is shorter on the disk than on the file system of its mount point.
+    return os.fsencode(f"{mount.kind} {mount.root / place.relative_to(mount.point)}\n")
+
+
+def _is_empty(place: Path) -> bool:
+    try:
+        with os.scandir(place) as entries:
+            return all(entry.name == "lost+found" for entry in entries)
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
