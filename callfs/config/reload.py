@@ -14,6 +14,7 @@ RELOADABLE_KEYS = (
     "log.slow_request",
     "limits.",
     "webhooks.",
+    "notifications.",
     "encryption.",
     *CERTIFICATE_KEYS,
 )
@@ -66,5 +67,6 @@ def apply_reload(old: Config, new: Config) -> Config:
         log=log,
         limits=new.limits,
         webhooks=new.webhooks,
+        notifications=new.notifications,
         encryption=new.encryption,
     )

@@ -15,7 +15,7 @@ from pathlib import Path
 from callfs.config.addresses import base_url, is_listen_address, parse_host_port
 from callfs.config.secret import MIN_SECRET_LENGTH, Secret
 from callfs.config.sources import Origin, RawText
-from callfs.config.types import ValueType
+from callfs.config.types import ListOf, ValueType
 from callfs.runtime.quantities import (
     bytes_from_text,
     doubt_about_duration,
@@ -250,6 +250,39 @@ class SecretText(ValueType):
 
     def check(self, key: str, value: object, origin: Origin) -> Secret:
         return Secret(self._text.check(key, value, origin))
+
+
+class SecretUrl(ValueType):
+    """A URL that contains credentials. ``schemes`` is a regular expression."""
+
+    secret = True
+
+    def __init__(self, schemes: str, allowed: str) -> None:
+        self.allowed = allowed
+        self._text = Matching(rf"(?:{schemes})://.*", allowed, secret=True)
+
+    def check(self, key: str, value: object, origin: Origin) -> Secret:
+        return Secret(self._text.check(key, value, origin))
+
+
+class SecretUrls(ListOf):
+    """One secret URL, or a list of them. A URL may contain commas, so only one before a scheme separates two."""
+
+    _SCHEME = "[A-Za-z0-9]+"
+
+    def __init__(self, allowed: str) -> None:
+        super().__init__(SecretUrl(self._SCHEME, allowed))
+
+    def from_text(self, key: str, raw: RawText, origin: Origin) -> object:
+        if raw.text.lstrip().startswith("["):
+            return super().from_text(key, raw, origin)
+        return raw.text
+
+    def check(self, key: str, value: object, origin: Origin) -> tuple[Secret, ...]:
+        if isinstance(value, str):
+            parts = re.split(rf"[,\s]+(?={self._SCHEME}://)|\n", value)
+            value = [part.strip() for part in parts if part.strip()]
+        return super().check(key, value, origin)
 
 
 class FilePath(ValueType):

@@ -31,6 +31,8 @@ from callfs.config.scalars import (
     NetworkAddress,
     Rate,
     SecretText,
+    SecretUrl,
+    SecretUrls,
     Size,
     SizeOr,
     Text,
@@ -349,6 +351,14 @@ class WebhooksConfig:
 
 
 @dataclass(frozen=True, kw_only=True)
+class NotificationsConfig:
+    """The ``notifications`` section: the receivers of messages about the status, and an outside monitor."""
+
+    urls: Annotated[tuple[Secret, ...], SecretUrls("an Apprise URL like ntfys://ntfy.example.org/TOPIC")] = ()
+    heartbeat_url: Annotated[Secret | None, Optional(SecretUrl("https?", "an http:// or https:// URL"))] = None
+
+
+@dataclass(frozen=True, kw_only=True)
 class S3Config:
     """The ``s3`` section: the S3 API. Without a listen address, it is not served."""
 
@@ -398,6 +408,7 @@ class Config:
     integrity: IntegrityConfig = field(default_factory=IntegrityConfig)
     limits: LimitsConfig = field(default_factory=LimitsConfig)
     webhooks: WebhooksConfig = field(default_factory=WebhooksConfig)
+    notifications: NotificationsConfig = field(default_factory=NotificationsConfig)
     s3: S3Config = field(default_factory=S3Config)
     sftp: SftpConfig = field(default_factory=SftpConfig)
     thumbnails: ThumbnailsConfig = field(default_factory=ThumbnailsConfig)

@@ -20,6 +20,7 @@ _PREFIXES = (
     "integrity.",
     "limits.",
     "webhooks.",
+    "notifications.",
     "s3.region",
     "s3.default_cors_origins",
     "s3.signature_v2",

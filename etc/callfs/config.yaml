@@ -272,6 +272,12 @@ webhooks:
   # Private, loopback and link-local addresses or networks that webhooks may be sent to
   #allowed_networks: []
 
+notifications:
+  # Apprise URLs that get a message when the status needs action. Try them with "callfs status --test-notification".
+  #urls: []
+  # A URL that is requested every five minutes while no action is needed, so that a monitor notices a dead machine
+  #heartbeat_url: ""
+
 s3:
   # Address of the S3 API, such as 127.0.0.1:9000; empty to disable. It uses the server's certificate.
   #listen_addr: null

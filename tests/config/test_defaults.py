@@ -39,6 +39,7 @@ auth: {oidc: {issuer: null, client_id: null, client_secret: null, name: single s
   create_users: false, name_claim: preferred_username, groups_claim: groups, groups_filter: ["*"],
   allowed_domains: [], allowed_groups: [], userinfo: true}}
 webhooks: {allowed_networks: []}
+notifications: {urls: [], heartbeat_url: null}
 s3: {listen_addr: null, domains: [], region: us-east-1, signature_v2: true, managers_may_lock: false,
   managers_may_publish: false, lifecycle_day: 24h, buckets: [], default_cors_origins: []}
 sftp: {listen_addr: null, host_key_files: [], legacy_algorithms: false}

@@ -1,0 +1,76 @@
+"""Sends messages and heartbeats through :mod:`callfs.jobs.notifications.sender`. Everything here blocks."""
+
+from __future__ import annotations
+
+import subprocess  # nosec B404
+import sys
+from collections.abc import Sequence
+
+import msgspec
+
+from callfs.config.schema import NotificationsConfig
+from callfs.config.secret import Secret
+from callfs.jobs.notifications.messages import Message, trial_message
+
+HEARTBEAT_SETTING = "notifications.heartbeat_url"
+TIMEOUT_SECONDS = 15.0
+_STARTUP_SECONDS = 30.0
+
+
+class Attempt(msgspec.Struct, frozen=True):
+    """
+    The result for one URL.
+
+    :param receiver: the setting that holds the URL, which itself is a secret.
+    :param error: why the attempt failed, or null if it succeeded.
+    """
+
+    receiver: str
+    error: str | None
+
+
+def receiver_name(index: int, url: Secret) -> str:
+    """Return a name for one of ``notifications.urls`` that reveals only its scheme."""
+    return f"notifications.urls[{index}] ({url.reveal().partition('://')[0]})"
+
+
+def deliver(messages: Sequence[tuple[Secret, Message | None]], heartbeat_url: Secret | None = None) -> list[str]:
+    """
+    Contact all URLs at once. A URL without a message is only parsed.
+
+    :return: for each message and then for the heartbeat, the error or an empty string.
+    """
+    count = len(messages) + (heartbeat_url is not None)
+    if not count:
+        return []
+    request = {
+        "messages": [(url.reveal(), message) for url, message in messages],
+        "heartbeat_url": heartbeat_url and heartbeat_url.reveal(),
+        "seconds": TIMEOUT_SECONDS,
+    }
+    try:
+        child = subprocess.run(  # nosec B603
+            [sys.executable, "-P", "-m", "callfs.jobs.notifications.sender"],
+            input=msgspec.json.encode(request),  # every user can read the arguments of a process
+            capture_output=True,
+            timeout=TIMEOUT_SECONDS + _STARTUP_SECONDS,
+            check=False,
+        )
+        return msgspec.json.decode(child.stdout, type=list[str])
+    except OSError as error:
+        return [f"the sending process cannot start: {error.strerror}"] * count
+    except (subprocess.TimeoutExpired, msgspec.MsgspecError):
+        return ["the sending process gave no result"] * count
+
+
+def check_urls(urls: Sequence[Secret]) -> list[str]:
+    """Return a line for each URL that Apprise does not accept. No receiver is contacted."""
+    errors = deliver([(url, None) for url in urls])
+    return [f"{receiver_name(index, urls[index])}: {error}" for index, error in enumerate(errors) if error]
+
+
+def send_test(settings: NotificationsConfig, server_url: str) -> list[Attempt]:
+    """Send a test message to every receiver, and call the heartbeat URL."""
+    names = [receiver_name(index, url) for index, url in enumerate(settings.urls)]
+    errors = deliver([(url, trial_message(server_url)) for url in settings.urls], settings.heartbeat_url)
+    return [Attempt(name, error or None) for name, error in zip([*names, HEARTBEAT_SETTING], errors, strict=False)]

@@ -1,0 +1,82 @@
+"""The text of notifications. Findings can contain names that users chose, so titles never quote them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Literal
+from urllib.parse import urlsplit
+
+import msgspec
+
+from callfs.storage.findings import Finding
+
+_MAX_FINDINGS = 10
+_MAX_LINE_LENGTH = 1000
+# Apprise escapes HTML and Markdown, but chat services find mentions and links in plain text too.
+_CHAT_MARKUP = re.compile(r"@(?=everyone|here|channel|all\b|room)|<(?=[@!#]|\w+:)|\](?=\()", re.IGNORECASE)
+
+
+class Message(msgspec.Struct, frozen=True):
+    """A notification in plain text. ``kind`` is Apprise's notification type."""
+
+    title: str
+    body: str
+    kind: Literal["info", "success", "warning", "failure"]
+
+
+def topic_of(finding: Finding) -> str:
+    """Return the name of the thing that a finding is about. It stays the same while the problem lasts."""
+    subject = _inert(re.sub(r": [0-9]+( found in .*)?$", "", finding.subject))  # some subjects end in a count
+    if finding.node is None:
+        return subject
+    return f"{subject} on {finding.node}"
+
+
+def trial_message(server_url: str) -> Message:
+    """Return the message of ``callfs status --test-notification``."""
+    body = "Notifications work. You will get a message here when the server needs action. Nothing is to be done."
+    return Message(_title(server_url, "test notification"), body, "info")
+
+
+def status_message(
+    server_url: str, problems: Sequence[Finding], resolved: Sequence[str], *, is_new: bool, missed: Sequence[str]
+) -> Message:
+    """
+    Return the message about the current status.
+
+    :param problems: the findings that need action, the most important first.
+    :param resolved: the topics whose problems have ended since the last message.
+    :param is_new: whether the receiver has not been told of one of the problems.
+    :param missed: the topics whose problems began and ended while the receiver was unreachable.
+    """
+    parts = []
+    for each in problems[:_MAX_FINDINGS]:
+        step = each.next_step or "run callfs doctor on the server"
+        parts.append(f"{topic_of(each)}: {_inert(each.text)}\nNext step: {_inert(step)}")
+    if len(problems) > _MAX_FINDINGS:
+        parts.append(f"Run callfs status for {len(problems) - _MAX_FINDINGS} more.")
+    if resolved:
+        parts.append(_inert(f"Resolved: {'; '.join(resolved)}."))
+    if missed:
+        parts.append(_inert(f"An earlier message could not be delivered. It was about: {'; '.join(missed)}."))
+    if not problems:
+        parts.append("Next step: none. No action is needed.")
+        return Message(_title(server_url, "resolved"), "\n\n".join(parts), "success")
+    state = "action is still needed"
+    if is_new:
+        state = "action is needed"
+    elif resolved:
+        state = "partly resolved"
+    is_critical = any(each.severity == "critical" for each in problems)
+    return Message(_title(server_url, state), "\n\n".join(parts), "failure" if is_critical else "warning")
+
+
+def _title(server_url: str, state: str) -> str:
+    return f"CallFS at {urlsplit(server_url).hostname}: {state}"
+
+
+def _inert(text: str) -> str:
+    """Return one line of text that no receiver takes for a mention or a labeled link."""
+    line = "".join(character if character.isprintable() else "?" for character in text[:_MAX_LINE_LENGTH])
+    return _CHAT_MARKUP.sub(r"\g<0> ", line)

@@ -1,0 +1,146 @@
+"""
+The child process that contacts receivers. It reads one request as JSON, and prints the error for each URL.
+
+Apprise blocks, takes about 40 MB, and logs parts of its URLs. A process of its own keeps all that out of the
+daemon. No text from a library or a receiver is passed on, because it may quote a secret.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import logging
+import os
+import re
+import smtplib
+import socket
+import ssl
+import sys
+import threading
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+_INVALID = "Apprise does not accept this URL; check its scheme and its required parts"
+_REJECTED = "the receiver did not accept it"
+_CAUSES: dict[type[BaseException], str] = {
+    smtplib.SMTPAuthenticationError: "the mail server rejected the user name or password",
+    smtplib.SMTPRecipientsRefused: "the mail server rejected the recipient",
+    smtplib.SMTPSenderRefused: "the mail server rejected the sender's address",
+    smtplib.SMTPNotSupportedError: "the mail server does not offer STARTTLS or authentication",
+    ssl.SSLCertVerificationError: "the receiver's certificate is not trusted",
+    ssl.SSLError: "the TLS handshake failed",
+    socket.gaierror: "the host name cannot be resolved",
+    TimeoutError: "the receiver did not respond in time",
+}
+
+
+def _cause(error: BaseException | None) -> str:
+    """Describe an exception or one of its causes in fixed words. Return an empty string if none is known."""
+    while error is not None:
+        for kind, text in _CAUSES.items():
+            if isinstance(error, kind):
+                return text
+        if isinstance(error, urllib.error.HTTPError):
+            return f"the receiver responded with status {error.code}"
+        if isinstance(error, smtplib.SMTPResponseException):
+            return f"the mail server responded with code {error.smtp_code}"
+        if isinstance(error, OSError) and isinstance(error.errno, int):
+            return os.strerror(error.errno).lower()
+        error = error.__cause__ or error.__context__
+    return ""
+
+
+class _Causes(logging.Handler):
+    """Collects the cause of each thread's failure. Apprise catches exceptions, and only logs them."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self.by_thread: dict[threading.Thread, str] = {}
+
+    def emit(self, record: logging.LogRecord) -> None:
+        cause = _cause(sys.exception())
+        if status := re.search(r"\berror=([3-5][0-9][0-9])\b", record.getMessage()):
+            cause = f"the receiver responded with status {status[1]}"
+        if cause:
+            self.by_thread.setdefault(threading.current_thread(), cause)
+
+
+def _prepare_message(url: str, message: dict[str, str] | None, causes: _Causes) -> Callable[[], str]:
+    """Parse a URL, and return the function that sends to it. Without a message, nothing is sent."""
+    import apprise
+
+    # The default asset makes receivers load Apprise's icons from the web.
+    asset = apprise.AppriseAsset(
+        app_id="CallFS",
+        app_desc="CallFS",
+        image_url_mask="",
+        image_url_logo="",
+        image_path_mask=False,
+        async_mode=False,
+        service_timeout=0,
+    )
+    try:
+        service = apprise.Apprise.instantiate(url, asset=asset)
+    except Exception:  # each of its plugins has its own parser
+        service = None
+
+    def send() -> str:
+        if service is None:
+            return _INVALID
+        if message is None:
+            return ""
+        if apprise.Apprise(service, asset=asset).notify(
+            message["body"], message["title"], message["kind"], body_format=apprise.NotifyFormat.TEXT
+        ):
+            return ""
+        return causes.by_thread.get(threading.current_thread(), _REJECTED)
+
+    return send
+
+
+def _call_monitor(url: str) -> str:
+    parts = urlsplit(url)
+    credentials, _, host = parts.netloc.rpartition("@")
+    # The configuration allows only HTTP and HTTPS.
+    request = urllib.request.Request(parts._replace(netloc=host).geturl())  # noqa: S310
+    request.add_header("User-Agent", "CallFS")
+    if credentials:
+        token = base64.b64encode(unquote(credentials).encode()).decode()
+        request.add_unredirected_header("Authorization", f"Basic {token}")
+    urllib.request.urlopen(request).close()  # noqa: S310 # nosec B310
+    return ""
+
+
+def _run(request: dict[str, Any]) -> list[str]:
+    causes = _Causes()
+    logging.getLogger("apprise").addHandler(causes)
+    attempts = [_prepare_message(url, message, causes) for url, message in request["messages"]]
+    if request["heartbeat_url"]:
+        attempts.append(partial(_call_monitor, request["heartbeat_url"]))
+    errors = [_CAUSES[TimeoutError]] * len(attempts)
+
+    def attempt(index: int) -> None:
+        try:
+            errors[index] = attempts[index]()
+        except Exception as error:
+            errors[index] = _cause(error) or f"it failed with {type(error).__name__}"
+
+    threads = [threading.Thread(target=attempt, args=(index,)) for index in range(len(attempts))]
+    deadline = time.monotonic() + request["seconds"]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(max(0, deadline - time.monotonic()))
+    return errors
+
+
+if __name__ == "__main__":
+    try:
+        os.write(1, json.dumps(_run(json.load(sys.stdin))).encode())
+    finally:
+        os._exit(0)  # a thread may still be waiting for its receiver
