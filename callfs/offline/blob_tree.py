@@ -19,7 +19,7 @@ from callfs.encryption.keys import Keyring
 from callfs.encryption.messages import plaintext_size
 from callfs.ids import is_blob_id, with_key_number
 from callfs.model import BlobRef, Shard, encrypted_size
-from callfs.runtime.file_owner import copy_owner
+from callfs.runtime.file_owner import copy_owner, is_readable_by_owner
 from callfs.runtime.written_file import WrittenFile
 
 _COPY_SUFFIX = ".copy"
@@ -53,12 +53,16 @@ class BlobTree:
     :param directory: the top of the tree. It is created when the first blob is added.
     :param keys: the confirmed keys.
     :param key: the number of the key with which a backup encrypts the blobs that have none, or 0.
+    :param owner: the user and group IDs that root gives to added blobs, instead of those of their sources.
     """
 
-    def __init__(self, directory: Path, keys: Keyring | None = None, key: int = 0) -> None:
+    def __init__(
+        self, directory: Path, keys: Keyring | None = None, key: int = 0, owner: tuple[int, int] | None = None
+    ) -> None:
         self.directory = directory
         self.keys = keys or Keyring()
         self.key = key
+        self._owner = owner
         self._created: set[str] = set()
 
     def name_of(self, blob_id: str) -> str:
@@ -238,7 +242,12 @@ class BlobTree:
             return None
         temporary = self._temporary(blob_id)
         try:
-            (self._convert if self._needs_conversion(blob_id, source) else _link_or_copy)(source, temporary)
+            if self._needs_conversion(blob_id, source):
+                self._convert(source, temporary)
+            elif self._owner is None or is_readable_by_owner(source, self._owner[0]):
+                _link_or_copy(source, temporary)
+            else:
+                _copy_for(self._owner, source, temporary)  # a link would share its owner with the source
         except OSError:
             temporary.unlink(missing_ok=True)
             # A bad sector in one source must not stop the command, but a failure of the target must.
@@ -278,6 +287,16 @@ def _chunks(path: Path | str, keys: Keyring) -> Iterator[bytes]:
         while chunk := read(offset, _READ_BYTES):
             offset += len(chunk)
             yield chunk
+
+
+def _copy_for(owner: tuple[int, int], source: Path, target: Path) -> None:
+    shutil.copy2(source, target, follow_symlinks=False)
+    descriptor = os.open(target, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+    try:
+        os.fchmod(descriptor, 0o600)
+        os.fchown(descriptor, *owner)
+    finally:
+        os.close(descriptor)
 
 
 def _link_or_copy(source: Path, target: Path) -> None:

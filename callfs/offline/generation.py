@@ -8,6 +8,7 @@ The on-disk layout of one backup: a self-contained directory with all data of a 
         identity.json     the identity of its data directory
         metadata.jsonl    the metadata, in the format of "callfs metadata export"
         secrets.json      the secrets that links and, optionally, S3 keys depend on
+        settings-<key>    optionally, the encrypted settings with all secrets
         damage-found      exists if the next backup must read all content
         blobs/<2>/<id>    the content; unchanged blobs are hard links into the previous backup
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import stat
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -26,9 +27,10 @@ from callfs.metadata.accounts import KEYS, USERS, digest_of
 from callfs.metadata.export_format import LinkRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.catalog import Inventory
-from callfs.offline.generation import CLUSTER, SECRETS
+from callfs.offline.generation import CLUSTER, SECRETS, NoBackup
 from callfs.offline.keys import NO_KEYS, BackupKeys
 from callfs.offline.reporting import CommandFailed, Reporter
+from callfs.offline.saved_settings import read_settings
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.quantities import count_text
 
@@ -57,13 +59,27 @@ def secrets_of(config: Config, includes_values: bool) -> SavedSecrets:
     return SavedSecrets(links, keys, fingerprints) if includes_values else SavedSecrets((), (), fingerprints)
 
 
+def omitted_secrets_note(config: Config) -> str:
+    """Return the note for a backup that has no secrets."""
+    names = " and ".join(f"auth.{name}" for name in _SETTINGS if getattr(config.auth, name))
+    return (
+        f"The backup omits {names or 'the secrets'}, which links, S3 keys and second factors need. Keep a copy of "
+        "the configuration, or see --include-settings."
+    )
+
+
 def read_secrets(generation: Path, keys: BackupKeys) -> SavedSecrets | None:
     """Return the secrets in a backup, or ``None`` if it has none that can be read."""
     try:
         with keys.open(generation / SECRETS) as file:
-            return msgspec.json.decode(file.read(), type=SavedSecrets)
+            saved = msgspec.json.decode(file.read(), type=SavedSecrets)
     except (OSError, ValueError, msgspec.DecodeError):
         return None
+    with suppress(NoBackup):
+        if settings := read_settings(generation, keys.keyring.confirmed.values()):
+            links, masters = (tuple(settings.listed(f"auth.{name}")) for name in _SETTINGS)
+            return SavedSecrets(links, masters, saved.link_fingerprints)
+    return saved
 
 
 def add_secrets(loaded: LoadedConfig, generation: Path, report: Reporter, keys: BackupKeys = NO_KEYS) -> Config:
@@ -115,7 +131,9 @@ async def secret_problems(
     lacks_secret = set(saved.link_fingerprints) - set(secrets_of(config, False).link_fingerprints)
     if lacks_secret and (links := _usable_links(generation, keys, now)):
         place = (
-            "'callfs restore --secrets' takes from the backup" if keys.number else f"is in {generation / SECRETS}"
+            "'callfs restore --secrets' takes from the backup"
+            if keys.keyring.confirmed
+            else f"is in {generation / SECRETS}"
         )
         problems.append(
             f"{count_text(links, 'link')} may not work until you add the original auth.single_use_link_secret"

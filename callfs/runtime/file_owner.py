@@ -42,6 +42,47 @@ def copy_owner(path: Path, like: Path) -> None:
         os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
+def intended_owner(directory: Path) -> tuple[int, int] | None:
+    """If running as root, return the user and group IDs of a directory, or of its nearest existing ancestor."""
+    if os.geteuid() != 0:
+        return None
+    status = next(each for each in (directory, *directory.parents) if each.exists()).stat()
+    return status.st_uid, status.st_gid
+
+
+def is_readable_by_owner(path: Path | str, user_id: int) -> bool:
+    """Return whether a file belongs to a user, who may read it."""
+    with suppress(OSError):
+        status = os.lstat(path)
+        return status.st_uid == user_id and bool(status.st_mode & stat.S_IRUSR)
+    return False
+
+
+def unreadable_files(directory: Path, owner: tuple[int, int]) -> list[Path]:
+    """
+    Return the entries below a directory that a user cannot read. Only root can call this.
+
+    The whole process has that user's rights meanwhile, so no other thread may work with files.
+    """
+    found, group, groups = [], os.getegid(), os.getgroups()
+    own_groups = [owner[1]]
+    with suppress(KeyError):
+        own_groups = os.getgrouplist(pwd.getpwuid(owner[0]).pw_name, owner[1])
+    for parent, directories, names, descriptor in os.fwalk(directory):
+        try:
+            os.setgroups(own_groups)
+            os.setegid(owner[1])
+            os.seteuid(owner[0])
+            for name in (*directories, *names):
+                if not os.access(name, os.R_OK, dir_fd=descriptor, effective_ids=True):
+                    found.append(Path(parent, name))
+        finally:
+            os.seteuid(0)
+            os.setegid(group)
+            os.setgroups(groups)
+    return found
+
+
 @contextmanager
 def preserve_ownership(paths: Iterable[Path]) -> Iterator[None]:
     """

@@ -30,6 +30,7 @@ from callfs.cli.output import count_text, os_error_text
 from callfs.cli.store_job import FAILURE_STATUS, TERMINAL, format_error, run_with_store, status_for
 from callfs.client.daemon import DaemonFailure
 from callfs.config.loader import load
+from callfs.config.rules import has_peers
 from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
 from callfs.daemon.process import wall_clock
@@ -60,7 +61,8 @@ from callfs.offline.generation import (
 )
 from callfs.offline.keys import confirm_directory
 from callfs.offline.reporting import CommandFailed, Total
-from callfs.offline.saved_secrets import SavedSecrets, secrets_of
+from callfs.offline.saved_secrets import SavedSecrets, omitted_secrets_note, secrets_of
+from callfs.offline.saved_settings import SettingsOrder
 from callfs.runtime.threads import ThreadRunner
 from callfs.storage.context import StorageContext
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
@@ -85,9 +87,11 @@ class _Order:
     include_s3: bool | None
     secrets: SavedSecrets
     keys: Keyring
+    settings: SettingsOrder | None
 
     def configure(self, builder: UnfinishedBackup) -> None:
         builder.secrets, builder.verify_every, builder.periods = self.secrets, self.verify_every, self.periods
+        builder.settings = self.settings
 
 
 def _calendar_option(name: str, periods: str) -> Callable[[F], F]:
@@ -133,6 +137,12 @@ def _calendar_option(name: str, periods: str) -> Callable[[F], F]:
     help="Save the secrets that links, S3 keys and webhooks need. A reader of the backup can then access the "
     "running server as its users.",
 )
+@click.option(
+    "--include-settings",
+    is_flag=True,
+    help="Save all settings, secrets and TLS keys for 'callfs setup --restore'. They are always encrypted, with "
+    "the key of the recovery file or else with that of the store.",
+)
 @key_file_option
 @json_report()
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
@@ -147,6 +157,7 @@ def backup(
     cluster: bool,
     include_s3: bool | None,
     include_secrets: bool,
+    include_settings: bool,
 ) -> None:
     """
     Back up this node, or the whole cluster, to a new directory in DIR while the daemon is running.
@@ -188,19 +199,25 @@ def backup(
             raise click.UsageError("--verify-every cannot be combined with --verify, which reads everything")
         if cluster:
             raise click.UsageError("--cluster cannot be combined with --verify, which detects the kind of backup")
-        if include_s3 is not None or include_secrets:
+        if include_s3 is not None or include_secrets or include_settings:
             raise click.UsageError("--verify cannot be combined with options that select what is saved")
         sys.exit(_verify(folder))
-    config: Config = load_configuration(config_path(), warn=False).config
+    loaded = load_configuration(config_path(), warn=False)
+    config, keep, settings = loaded.config, keep or (1 if given else DEFAULT_KEEP), None
+    if include_settings:
+        if cluster or has_peers(config):
+            raise click.UsageError("--include-settings is for a single node; use --include-secrets")
+        settings = SettingsOrder(loaded, folder.absolute(), keep, is_offsite=False)
     order = _Order(
         directory=folder,
-        keep=keep or (1 if given else DEFAULT_KEEP),
+        keep=keep,
         # Otherwise one backup by hand would remove the monthly backups of the timer.
         periods=Periods(keep_daily or 0, keep_weekly or 0, keep_monthly or 0) if given else None,
         verify_every=verify_every,
         include_s3=include_s3,
         secrets=secrets_of(config, include_secrets),
         keys=command_keys(config),
+        settings=settings,
     )
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
@@ -252,6 +269,10 @@ def backup(
                 "Everything else was backed up"
                 + (". 'callfs restore --deep' recovers intact copies" if builder.rescued else "")
             )
+        if builder.settings_error is not None:
+            raise CommandFailed(
+                f"the files were backed up, but not the settings: {format_error(builder.settings_error)}"
+            )
 
     async def recording_failure(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         try:
@@ -262,6 +283,8 @@ def backup(
                 with suppress(OSError):
                     record_failure(config, folder, format_error(error) or type(error).__name__)
             raise
+        if not (include_secrets or include_settings):
+            click.echo(omitted_secrets_note(config))
 
     run_with_store("backup", recording_failure, read_only=True)
 

@@ -29,6 +29,7 @@ from callfs.errors import CallFSError, KeysUnusable
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.generation import (
+    BLOBS,
     CLUSTER,
     About,
     NoBackup,
@@ -47,6 +48,7 @@ from callfs.offline.salvage.survey import locked_disk
 from callfs.offline.saved_secrets import add_secrets, read_secrets, secret_problems
 from callfs.offline.store_files import has_not_joined, is_made_by_init
 from callfs.paths import ROOT
+from callfs.runtime.file_owner import intended_owner, preserve_ownership, unreadable_files
 from callfs.runtime.quantities import count_text
 from callfs.storage.placement.rules import S3_BACKEND
 
@@ -104,9 +106,9 @@ def restore(
     writes that path, or all files, to a local directory instead and overwrites nothing. It reads content that is
     only in S3 if -c is given.
 
-    Without these options, the whole node is restored. Stop the daemon first, and run the command as the daemon's
-    user. The metadata is restored into an empty store of any type, and the content into an empty data directory.
-    Both are verified against their SHA-256.
+    Without these options, the whole node is restored. Stop the daemon first, and run the command as root or as
+    the daemon's user. The metadata is restored into an empty store of any type, and the content into an empty
+    data directory. Both are verified against their SHA-256. On a new machine, use 'callfs setup --restore'.
 
     With SQLite, or after 'callfs cluster init --no-start', a cluster backup is restored onto this node alone.
     Otherwise, run the same command on every node. Each node gets its own copies and shards.
@@ -161,9 +163,10 @@ def restore(
                 TERMINAL.warn("Warning: the backup has no secrets, so its links need the original configuration.")
             config = add_secrets(loaded, generation, TERMINAL, operation.backup_keys)
         _remove_unused_store(config, manifest.store_id)
-        await operation.run()
+        with preserve_ownership(config.data_paths()):
+            await operation.run()
         _report_encryption(config, operation, keys)
-        problems = operation.problems
+        problems = [*operation.problems, *_access_problems(config)]
         if config.backend.localfs_root_path is not None and not has_not_joined(config):
             storage = select_storage(reactor, pool, config, _CHECK_ONLY, keys)
             if not (is_cluster or problems):
@@ -181,6 +184,20 @@ def restore(
             raise CommandFailed(". Also, ".join(problems))
 
     run_with_store("restore", job, read_only=False)
+
+
+def _access_problems(config: Config) -> list[str]:
+    """Check that the owner of the data directory can read the content that root has verified."""
+    root = config.backend.localfs_root_path
+    if root is None or not (root / BLOBS).exists():
+        return []
+    owner = intended_owner(root)
+    if owner is None or owner[0] == 0 or not (paths := unreadable_files(root / BLOBS, owner)):
+        return []
+    return [
+        f"the owner of {root} cannot read {count_text(len(paths), 'file')} in it, such as {paths[0]}; run "
+        f"'chown -R --reference={root} {root}' and 'chmod -R u+rX {root}'"
+    ]
 
 
 async def _count_lost_in_bucket(store: IMetadataStore, storage: Storage, config: Config) -> int:

@@ -41,6 +41,7 @@ from callfs.offline.generation import (
 from callfs.offline.keys import NO_KEYS, BackupKeys, confirm_backup, confirm_store, read_encryption
 from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.saved_secrets import SavedSecrets
+from callfs.offline.saved_settings import SettingsOrder
 from callfs.runtime.disk_check import DiskNotMounted, require_disk
 from callfs.runtime.durable_files import make_directories, sync_directory
 from callfs.runtime.file_owner import copy_owner
@@ -65,6 +66,8 @@ class UnfinishedBackup:
     :ivar verify_every: the number of backups that together read all unchanged blobs.
     :ivar includes_s3: whether content that is only in S3 is saved too.
     :ivar secrets: the secrets to save.
+    :ivar settings: the request to save the settings too.
+    :ivar settings_error: why that has failed, if it has. The backup is completed without them.
     :ivar periods: the calendar rules of the rotation, or ``None`` for those of the store's previous backup.
     """
 
@@ -76,6 +79,8 @@ class UnfinishedBackup:
         self.verify_every = 1
         self.includes_s3 = False
         self.secrets: SavedSecrets | None = None
+        self.settings: SettingsOrder | None = None
+        self.settings_error: Exception | None = None
         self.periods: Periods | None = None
         self._lock: int | None = None
         self._check = ConcurrentCheck(self.unfinished)
@@ -238,6 +243,11 @@ class UnfinishedBackup:
         if self.secrets is not None:
             with self.keys.create(self.unfinished / SECRETS) as file:
                 file.write(msgspec.json.encode(self.secrets) + b"\n")
+        if self.settings is not None:
+            try:
+                self.settings.save(self.unfinished, self.keys)
+            except (CommandFailed, PermissionError) as error:
+                self.settings_error = error
         for filename in (SECRETS, MANIFEST, IDENTITY, METADATA):
             with suppress(FileNotFoundError):
                 copy_owner(self.unfinished / filename, self._directory)

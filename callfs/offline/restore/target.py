@@ -19,6 +19,7 @@ from callfs.offline.generation import BLOBS
 from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.runtime.durable_files import replace_durably, sync_directory
+from callfs.runtime.file_owner import intended_owner
 
 NOTHING_RESTORED = (
     "nothing was restored: the metadata store already has its metadata, and none of the content that it references "
@@ -54,7 +55,7 @@ class RestoreTarget:
         self._path = Path(os.path.realpath(path))
         self._marker = self._path / _MARKER
         self._identity = identity
-        self._blobs = BlobTree(self._path / BLOBS, keys)
+        self._blobs = BlobTree(self._path / BLOBS, keys, owner=intended_owner(self._path))
         self._is_resumed = False
         self._descriptor: int | None = None
 
