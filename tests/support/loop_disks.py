@@ -1,7 +1,9 @@
 """Real file systems on loop devices, mounted in a private namespace. This needs root."""
 
+import fcntl
 import os
 import shutil
+import struct
 import subprocess
 from contextlib import contextmanager
 from pathlib import Path
@@ -9,6 +11,7 @@ from pathlib import Path
 from tests.support.forking import die_with_parent
 
 PATH = f"{os.environ['PATH']}:/usr/sbin"
+_SHUTDOWN, _WITHOUT_JOURNAL = 0x8004587D, 2  # the same ioctl in ext4 and XFS
 
 
 class LoopDisks:
@@ -16,6 +19,7 @@ class LoopDisks:
     Disk images and a mount point.
 
     :ivar wrapper: the command prefix that enters the namespace.
+    :ivar forking_wrapper: the same for :mod:`tests.support.forking`, which then saves the imports.
     :ivar inside: the mount point as the test sees it.
     """
 
@@ -23,6 +27,7 @@ class LoopDisks:
         self.folder, self.point, self.devices = folder, folder / "disk", {}
         self.point.mkdir()
         self.wrapper = ("nsenter", f"--mount=/proc/{pid}/ns/mnt", f"--wd={Path.cwd()}")
+        self.forking_wrapper = ("nsenter", "--target", str(pid), "--mount")
         self.inside = Path(f"/proc/{pid}/root{self.point}")
 
     def run(self, script):
@@ -46,6 +51,15 @@ class LoopDisks:
         assert shutil.which(mkfs.split()[0], path=PATH), f"install {mkfs.split()[0]} with 'make servers'"
         self.run(f"{mkfs} -q {' '.join(map(self.attach, names))}")
         self.mount(*names, options=options)
+
+    def cut_power(self):
+        """Stop the file system without writing its cache or its journal. :meth:`mount` then shows what is left."""
+        descriptor = os.open(self.inside, os.O_RDONLY)
+        try:
+            fcntl.ioctl(descriptor, _SHUTDOWN, struct.pack("I", _WITHOUT_JOURNAL))
+        finally:
+            os.close(descriptor)
+        self.run(f"umount {self.point}")  # XFS no longer answers the question whether it is mounted
 
     def release(self):
         self.run(f"! mountpoint -q {self.point} || umount --lazy {self.point}")
