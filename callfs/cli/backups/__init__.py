@@ -1,1 +1,9 @@
-"""The options and output of ``callfs backup`` and ``callfs restore``. :mod:`callfs.offline` does the work."""
+"""
+The options and output of ``callfs backup`` and ``callfs restore``. :mod:`callfs.offline` does the work.
+
+- ``backup``, ``order``: the command, and its parsed options
+- ``creating``, ``pruning``, ``verifying``: its three modes
+- ``report``, ``recording``: its results, for the terminal and for the status
+- ``offsite``: sends a backup to a restic repository
+- ``restore``: restores a node or a path
+"""

@@ -15,7 +15,7 @@ import click
 from callfs.cli.connect import connect, run_or_exit, url_option
 from callfs.cli.encryption import activation, report
 from callfs.cli.encryption.nodes import ROUTES, ask_nodes
-from callfs.cli.encryption.rewriting import Rewrite
+from callfs.cli.encryption.rewriting import Rewrite, check_backup_room
 from callfs.cli.json_report import json_report, record
 from callfs.cli.node import BATCH_TIMEOUT_SECONDS
 from callfs.cli.options import USAGE_STATUS, config_option, config_path, exit_if_invalid, load_configuration
@@ -170,8 +170,9 @@ def disable(url: str | None) -> None:
     help="How long the objects that this run replaces stay in the bucket, for the backups that refer to them. "
     "0 also deletes those that earlier runs kept.",
 )
+@click.option("--force", is_flag=True, help="Rewrite even if the next backup would not fit on its disk.")
 @json_report("failed")
-def rewrite(url: str | None, keep_old: int) -> None:
+def rewrite(url: str | None, keep_old: int, force: bool) -> None:
     """
     Convert existing content, including the history, to the key for new content, or to plaintext after disable.
 
@@ -188,6 +189,8 @@ def rewrite(url: str | None, keep_old: int) -> None:
         if not (state := client.get(ROUTES))["fingerprints"]:
             raise DaemonFailure("encryption has never been enabled; run callfs encryption enable first")
         click.echo(report.state_line(state))
+        if not force:
+            check_backup_room(config, client)
         run = Rewrite(config, client, keep_old)
         try:
             run.run()

@@ -2,22 +2,47 @@
 
 from __future__ import annotations
 
+import os
 import time
 from dataclasses import dataclass, field
+from pathlib import Path
 
 import click
 
 from callfs.cli.encryption.nodes import ROUTES, ask_nodes
 from callfs.cli.encryption.report import count_usage
 from callfs.cli.output import show_progress
-from callfs.client.daemon import DaemonClient
+from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import Config
-from callfs.runtime.quantities import count_text
+from callfs.jobs.health.last_backup import read_backups
+from callfs.offline.backup import space
+from callfs.offline.generation import BLOBS
+from callfs.runtime.disk_space import free_bytes
+from callfs.runtime.quantities import count_text, size_text
 
 _MAX_PASSES = 10
 _POLL_SECONDS = 1.0
 _COLLECTION_SECONDS = 300.0
 """How long a node may take to delete the blobs that are due."""
+
+
+def check_backup_room(config: Config, client: DaemonClient) -> None:
+    """Raise ``DaemonFailure`` if this node's next backup would not fit. It copies every rewritten blob again."""
+    # A cluster backup names its content by digest, which a rewrite does not change.
+    recorded = [each for each in read_backups(config) if each.scope == "node" and os.path.isdir(each.destination)]
+    if not recorded or (root := config.backend.localfs_root_path) is None:
+        return
+    directory = Path(max(recorded, key=lambda each: (each.is_external, each.at)).destination).parent
+    outdated = sum(
+        each["bytes"] for each in count_usage(client) if each["is_outdated"] and each["location"] == "disks"
+    )
+    needed = min(outdated, space.tree_bytes(root / BLOBS))  # the count includes the other nodes
+    if needed > free_bytes(directory):
+        raise DaemonFailure(
+            f"the next backup would need {size_text(needed)}, but the backup disk of {directory} has "
+            f"{space.describe(directory)}; {space.advise(directory, config.instance_discovery.instance_id, needed)}. "
+            "Nothing was rewritten. To rewrite anyway, add --force"
+        )
 
 
 @dataclass

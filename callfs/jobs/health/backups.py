@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from callfs.jobs.health.last_backup import LastBackup
+from callfs.config.schema import Config
+from callfs.jobs.health.last_backup import FAILURE_FILE, LastBackup, read_scheduled_failure, record_directory
 from callfs.runtime.quantities import count_text
 from callfs.storage.findings import Finding, Verdict, time_text
 
@@ -12,6 +13,7 @@ _SUBJECT = "backup"
 _HOUR = 3600 * 1_000_000
 _OTHER_TOOL = "if another tool protects the data, set integrity.max_backup_age to 0"
 _CHECK_JOB = "check the job that makes the backups (journalctl -u callfs-backup)"
+_AGAIN = "then run the backup again (systemctl start callfs-backup)"
 
 Records = Mapping[str, Sequence[LastBackup]]
 """The recorded backups by node."""
@@ -36,15 +38,15 @@ def check_backups(
     # A record from a clock that was ahead would hide that backups have stopped.
     records = {node: [each for each in found if each.at <= now + _HOUR] for node, found in records.items()}
     external = {node: [each for each in found if each.is_external] for node, found in records.items()}
-    if is_required and _covering(external, disks):
+    if is_required and covering(external, disks):
         records = external
-    last = _covering(records, disks)
-    whole = _covering(
+    last = covering(records, disks)
+    whole = covering(
         {node: [each for each in found if not each.omits_s3] for node, found in records.items()}, disks
     )
     whole_at = None if whole is None else whole.at
     if last is None and not records.keys() >= set(disks):
-        known = _covering(records, [node for node in disks if node in records])
+        known = covering(records, [node for node in disks if node in records])
         last = known if known is not None and now - known.at > max_age_seconds * 1_000_000 > 0 else None
     step = f"run callfs backup{' --cluster' * (len(disks) > 1)} regularly, with a destination on another disk"
     if last is None:
@@ -53,16 +55,37 @@ def check_backups(
     text = f"the last verified backup is {_age_text(now - last.at)} old ({time_text(last.at)}, {last.destination})"
     if whole_at != last.at:
         text += ", and does not cover the whole store" + ": it lacks the content that is only in S3" * last.omits_s3
-    if last.failure:
-        return problem(f"{text}; a later one failed: {last.failure}", f"{_CHECK_JOB}, and run it again"), whole_at
+    # In a cluster, the node whose backup has failed need not be the one with the oldest backup.
+    latest = [last, *filter(None, (covering(records, [node]) for node in disks))]
+    for each in latest:
+        if each.failure:
+            return problem(
+                f"{text}; a later one failed: {each.failure}", f"{each.remedy or _CHECK_JOB}; {_AGAIN}"
+            ), whole_at
     if now - last.at > max_age_seconds * 1_000_000:
         return problem(text, f"{_CHECK_JOB}, or raise integrity.max_backup_age"), whole_at
+    for each in latest:
+        if each.shortage:
+            shortage, remedy = each.shortage
+            return problem(f"{text}; {shortage}", f"{remedy}. The next backup measures the room again"), whole_at
     if is_required and not last.is_external:
         return problem(f"{text}; it is not on a separate disk", f"{step}; {_OTHER_TOOL}"), whole_at
     return Finding(_SUBJECT, text), whole_at
 
 
-def _covering(records: Records, disks: Collection[str]) -> LastBackup | None:
+def check_scheduled_backup(config: Config) -> list[Finding]:
+    """Report a failure of this node's scheduled backup that :func:`check_backups` cannot see. This call blocks."""
+    if (failure := read_scheduled_failure(config)) is None:
+        return []
+    step = (
+        f"{failure.remedy or _CHECK_JOB}; {_AGAIN}. If you no longer schedule backups, delete "
+        f"{record_directory(config)}/{FAILURE_FILE}"
+    )
+    text = f"the scheduled backup failed: {failure.reason}"
+    return [Finding(_SUBJECT, text, step, Verdict.NEEDS_ATTENTION, alarm="backup", is_advisory=True)]
+
+
+def covering(records: Records, disks: Collection[str]) -> LastBackup | None:
     """Return the newest backup of the disk that has gone longest without one. A cluster backup covers all."""
     shared = [each for found in records.values() for each in found if each.scope == "cluster" or not disks]
     by_disk = [[*shared, *records.get(node, ())] for node in disks] or [shared]

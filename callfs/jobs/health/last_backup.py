@@ -20,6 +20,7 @@ from callfs.jobs.health.arrays import is_on_other_disk
 from callfs.runtime.durable_files import replace_durably
 
 Scope = Literal["node", "cluster"]
+FAILURE_FILE = ".failed-backup"
 
 
 class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
@@ -31,6 +32,8 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     :param omits_s3: whether the store had content only in S3 that the backup lacks.
     :param is_external: whether it is on another disk than the data. :func:`record_backup` determines this.
     :param failure: why the latest attempt at a newer backup in the same directory failed, if it did.
+    :param remedy: what to do about the failure, if that is known.
+    :param shortage: the warning and the next step, if the disk was filling up after the last backup or pruning.
     """
 
     at: int
@@ -40,6 +43,15 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     omits_s3: bool = False
     is_external: bool = False
     failure: str = ""
+    remedy: str = ""
+    shortage: tuple[str, str] | None = None
+
+
+class ScheduledFailure(msgspec.Struct, frozen=True):
+    """The failure of a scheduled backup whose directory is unknown, or has no recorded backup."""
+
+    reason: str
+    remedy: str = ""
 
 
 def record_directory(config: Config) -> Path | None:
@@ -61,18 +73,66 @@ def record_backup(config: Config, backup: LastBackup) -> None:
     destination = Path(backup.destination)
     is_external = destination.exists() and is_on_other_disk(destination, config.data_paths())
     _write_record(directory, replace(backup, destination=_printable(backup.destination), is_external=is_external))
+    (directory / FAILURE_FILE).unlink(missing_ok=True)
 
 
-def record_failure(config: Config, backups: Path, reason: str) -> None:
+def record_failure(
+    config: Config, backups: Path | None, reason: str, remedy: str = "", *, is_scheduled: bool = False
+) -> None:
     """
-    Record that a backup failed, until the next one succeeds. This applies only to a recorded backup's directory.
+    Record that a backup failed, until the next one succeeds.
+
+    :param backups: its directory, or ``None`` for a scheduled backup that could not report its own failure.
+    :param is_scheduled: whether the timer started it. Otherwise the directory may be mistyped, so the failure
+        counts only in that of a recorded backup.
+    :raises OSError: the record cannot be written.
+    """
+    if (directory := record_directory(config)) is None:
+        return
+    reason, remedy = _printable(reason), _printable(remedy)
+    if backups is not None and (affected := _backups_in(config, backups)):
+        for each in affected:
+            _write_record(directory, replace(each, failure=reason, remedy=remedy))
+        (directory / FAILURE_FILE).unlink(missing_ok=True)
+    elif backups is None or is_scheduled:
+        _write(directory / FAILURE_FILE, ScheduledFailure(reason, remedy))
+
+
+def read_scheduled_failure(config: Config) -> ScheduledFailure | None:
+    """Return the failure that belongs to no recorded backup, if there is one."""
+    if (directory := record_directory(config)) is not None:
+        with suppress(OSError, ValueError, msgspec.MsgspecError):
+            return msgspec.json.decode((directory / FAILURE_FILE).read_bytes(), type=ScheduledFailure)
+    return None
+
+
+def last_failure_at(config: Config) -> int | None:
+    """Return the timestamp at which the latest failure that still stands was recorded."""
+    times = []
+    if (directory := record_directory(config)) is not None:
+        names = [_file_name(each.scope, each.is_external) for each in read_backups(config) if each.failure]
+        for name in (FAILURE_FILE, *names):
+            with suppress(OSError):
+                times.append((directory / name).stat().st_mtime_ns // 1000)
+    return max(times, default=None)
+
+
+def record_shortage(config: Config, backups: Path, text: str, next_step: str) -> None:
+    """
+    Record that the disk of a recorded backup is filling up, or with an empty text that it is not.
 
     :raises OSError: the record cannot be written.
     """
+    shortage = (_printable(text), _printable(next_step)) if text else None
     if (directory := record_directory(config)) is not None:
-        for each in read_backups(config):
-            if os.path.dirname(each.destination) == _printable(str(backups.absolute())):
-                _write_record(directory, replace(each, failure=_printable(reason)))
+        for each in _backups_in(config, backups):
+            if each.shortage != shortage:
+                _write_record(directory, replace(each, shortage=shortage))
+
+
+def _backups_in(config: Config, backups: Path) -> list[LastBackup]:
+    name = _printable(str(backups.absolute()))
+    return [each for each in read_backups(config) if os.path.dirname(each.destination) == name]
 
 
 def read_backups(config: Config, store_id: str | None = None) -> list[LastBackup]:
@@ -87,10 +147,13 @@ def read_backups(config: Config, store_id: str | None = None) -> list[LastBackup
 
 
 def _write_record(directory: Path, backup: LastBackup) -> None:
-    status = directory.stat()
+    _write(directory / _file_name(backup.scope, backup.is_external), backup)
+
+
+def _write(path: Path, record: msgspec.Struct) -> None:
+    status = path.parent.stat()
     owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 and status.st_uid != 0 else None
-    path = directory / _file_name(backup.scope, backup.is_external)
-    replace_durably(path, msgspec.json.encode(backup), 0o644, owner)
+    replace_durably(path, msgspec.json.encode(record), 0o644, owner)
 
 
 def _printable(text: str) -> str:

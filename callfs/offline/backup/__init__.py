@@ -9,4 +9,5 @@ Creation, verification and rotation of backups.
 - ``verify``: checks existing backups
 - ``retention``: selects the backups to keep by count and by calendar
 - ``rotation``: removes old backups
+- ``space``: estimates the room that the next backups need
 """

@@ -29,9 +29,10 @@ from callfs.offline.backup.retention import select_kept
 from callfs.offline.backup.verify import check_origin
 from callfs.offline.catalog import Inventory, blobs_needed, index_error
 from callfs.offline.content import ContentReader
-from callfs.offline.generation import CLUSTER, About, NoBackup, history
+from callfs.offline.generation import CLUSTER, METADATA, About, NoBackup, Periods, history
 from callfs.offline.keys import BackupKeys, confirm_backup
 from callfs.offline.reporting import SILENT, Reporter
+from callfs.runtime.disk_space import is_disk_full_error
 from callfs.runtime.durable_files import sync_directory
 from callfs.runtime.quantities import count_text
 
@@ -138,6 +139,9 @@ def prune_backups(
     instance_id: str,
     *,
     created: Path | None = None,
+    store_id: str | None = None,
+    periods: Periods | None = None,
+    spared: Collection[Path] = (),
     excludes_s3: bool = False,
     report: Reporter = SILENT,
     keys: Keyring | None = None,
@@ -148,13 +152,16 @@ def prune_backups(
     :param keep: the number of newest backups to keep, besides those that the latest one's calendar rules select.
     :param instance_id: the node, or :data:`callfs.offline.generation.CLUSTER`.
     :param created: the backup that was just created and verified. Its blobs are not read again.
+    :param store_id: selects the series of this store instead.
+    :param periods: replaces the latest backup's calendar rules.
+    :param spared: backups that stay in any case.
     :param excludes_s3: whether the operator has decided that files that are only in S3 need no backup.
     :raises OSError: a backup could not be removed.
     """
     for leftover in directory.glob("*.going"):
         # It may belong to another node, which may be removing it right now.
         shutil.rmtree(leftover, ignore_errors=True)
-    if not (found := history(directory, instance_id)):
+    if not (found := history(directory, instance_id, store_id)):
         return 0
     store_id = list(found.values())[-1].store_id
     series, keys_of = {}, {}
@@ -165,6 +172,8 @@ def prune_backups(
             report.warn(f"Warning: {error}. That backup is never removed automatically.")
     if not series:
         return 0
+    if periods is not None:
+        series = {generation: replace(about, periods=periods) for generation, about in series.items()}
     # With tiering, every backup is the last one with some file, so none would ever be removed.
     excludes_s3 = excludes_s3 or not any(each.includes_s3 for each in series.values())
 
@@ -200,13 +209,23 @@ def prune_backups(
     for generation, paths in plan.held.items():
         files = count_text(len(paths), "file")
         report.warn(f"Kept {generation}, because newer backups lack the content of {files}, such as {paths[0]}")
-    for generation in plan.removed:
-        # Rename first, so that a partly deleted backup is not mistaken for a complete one.
-        to_delete = generation.rename(generation.with_name(f"{generation.name}.going"))
-        sync_directory(os.path.realpath(directory))
-        with suppress(FileNotFoundError):
-            shutil.rmtree(to_delete)
-    return len(plan.removed)
+    removed = [each for each in plan.removed if each.resolve() not in map(Path.resolve, spared)]
+    for generation in removed:
+        _remove(generation)
+    return len(removed)
+
+
+def _remove(generation: Path) -> None:
+    """Delete a backup in such a way that a partly deleted one is not mistaken for a complete one."""
+    try:
+        generation = generation.rename(generation.with_name(f"{generation.name}.going"))
+    except OSError as error:
+        if not is_disk_full_error(error) or generation.is_symlink():
+            raise
+        (generation / METADATA).unlink(missing_ok=True)
+    sync_directory(os.path.realpath(generation.parent))
+    with suppress(FileNotFoundError):
+        shutil.rmtree(generation)
 
 
 def _holdings(

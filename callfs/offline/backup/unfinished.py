@@ -43,6 +43,7 @@ from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.saved_secrets import SavedSecrets
 from callfs.offline.saved_settings import SettingsOrder
 from callfs.runtime.disk_check import DiskNotMounted, require_disk
+from callfs.runtime.disk_space import is_disk_full_error
 from callfs.runtime.durable_files import make_directories, sync_directory
 from callfs.runtime.file_owner import copy_owner
 
@@ -138,6 +139,20 @@ class UnfinishedBackup:
         raise CommandFailed(
             "the store's encryption was changed during the backup; run it again. Nothing was backed up"
         )
+
+    def discard(self) -> None:
+        """
+        Remove the remains of an interrupted backup.
+
+        :raises BackupInProgress: another process is creating a backup in this directory.
+        """
+        try:
+            self._acquire_lock()
+        except OSError as error:
+            if not is_disk_full_error(error):  # without a lock file, no backup is in progress
+                raise
+        shutil.rmtree(self.unfinished, ignore_errors=True)
+        self.close()
 
     def close(self) -> None:
         """Release the lock on the backup directory."""

@@ -1,0 +1,232 @@
+"""Creates the backup of a node or cluster, makes room for it if necessary, and records the result."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, nullcontext
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+from twisted.internet.threads import deferToThreadPool
+from twisted.python.threadpool import ThreadPool
+
+from callfs.backends.interfaces import IBlobBackend
+from callfs.backends.localfs.backup_hold import BackupInProgress, hold_deleted_blobs
+from callfs.backends.localfs.identity import Identity
+from callfs.backends.localfs.root import DataDirectory
+from callfs.backends.peer.tls import UnusableCertificates
+from callfs.cli.backups.order import Order
+from callfs.cli.backups.pruning import prune, rotate
+from callfs.cli.backups.recording import BackupFailed, record_exception, record_success
+from callfs.cli.backups.report import report_cluster, report_node
+from callfs.cli.connect import connect
+from callfs.cli.exporting.services import Services
+from callfs.cli.json_report import record
+from callfs.cli.output import count_text
+from callfs.cli.store_job import format_error
+from callfs.client.daemon import DaemonFailure
+from callfs.config.schema import Config
+from callfs.daemon.process import wall_clock
+from callfs.daemon.storage import build_command_disk, build_peer_clients, build_shared_bucket
+from callfs.errors import ServiceUnavailable
+from callfs.jobs.backup_lease import RENEW_SECONDS
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.backup import space
+from callfs.offline.backup.cluster import ClusterBackup
+from callfs.offline.backup.node import BackupBuilder
+from callfs.offline.backup.unfinished import UnfinishedBackup
+from callfs.offline.generation import (
+    CLUSTER,
+    UNFINISHED,
+    NoBackup,
+)
+from callfs.offline.keys import confirm_directory
+from callfs.offline.reporting import CommandFailed
+from callfs.offline.saved_secrets import omitted_secrets_note
+from callfs.runtime.threads import ThreadRunner
+from callfs.storage.context import StorageContext
+from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
+from callfs.storage.settings import EngineSettings
+from callfs.telemetry.metrics import Metrics
+
+
+@dataclass(frozen=True)
+class _Created:
+    """
+    A new backup.
+
+    :param lost: the paths of the files whose content is missing or damaged.
+    """
+
+    generation: Path
+    builder: UnfinishedBackup
+    lost: set[str]
+
+
+async def create_backup(
+    config: Config, order: Order, store: IMetadataStore, reactor: Any, pool: ThreadPool
+) -> None:
+    """Create a backup, and remove old ones."""
+    jobs, is_cluster = ThreadRunner(reactor, pool), order.instance_id == CLUSTER
+    attempt = partial(_back_up_cluster if is_cluster else _back_up_node, store, reactor, pool, config, order)
+    try:
+        confirm_directory(order.keys, config.backend.localfs_root_path)
+        identity = None if is_cluster else _identity(config)
+        await store.open(expected_id=None if identity is None else identity.store_id)
+        created, removed = await _making_room(attempt, jobs, config, order)
+        record(lost=sorted(created.lost))
+        if not created.lost:
+            record_success(config, created.generation, created.builder.inventory)
+        if not (is_cluster and created.lost):
+            removed += await jobs.run(rotate, config, order, created.generation)
+        record(removed_backups=removed)
+        if created.lost:
+            raise _incomplete(len(created.lost), is_cluster, removed)
+        if (cause := created.builder.settings_error) is not None:
+            raise CommandFailed(f"the files were backed up, but not the settings: {format_error(cause)}")
+    except Exception as error:
+        record_exception(config, order.directory, error)
+        raise
+    if order.omits_secrets:
+        click.echo(omitted_secrets_note(config))
+
+
+def _incomplete(count: int, is_cluster: bool, removed: int) -> BackupFailed:
+    state, next_step = "missing or damaged", "run callfs repair --deep"
+    if is_cluster:
+        state, next_step = "not in the backup", f"start any nodes that are down, or else {next_step}"
+    reason = f"the content of {count_text(count, 'file')} is {state}. Everything else was backed up"
+    if is_cluster and not removed:
+        reason += ", and no older backup was removed"
+    return BackupFailed(reason, next_step)
+
+
+async def _making_room(
+    attempt: Callable[[], Awaitable[_Created]], jobs: ThreadRunner, config: Config, order: Order
+) -> tuple[_Created, int]:
+    """
+    Create a backup. If its disk is full, first remove the backups that the rules no longer select.
+
+    :return: the backup, and the number of removed ones.
+    """
+    directory, removed = order.directory.absolute(), 0
+    has_leftovers = (directory / UNFINISHED).exists() or any(directory.glob("*.going"))
+    while True:
+        try:
+            return await attempt(), removed
+        except OSError as error:
+            if not space.is_full_error(error, directory):
+                raise
+        count = await jobs.run(prune, config, order)
+        if not (count or has_leftovers):
+            break
+        removed, has_leftovers = removed + count, False
+    needed = await jobs.run(space.failed_bytes, directory, order.instance_id, config.backend.localfs_root_path)
+    raise BackupFailed(
+        f"the backup disk of {directory} is full ({space.describe(directory)}), so nothing was backed up",
+        await jobs.run(space.advise, directory, order.instance_id, needed),
+    )
+
+
+def _identity(config: Config) -> Identity | None:
+    if (root := config.backend.localfs_root_path) is None:
+        return None
+    if (identity := DataDirectory(root, secrets.token_bytes).identity()) is None:
+        raise CommandFailed(
+            f"{root} is not an initialized data directory; check that its disk is mounted. Nothing was backed up"
+        )
+    return identity
+
+
+async def _back_up_node(
+    store: IMetadataStore, reactor: Any, pool: ThreadPool, config: Config, order: Order
+) -> _Created:
+    async def in_thread(function: Callable[..., Any], *arguments: Any) -> Any:
+        return await deferToThreadPool(reactor, pool, function, *arguments)
+
+    at = wall_clock()
+    root = config.backend.localfs_root_path
+    identity = _identity(config)
+    builder = BackupBuilder(order.directory, root, order.instance_id)
+    order.configure(builder)
+    await builder.confirm_keys(store, order.keys)
+
+    def collect_from_bucket() -> None:
+        with ExitStack() as stack:
+            builder.collect_from_bucket(Services(config, reactor, pool, stack, order.keys))
+
+    try:
+        await in_thread(builder.prefetch)
+        with nullcontext() if root is None else hold_deleted_blobs(root) as held:
+            await builder.export(store, wall_clock())
+            if held is not None:
+                await in_thread(builder.retain, held)
+        if order.include_s3:
+            await in_thread(collect_from_bucket)
+        # Verification can take hours, during which the node must be able to free space.
+        await in_thread(builder.collect)
+        await builder.check_encryption(store)
+        generation = await in_thread(builder.finish, store.store_id, identity, at)
+    except BackupInProgress as error:
+        raise CommandFailed(str(error)) from error
+    except NoBackup as error:
+        raise CommandFailed(f"{error}. Nothing was backed up; run 'callfs fsck --deep'") from error
+    finally:
+        builder.close()
+    report_node(builder, generation)
+    return _Created(generation, builder, {each.path for each in builder.lost}.union(builder.inventory.damaged))
+
+
+async def _back_up_cluster(
+    store: IMetadataStore, reactor: Any, pool: ThreadPool, config: Config, order: Order
+) -> _Created:
+    jobs, metrics, root = ThreadRunner(reactor, pool), Metrics(), config.backend.localfs_root_path
+
+    async def set_lease(name: str, is_held: bool) -> None:
+        # Only the daemon can write to a Raft store while it runs.
+        body = {"name": name, "held": is_held, "at": wall_clock()}
+        try:
+            await jobs.run(connect(config, timeout_seconds=RENEW_SECONDS).post, "/v1/internal/backup-lease", body)
+        except DaemonFailure as failure:
+            raise ServiceUnavailable(
+                f"cannot pause garbage collection, so nothing was backed up: {failure}"
+            ) from None
+
+    backends: dict[str, IBlobBackend] = {}
+    if root is not None:
+        backends[LOCAL_BACKEND] = build_command_disk(root, reactor, pool, wall_clock, order.keys)
+    if (bucket := build_shared_bucket(config, reactor, pool, metrics, wall_clock, keys=order.keys)) is not None:
+        bucket.gate.open_gate()  # the bucket is only read, and everything that is read is verified
+        backends[S3_BACKEND] = bucket.blobs
+    clients = build_peer_clients(config, reactor, pool, metrics, store.instances)
+    context = StorageContext(
+        metadata=store,
+        backends=backends,
+        peers=clients.peers,
+        settings=EngineSettings(instance_id=config.instance_discovery.instance_id),
+        now=wall_clock,
+        clock=reactor,
+        token_bytes=secrets.token_bytes,
+        metrics=metrics,
+        jobs=jobs,
+        keys=order.keys,
+    )
+    builder = ClusterBackup(context, order.directory, set_lease, bool(order.include_s3))
+    order.configure(builder)
+    try:
+        clients.configure_tls(config)
+        generation = await builder.create()
+    except (BackupInProgress, UnusableCertificates) as error:
+        raise CommandFailed(str(error)) from error
+    except NoBackup as error:
+        raise CommandFailed(f"{error}. Nothing was backed up; run 'callfs fsck --deep'") from error
+    finally:
+        await clients.peers.close()
+        for backend in backends.values():
+            await backend.close()
+    report_cluster(builder, generation)
+    return _Created(generation, builder, set(builder.lost))

@@ -1,0 +1,95 @@
+"""Removes old backups: after a new one, when the disk is full, and for ``callfs backup --prune``."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from callfs.backends.localfs.backup_hold import BackupInProgress
+from callfs.cli.backups.order import Order
+from callfs.cli.backups.report import report_exposures
+from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.json_report import record, record_error
+from callfs.cli.output import os_error_text
+from callfs.cli.store_job import FAILURE_STATUS, TERMINAL, format_error
+from callfs.config.schema import Config
+from callfs.jobs.health.last_backup import read_backups, record_shortage
+from callfs.offline.backup import space
+from callfs.offline.backup.rotation import prune_backups
+from callfs.offline.backup.unfinished import UnfinishedBackup
+from callfs.offline.generation import (
+    NoBackup,
+    read_identity,
+    read_manifest,
+)
+from callfs.offline.reporting import CommandFailed
+from callfs.runtime.disk_space import describe_free_space
+
+
+def rotate(config: Config, order: Order, created: Path) -> int:
+    """Apply the rules after a new backup, and return the number of removed ones."""
+    removed = _remove(order, created, read_manifest(created).store_id, [])
+    if read_manifest(created).key:
+        report_exposures(order.directory, order.keys)
+    _check_room(config, order)
+    return removed
+
+
+def prune(config: Config, order: Order) -> int:
+    """Apply the rules without a new backup, and return the number of removed ones. This needs no free space."""
+    UnfinishedBackup(order.directory, None, order.instance_id).discard()
+    store_id = None
+    if (root := config.backend.localfs_root_path) is not None:
+        store_id = read_identity(root).store_id
+    # The newest backup may lack content, unlike a recorded one.
+    return _remove(order, None, store_id, [Path(each.destination) for each in read_backups(config)])
+
+
+def run_prune(config: Config, order: Order) -> int:
+    """Run ``--prune``, and return the exit status."""
+    exit_on_signals("backup")
+    try:
+        if not space.series_of(order.directory, order.instance_id):
+            raise NoBackup(f"{order.directory} has no backups to prune; use --cluster for those of a cluster only")
+        record(removed_backups=(removed := prune(config, order)))
+        if not removed:
+            click.echo("No backup was removed.")
+        click.echo(f"The disk of {order.directory} has {describe_free_space(order.directory)}.")
+    except (BackupInProgress, CommandFailed, NoBackup, OSError) as error:
+        click.echo(f"callfs backup: {format_error(error)}", err=True)
+        record_error(format_error(error))
+        return FAILURE_STATUS
+    _check_room(config, order)
+    return 0
+
+
+def _remove(order: Order, created: Path | None, store_id: str | None, spared: list[Path]) -> int:
+    removed = prune_backups(
+        order.directory,
+        order.keep,
+        order.instance_id,
+        created=created,
+        store_id=store_id,
+        periods=order.periods,
+        spared=spared,
+        excludes_s3=order.include_s3 is False,
+        report=TERMINAL,
+        keys=order.keys,
+    )
+    if removed:
+        click.echo(f"Removed {removed} older backup(s).")
+    return removed
+
+
+def _check_room(config: Config, order: Order) -> None:
+    """Warn, also in the status, if the next backups may not fit."""
+    directory, text, next_step = order.directory.absolute(), "", ""
+    try:
+        if space.is_filling_up(directory, order.instance_id):
+            text = f"the backup disk of {directory} is filling up ({describe_free_space(directory)})"
+            next_step = space.advise(directory, order.instance_id)
+            click.echo(f"Warning: {text}; {next_step}.", err=True)
+        record_shortage(config, directory, text, next_step)
+    except OSError as error:
+        click.echo(f"Warning: the status will not show the room for backups: {os_error_text(error)}", err=True)

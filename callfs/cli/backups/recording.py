@@ -1,0 +1,77 @@
+"""Records the results of backups for the status."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+import click
+
+from callfs.backends.localfs.backup_hold import BackupInProgress
+from callfs.cli.output import os_error_text
+from callfs.cli.store_job import format_error
+from callfs.config.schema import Config
+from callfs.daemon.process import wall_clock
+from callfs.jobs.health.last_backup import LastBackup, read_backups, record_backup, record_failure
+from callfs.offline.catalog import Inventory
+from callfs.offline.generation import (
+    CLUSTER,
+    NoBackup,
+    larger_predecessor,
+    read_identity,
+    read_manifest,
+)
+from callfs.offline.reporting import CommandFailed
+
+
+class BackupFailed(CommandFailed):
+    """A failure whose remedy is known."""
+
+    def __init__(self, reason: str, next_step: str) -> None:
+        super().__init__(f"{reason}; {next_step}")
+        self.reason = reason
+        self.next_step = next_step
+
+
+def record_exception(config: Config, directory: Path, error: Exception) -> None:
+    """Record why a backup has failed, if possible."""
+    if isinstance(error.__cause__, BackupInProgress):
+        return
+    reason, next_step = format_error(error) or type(error).__name__, ""
+    if isinstance(error, BackupFailed):
+        reason, next_step = error.reason, error.next_step
+    is_scheduled = os.environ.get("BACKUP_DIRECTORY") == str(directory)  # set by callfs-backup.service
+    with suppress(OSError):
+        record_failure(config, directory, reason, next_step, is_scheduled=is_scheduled)
+
+
+def record_success(config: Config, generation: Path, inventory: Inventory) -> None:
+    """Record a complete and verified backup for the status."""
+    about = read_manifest(generation)
+    if (lost := larger_predecessor(generation)) is not None:
+        click.echo(f"Warning: the status ignores this backup until {lost} is restored or moved away.", err=True)
+        return
+    last = LastBackup(
+        at=about.at,
+        store_id=about.store_id,
+        scope="cluster" if about.instance_id == CLUSTER else "node",
+        destination=str(generation.absolute()),
+        omits_s3=bool(inventory.in_s3) and not about.includes_s3,
+    )
+    try:
+        record_backup(config, last)
+    except OSError as error:
+        click.echo(f"Warning: the status will not show this backup: {os_error_text(error)}", err=True)
+
+
+def record_if_newest(config: Config | None, generation: Path, inventory: Inventory) -> None:
+    """Record a verified backup if it is this node's and no later one is recorded."""
+    if config is None or config.backend.localfs_root_path is None:
+        return
+    with suppress(NoBackup):
+        about, store_id = read_manifest(generation), read_identity(config.backend.localfs_root_path).store_id
+        scope = {CLUSTER: "cluster", config.instance_discovery.instance_id: "node"}.get(about.instance_id)
+        latest = max((each.at for each in read_backups(config, store_id) if each.scope == scope), default=0)
+        if scope and about.store_id == store_id and latest < about.at <= wall_clock():
+            record_success(config, generation, inventory)
