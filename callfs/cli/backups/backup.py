@@ -11,6 +11,7 @@ import click
 from click.core import ParameterSource
 
 from callfs.cli.backups.creating import create_backup
+from callfs.cli.backups.offsite import OffsiteBackup, refuse_remote
 from callfs.cli.backups.order import Order
 from callfs.cli.backups.pruning import run_prune
 from callfs.cli.backups.verifying import run_verify
@@ -83,11 +84,17 @@ def _calendar_option(name: str, periods: str) -> Callable[[F], F]:
     help="Save all settings, secrets and TLS keys for 'callfs setup --restore'. They are always encrypted, with "
     "the key of the recovery file or else with that of the store.",
 )
+@click.option(
+    "--offsite",
+    metavar="FILE",
+    help="Also send the backup to the restic repository whose variables are in FILE, and apply the --keep options "
+    "there.",
+)
 @key_file_option
 @json_report()
-@click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("directory", metavar="DIR", type=click.Path(file_okay=False))
 def backup(
-    folder: Path,
+    directory: str,
     keep: int | None,
     keep_daily: int | None,
     keep_weekly: int | None,
@@ -99,6 +106,7 @@ def backup(
     include_s3: bool | None,
     include_secrets: bool,
     include_settings: bool,
+    offsite: str | None,
 ) -> None:
     """
     Back up this node, or the whole cluster, to a new directory in DIR while the daemon is running.
@@ -127,6 +135,7 @@ def backup(
     Exit status: 0 on success, 1 on failure or if the content of some files is missing or damaged, 2 on a usage or
     configuration error.
     """
+    folder = Path(directory)
     rules = {
         "--keep": keep,
         "--keep-daily": keep_daily,
@@ -137,6 +146,10 @@ def backup(
     has_verify_every = (
         click.get_current_context().get_parameter_source("verify_every") is not ParameterSource.DEFAULT
     )
+    if not (verify or prune) or not folder.exists():
+        refuse_remote(directory)
+    if offsite and (verify or prune):
+        raise click.UsageError("--offsite applies only when a backup is created")
     if prune and not given:
         raise click.UsageError("--prune requires a --keep option")
     if prune and (verify or has_verify_every or include_s3 or include_secrets or include_settings):
@@ -156,7 +169,10 @@ def backup(
     if include_settings:
         if cluster or has_peers(config):
             raise click.UsageError("--include-settings is for a single node; use --include-secrets")
-        settings = SettingsOrder(loaded, folder.absolute(), keep, is_offsite=False)
+        settings = SettingsOrder(loaded, folder.absolute(), keep, is_offsite=bool(offsite))
+    remote = OffsiteBackup(config, Path(offsite), verify_every) if offsite else None
+    if remote is not None and remote.is_first:
+        verify_every = 1
     order = Order(
         directory=folder,
         instance_id=CLUSTER if cluster else config.instance_discovery.instance_id,
@@ -168,6 +184,7 @@ def backup(
         secrets=secrets_of(config, include_secrets),
         keys=command_keys(config),
         settings=settings,
+        offsite=remote,
         omits_secrets=not (include_secrets or include_settings),
     )
     if prune:

@@ -70,7 +70,7 @@ class _Created:
 async def create_backup(
     config: Config, order: Order, store: IMetadataStore, reactor: Any, pool: ThreadPool
 ) -> None:
-    """Create a backup, and remove old ones."""
+    """Create a backup, remove old ones, and send it off-site."""
     jobs, is_cluster = ThreadRunner(reactor, pool), order.instance_id == CLUSTER
     attempt = partial(_back_up_cluster if is_cluster else _back_up_node, store, reactor, pool, config, order)
     try:
@@ -84,15 +84,34 @@ async def create_backup(
         if not (is_cluster and created.lost):
             removed += await jobs.run(rotate, config, order, created.generation)
         record(removed_backups=removed)
-        if created.lost:
-            raise _incomplete(len(created.lost), is_cluster, removed)
-        if (cause := created.builder.settings_error) is not None:
-            raise CommandFailed(f"the files were backed up, but not the settings: {format_error(cause)}")
     except Exception as error:
         record_exception(config, order.directory, error)
         raise
-    if order.omits_secrets:
+    failure = _shortfall(created, is_cluster, removed)
+    if failure is not None:
+        record_exception(config, order.directory, failure)
+    elif order.omits_secrets:
         click.echo(omitted_secrets_note(config))
+    if order.offsite is not None:
+        omits_s3 = order.include_s3 is None and bool(created.builder.inventory.in_s3)
+        send = partial(order.offsite.run, keep=order.keep, is_complete=failure is None, omits_s3=omits_s3)
+        try:
+            await jobs.run(send, created.generation)
+        except CommandFailed as error:
+            raise CommandFailed(
+                f"{error}. The local backup was made{f', but {failure}' if failure else ''}"
+            ) from None
+    if failure is not None:
+        raise failure
+
+
+def _shortfall(created: _Created, is_cluster: bool, removed: int) -> CommandFailed | None:
+    """Return the error for a backup that lacks something."""
+    if created.lost:
+        return _incomplete(len(created.lost), is_cluster, removed)
+    if (cause := created.builder.settings_error) is not None:
+        return CommandFailed(f"the files were backed up, but not the settings: {format_error(cause)}")
+    return None
 
 
 def _incomplete(count: int, is_cluster: bool, removed: int) -> BackupFailed:

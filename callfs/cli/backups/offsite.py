@@ -30,14 +30,10 @@ _TIME_LIMIT_SECONDS = 20 * 3600
 """A slow or stuck upload must not prevent the next night's local backup. Restic later reuses what has arrived."""
 
 
-class OffsiteFailed(CommandFailed):
-    """The local backup exists, but the off-site backup has failed. That is already recorded."""
-
-
 def refuse_remote(text: str) -> None:
     """Raise a usage error if the directory for the backups looks like the address of another machine."""
     # A name with a time of day, such as "backup-04:00", is local.
-    if re.match(r"[^/:]+:(?!\d)", text):
+    if re.match(r"[^/:]*:(?!\d)", text):
         raise click.UsageError(
             "DIR is a local directory, and cannot be a remote server or bucket. To send the backups off-site too, "
             "run 'callfs setup --offsite REPOSITORY', or add --offsite FILE. For a local directory with this name, "
@@ -50,9 +46,11 @@ class OffsiteBackup:
     The off-site part of one run. Its methods block. Nothing that is wrong with it prevents the local backup.
 
     :param repository_file: the file with restic's variables.
+    :param verify_every: the number of runs that together read back the whole repository.
     """
 
-    def __init__(self, config: Config, repository_file: Path) -> None:
+    def __init__(self, config: Config, repository_file: Path, verify_every: int) -> None:
+        self._verify_every = verify_every
         self._file = repository_file
         self._record_path = record_path(config, repository_file)
         name, known = None, read_record(self._record_path)
@@ -67,13 +65,13 @@ class OffsiteBackup:
         """Whether restic will read all content, which the local backup must therefore verify."""
         return self._record_path is not None and self._record.at is None
 
-    def run(self, generation: Path, *, keep: int, verify_every: int, is_complete: bool, omits_s3: bool) -> None:
+    def run(self, generation: Path, *, keep: int, is_complete: bool, omits_s3: bool) -> None:
         """
         Send a backup, check the repository, and apply the backup's rules to its series.
 
         :param is_complete: whether no content is missing. Otherwise the backup is sent, but displaces no other.
         :param omits_s3: see :func:`select_expired`.
-        :raises OffsiteFailed: one of the steps has failed.
+        :raises CommandFailed: one of the steps has failed, which has been recorded.
         """
         with suppress(OSError):  # a full data disk is no reason not to send
             self._save()
@@ -88,7 +86,7 @@ class OffsiteBackup:
                 if is_complete:
                     self._record = replace(self._record, at=about.at)
                 checks = self._record.checks if self._record_path else about.sequence
-                transfer.check(restic, checks, verify_every)
+                transfer.check(restic, checks, self._verify_every)
                 self._record = replace(self._record, checks=checks + 1, failure="", is_damaged=False)
                 if is_complete and not repository.keeps_all:
                     expired = select_expired(sent.series, keep, about.periods, omits_s3)
@@ -103,7 +101,7 @@ class OffsiteBackup:
             self._record = replace(self._record, failure=cause, is_damaged=is_damaged)
             with suppress(OSError):
                 self._save()
-            raise OffsiteFailed(f"the off-site backup failed: {cause}. The local backup is not affected") from error
+            raise CommandFailed(f"the off-site backup failed: {cause}") from error
 
     def _save(self) -> None:
         if self._record_path is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
+from callfs.cli.backups.offsite import OffsiteBackup
 from callfs.encryption.keys import Keyring
 from callfs.offline.backup.unfinished import UnfinishedBackup
 from callfs.offline.generation import (
@@ -33,6 +34,7 @@ class Order:
     keys: Keyring
     settings: SettingsOrder | None
     omits_secrets: bool
+    offsite: OffsiteBackup | None = None
 
     def configure(self, builder: UnfinishedBackup) -> None:
         """Pass the options on to the builder of the backup."""

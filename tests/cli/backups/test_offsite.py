@@ -1,0 +1,105 @@
+"""The file that describes an off-site repository, the choice of snapshots, and the finding."""
+
+import json
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from msgspec.structs import replace
+
+from callfs.cli import main
+from callfs.jobs.health.offsite import OffsiteRecord, describe
+from callfs.offline.generation import About, Periods
+from callfs.offline.offsite.repository import Repository
+from callfs.offline.offsite.restic import Restic
+from callfs.offline.offsite.snapshots import parse_snapshots, select_expired, select_snapshot, series_of, tags_for
+from callfs.offline.reporting import CommandFailed
+
+DAY = 86_400 * 1_000_000
+REPOSITORY = Repository({"RESTIC_REPOSITORY": "rest:https://me:p@ss@host/x", "RESTIC_PASSWORD": 'it\'s $\\ "é" #1'})
+OWN = About(instance_id="a, b=c", store_id="own", at=1000 * DAY)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("line_end", ["\n", " \r\n", "\r"])
+def test_the_file_survives_editors(tmp_path, encoding, line_end):
+    (tmp_path / "f").write_bytes(REPOSITORY.as_file().decode().replace("\n", line_end).encode(encoding))
+    assert Repository.read(tmp_path / "f") == REPOSITORY
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        (b"hunter2", "line 2"),
+        (b"RESTIC_PASSWORD=hunter2 more", "single quotes"),
+        (b"RESTIC_PASSWORD=hunter2$x", "single quotes"),
+        (b"RESTIC_PASSWORD='hunter2", "single quotes"),
+        (b"RESTIC_PASSWORD=hunter2\xe9", "UTF-8"),
+        (b"RESTIC_PASSWORD=", "does not set RESTIC_PASSWORD"),
+        (b"RESTIC_PASSWORD=hunter2\nRESTIC_REPOSITORY=offsite:x", "absolute"),
+        (b"KEEP_ALL_SNAPSHOTS=maybe", "yes or no"),
+        pytest.param(b"#" * 70_000, "64 KiB", id="large"),
+    ],
+)
+def test_a_wrong_file_is_refused_without_quoting_it(tmp_path, line, message):
+    (tmp_path / "f").write_bytes(b"RESTIC_REPOSITORY=/r\n" + line)
+    with pytest.raises(CommandFailed, match=message) as caught:
+        Repository.read(tmp_path / "f")
+    assert "hunter2" not in str(caught.value)
+
+
+def test_messages_have_no_secrets():
+    assert str(REPOSITORY) == "rest:https://me:***@host/x"
+    assert REPOSITORY.redact(" and ".join(REPOSITORY.variables.values())) == f"{REPOSITORY} and ***"
+
+
+def test_a_missing_restic_names_its_package(monkeypatch, tmp_path):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(CommandFailed, match="apt install restic"):
+        Restic(REPOSITORY)
+
+
+def snapshots(*backups):
+    foreign = [{"id": "none"}, {"id": "tag", "tags": ["callfs"]}, {"id": "fields", "tags": tags_for(OWN)[1:]}]
+    made = [{"id": f"id{n}", "tags": tags_for(replace(each, sequence=n))} for n, each in enumerate(backups, 1)]
+    return parse_snapshots(json.dumps(foreign + made[::-1]))
+
+
+def test_only_the_own_series_expires():
+    found = snapshots(
+        replace(OWN, includes_s3=True), replace(OWN, store_id="x"), replace(OWN, instance_id="*"), OWN, OWN
+    )
+    for omits_s3, expected in ((False, ["id1", "id4"]), (True, ["id4"])):
+        assert [each.id for each in select_expired(series_of(OWN, found), 1, Periods(), omits_s3)] == expected
+    for wanted in (None, "id", "none"):
+        with pytest.raises(CommandFailed, match="id5"):
+            select_snapshot(found, wanted)
+
+
+def test_a_wrong_clock_does_not_change_which_snapshot_is_the_newest():
+    found = snapshots(replace(OWN, at=9000 * DAY), OWN)
+    assert select_snapshot(found, None).id == "id2"
+    assert select_expired(found, 1, Periods(), False) == found[:1]
+
+
+@pytest.mark.parametrize(
+    ("fields", "needs_action"),
+    [
+        ({"at": 9 * DAY}, False),
+        ({"since": 9 * DAY}, False),
+        ({}, True),
+        ({"at": 7 * DAY}, True),
+        ({"at": 11 * DAY}, True),
+        ({"at": 9 * DAY, "failure": "no route"}, True),
+    ],
+)
+def test_the_finding(fields, needs_action):
+    record = OffsiteRecord(**{"repository": "r", "since": DAY} | fields)
+    assert describe(Path("record"), record, 10 * DAY, 2 * 86_400).needs_action == needs_action
+
+
+@pytest.mark.parametrize("directory", ["offsite:backups", "s3://b", "me@host:/backups", ":/backups"])
+def test_a_remote_directory_is_refused(tmp_path, monkeypatch, directory):
+    monkeypatch.chdir(tmp_path)
+    result = CliRunner().invoke(main, ["backup", directory])
+    assert (result.exit_code, "--offsite" in result.stderr, list(tmp_path.iterdir())) == (2, True, [])
