@@ -10,6 +10,7 @@ daemon's imports.
 - ``encryption/``: manage encryption at rest
 - ``importing/``, ``exporting/``: bring ordinary files in and out
 - ``status``, ``doctor``, ``healthcheck``, ``where``: diagnose problems
+- ``notifications``: the options of ``status`` that send messages
 - ``files/``, ``syncing/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
 - ``completion``, ``completers``: shell completion
 - ``verbs``, ``quantities``, ``json_report``: the synonyms, units and JSON reports that all commands share

@@ -13,12 +13,13 @@ from pathlib import Path
 
 import click
 
-from callfs.cli.options import config_option, config_path, exit_if_invalid, load_configuration
+from callfs.cli.options import USAGE_STATUS, config_option, config_path, exit_if_invalid, load_configuration
 from callfs.config.display import render_config
 from callfs.config.loader import check_short_names
 from callfs.config.rules import worker_count
 from callfs.config.schema import AUTO
 from callfs.config.sources import DEFAULT
+from callfs.jobs.notifications.delivery import check_urls
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.disk_check import require_disk
 from callfs.runtime.durable_files import sync_directory
@@ -190,6 +191,9 @@ def validate() -> None:
     status 2.
     """
     loaded = load_configuration(config_path())
+    if problems := check_urls(loaded.config.notifications.urls):
+        click.echo("\n".join(problems), err=True)
+        sys.exit(USAGE_STATUS)
     click.echo("Configuration is valid")
     click.echo(render_config(loaded.config), nl=False)
 

@@ -16,14 +16,15 @@ from callfs.backends.localfs.root import DataDirectory, RootUnusable
 from callfs.cli.administrator import local_client, server_client, server_options, uses_configuration
 from callfs.cli.connect import FAILURE_STATUS, connect
 from callfs.cli.files.common import printable
-from callfs.cli.files.failures import report_failures
+from callfs.cli.files.failures import UsageFailure, report_failures
+from callfs.cli.notifications import report_failed_backup, try_notifications
 from callfs.cli.options import config_path, load_configuration
 from callfs.cli.output import table
 from callfs.cli.redundancy.report import optional_size, poll, subject_of
 from callfs.cli.running_daemon import running_pid
 from callfs.client import AuthenticationFailed, CallFSError, Client, PermissionDenied
 from callfs.config.schema import Config
-from callfs.jobs.health.backups import check_backups
+from callfs.jobs.health.backups import check_backups, check_scheduled_backup
 from callfs.jobs.health.last_backup import read_backups
 from callfs.jobs.health.machine import check_machine
 from callfs.jobs.health.redundancy import check_quorum
@@ -38,7 +39,11 @@ _SETTLE_SECONDS = 3
 @click.command()
 @server_options
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def status(server: str, as_json: bool) -> None:
+@click.option("--test-notification", is_flag=True, help="Send a test message, and call the heartbeat URL.")
+@click.option(
+    "--backup-failed", is_flag=True, help="Record that this node's backup job failed, and notify at once."
+)
+def status(server: str, as_json: bool, test_notification: bool, backup_failed: bool) -> None:
     """
     Check whether the data is safe: the nodes, redundancy, RAID arrays, clocks, alarms and the last backup.
 
@@ -48,9 +53,18 @@ def status(server: str, as_json: bool) -> None:
     A store without redundancy passes only if it has a recent backup on another disk.
 
     Exit status: 0 if no action is needed, 1 if there is a problem or the answer is unknown, 2 on a usage or
-    configuration error, 4 if the server denies access.
+    configuration error, 4 if the server denies access. With --test-notification or --backup-failed, 1 means that a
+    receiver was not reached.
     """
     with report_failures("status"):
+        if backup_failed:
+            if server or test_notification:
+                raise UsageFailure("--backup-failed cannot be combined with --server or --test-notification")
+            report_failed_backup(as_json)
+            return
+        if test_notification:
+            try_notifications(server, as_json)
+            return
         if uses_configuration(server):
             report = _of_node(load_configuration(config_path(), warn=False).config)
         else:
@@ -114,6 +128,7 @@ def _of_node(config: Config) -> dict[str, Any]:
             return _fetch(client)
     except CallFSError as error:
         found = [explain_failure(config, error), *check_machine(config, running_pid(config))]
+        found += check_scheduled_backup(config)
     node, now, root = (
         config.instance_discovery.instance_id,
         time.time_ns() // 1000,

@@ -18,3 +18,7 @@ class StatusMethods(BaseClient):
     def nodes(self) -> list[dict[str, Any]]:
         """Probe the nodes, and return them as ``GET /v1/nodes`` does."""
         return list(self._json(Request(method="GET", target="/v1/nodes"))["nodes"])
+
+    def test_notification(self) -> list[dict[str, Any]]:
+        """Make the server try its notification and heartbeat URLs. Return each ``receiver`` with its ``error``."""
+        return list(self._json(Request(method="POST", target="/v1/status/test-notification"))["attempts"])

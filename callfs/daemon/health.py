@@ -20,11 +20,13 @@ from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
 from callfs.daemon.storage import LocalDisk, SharedBucket
 from callfs.errors import CallFSError, MetadataUnavailable, PeerUnavailable
 from callfs.jobs.health.acme import AcmeState
+from callfs.jobs.health.backups import check_scheduled_backup
 from callfs.jobs.health.encryption import check_encryption
 from callfs.jobs.health.inspector import LOCAL_SECONDS, Check, SelfReport, run_checks
 from callfs.jobs.health.last_backup import LastBackup, read_backups, record_directory
 from callfs.jobs.health.machine import check_machine, machine_id
 from callfs.jobs.health.store import check_checksums
+from callfs.jobs.notifications.notifier import SenderState
 from callfs.metadata.storage.encryption import encryption_of
 from callfs.model import Instance, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import with_timeout
@@ -34,12 +36,16 @@ from callfs.runtime.threads import ThreadRunner
 from callfs.storage.cluster_state import read_root
 from callfs.storage.context import StorageContext
 from callfs.storage.findings import Finding, Verdict, warning
-from callfs.web.internal.health import SELF_REPORT
+from callfs.web.internal.health import SELF_REPORT, SENDER_STATE
 
 Parts = Mapping[str, Mapping[str, Any]]
 T = TypeVar("T")
+R = TypeVar("R", SelfReport, SenderState)
 
 _PROBE_SECONDS = 240.0
+_NOTIFYING_PROBE_SECONDS = 15.0
+"""Replaces ``_PROBE_SECONDS`` if a message about a problem is due within two minutes."""
+_STATE_SECONDS = 3.0
 _SCAN_SECONDS = 6 * 3600.0
 
 
@@ -85,6 +91,7 @@ class NodeReports:
             nonlocal backups
             if record_directory(config) is not None:
                 backups = await self._run_blocking(read_backups, config, context.metadata.store_id)
+                return await self._run_blocking(check_scheduled_backup, config)
             return []
 
         if with_checks:
@@ -114,14 +121,15 @@ class NodeReports:
     def _checks(self) -> Iterator[tuple[str, Callable[[], Check], float]]:
         """Yield each check with its subject, and the time for which the background assessment reuses its result."""
         config = self.loaded.config
+        probe_seconds = _NOTIFYING_PROBE_SECONDS if config.notifications.urls else _PROBE_SECONDS
         census = partial(check_checksums, config, self._context.metadata)
         yield (
             "directories and certificates",
             partial(self._run_blocking, _check_machine, self.loaded, self._acme()),
-            _PROBE_SECONDS,
+            probe_seconds,
         )
-        yield "encryption", self._check_encryption, _PROBE_SECONDS
-        yield "metadata store and backends", self._check_components, _PROBE_SECONDS
+        yield "encryption", self._check_encryption, probe_seconds
+        yield "metadata store and backends", self._check_components, probe_seconds
         # Counting takes seconds, and otherwise cannot find a problem.
         if config.integrity.strict and self._disk is not None:
             placement = LocalPlacement(config.instance_discovery.instance_id)
@@ -163,20 +171,30 @@ class NodeReports:
         self, node: Instance, with_checks: bool, timeout_seconds: float, cached: bool = False
     ) -> SelfReport:
         """Request the report of another node. A failure does not affect the routing of other requests."""
-        base = self.loaded.config.instance_discovery.peer_endpoints.get(node.id, node.api_endpoint).rstrip("/")
         query = f"checks={with_checks}&cached={cached}".lower()
-        request = self._fetch(f"{base}{SELF_REPORT}?{query}", timeout_seconds)
+        return await self._ask(node.id, node.api_endpoint, f"{SELF_REPORT}?{query}", SelfReport, timeout_seconds)
+
+    async def sender_state(self, instance_id: str, url: str) -> SenderState | None:
+        """Request the state of another node's notifier. Return ``None`` if it does not send one."""
+        try:
+            return await self._ask(instance_id, url, SENDER_STATE, SenderState, _STATE_SECONDS)
+        except PeerUnavailable:
+            return None
+
+    async def _ask(self, instance_id: str, url: str, target: str, kind: type[R], timeout_seconds: float) -> R:
+        base = self.loaded.config.instance_discovery.peer_endpoints.get(instance_id, url).rstrip("/")
+        request = self._fetch(base + target, kind, timeout_seconds)
         report = await with_timeout(
             Deferred.fromCoroutine(request),
             timeout_seconds,
             self._context.clock,
             lambda: PeerUnavailable(f"it did not respond within {timeout_seconds:.0f} s"),
         )
-        if report.instance_id != node.id:
+        if report.instance_id != instance_id:
             raise PeerUnavailable(f"a different node, {report.instance_id}, responded at {base}")
         return report
 
-    async def _fetch(self, url: str, timeout_seconds: float) -> SelfReport:
+    async def _fetch(self, url: str, kind: type[R], timeout_seconds: float) -> R:
         try:
             response = await self._client.request("GET", url, {})
             body = await read_small(response, self._context.clock, timeout_seconds)
@@ -184,7 +202,7 @@ class NodeReports:
                 raise PeerUnavailable("it runs an older version, which cannot report its health")
             if response.code != 200:
                 raise PeerUnavailable(f"it responded with status {response.code} {error_text(body)}".rstrip())
-            return msgspec.json.decode(body, type=SelfReport)
+            return msgspec.json.decode(body, type=kind)
         except RequestFailed as error:
             raise PeerUnavailable(f"it cannot be reached: {error.text}") from error
         except (BodyFailed, msgspec.MsgspecError) as error:

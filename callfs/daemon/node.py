@@ -68,6 +68,7 @@ from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, M
 from callfs.jobs.health.inspector import Inspector, StatusWatch
 from callfs.jobs.lifecycle import LifecycleJob
 from callfs.jobs.maintenance.janitor import Janitor
+from callfs.jobs.notifications.notifier import Notifier
 from callfs.jobs.older_links import OlderLinksJob
 from callfs.jobs.purge.early_purge import EarlyPurge
 from callfs.jobs.purge.held_retention import guarded_apply
@@ -82,7 +83,7 @@ from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.failpoints import Failpoint
-from callfs.runtime.threads import ResilientThreadPool, ThreadRunner
+from callfs.runtime.threads import ResilientThreadPool, ThreadRunner, WorkerThread
 from callfs.storage.cluster_state import read_cluster
 from callfs.storage.context import MAX_S3_CODED_UPLOADS, QuotaSettings, StorageContext, disk_is_present
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
@@ -286,6 +287,7 @@ class Node:
     reconciler: Reconciler
     scrubber: Scrubber
     reports: NodeReports
+    notifier: Notifier
     webhook_sender: Sender
     filesystem: Filesystem
     thumbnail_generator: Generator
@@ -513,6 +515,14 @@ def build(
     inspector = Inspector(
         storage, reports, monitor.raft_status, config.metadata_store.type, config.integrity.max_backup_age
     )
+    notifier = Notifier(
+        config,
+        storage,
+        inspector,
+        reports.sender_state,
+        WorkerThread("callfs-notify", reactor),
+        WorkerThread("callfs-receipts", reactor),
+    )
     clock_watch = ClockWatch(storage, CLOCK)
     jobs = BackgroundJobs()
     jobs.add("the clock check", clock_watch)
@@ -523,6 +533,7 @@ def build(
     jobs.add("the scrubber", scrubber)
     jobs.add("the redundancy monitor", monitor)
     jobs.add("the status assessment", StatusWatch(storage, inspector), stops_first=True)
+    jobs.add("the notifier", notifier, stops_first=True)
     jobs.add("the feed trimmer", trimmer)
     jobs.add("the webhook dispatcher", dispatcher, stops_first=True)  # so that another node takes over at once
     jobs.add("the usage job", UsageJob(instance_id, store, wall_clock, reactor, metrics, recent))
@@ -556,12 +567,12 @@ def build(
         render,
         credentials,
         sign_in,
-        inspector,
+        StatusResource(inspector.assess, inspector.recent, notifier.send_test, inspector.nodes),
         None if host_keys is None else host_keys.public_keys,
     )
     resources.append(NodeResource(filesystem, store, partial(read_cluster, storage), reconciler.retry_now))
     resources.append(EncryptionResource(filesystem, node_keys))
-    resources.append(SelfReportResource(reports))
+    resources.append(SelfReportResource(reports, notifier))
     resources.append(InlineContentResource(store, instance_id))
     resources.append(RedundancyResource(storage, monitor, reconciler, scrubber))
     resources.append(
@@ -628,6 +639,7 @@ def build(
         reconciler=reconciler,
         scrubber=scrubber,
         reports=reports,
+        notifier=notifier,
         webhook_sender=sender,
         filesystem=filesystem,
         thumbnail_generator=thumbnail_generator,
@@ -659,7 +671,7 @@ def _resources(
     render: Render,
     credentials: RequestAuthenticator,
     sign_in: SignIn,
-    inspector: Inspector,
+    status: StatusResource,
     host_keys: Callable[[], Awaitable[list[str]]] | None,
 ) -> list[object]:
     instance_id = config.instance_discovery.instance_id
@@ -700,7 +712,7 @@ def _resources(
         PublicResource(filesystem, link_limits, base_path),
         UsageResource(filesystem),
         ImportResource(filesystem.imports),
-        StatusResource(inspector.assess, inspector.nodes),
+        status,
         HealthResource(readiness),
         MetricsResource(render),
         InternalBlobResource(

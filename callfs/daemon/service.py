@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -19,6 +20,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from callfs import __version__
+from callfs.backends.localfs.root import RootInUse
 from callfs.config.loader import LoadedConfig
 from callfs.config.reload import Changes, apply_reload, reloadable_changes
 from callfs.config.schema import Config
@@ -53,6 +55,8 @@ from callfs.errors import (
     StartupError,
 )
 from callfs.jobs.heartbeat import Heartbeat
+from callfs.jobs.notifications.notifier import startup_problem
+from callfs.jobs.notifications.without_daemon import report_once
 from callfs.metadata.storage.topology import NodeReport
 from callfs.runtime.clock import system_clock
 from callfs.runtime.deferreds import returns_deferred
@@ -106,6 +110,7 @@ class NodeService(Service):
         install_resolver_pool(reactor)
         self.failed = False
         self.failure_status = 1
+        self._failure_text = ""
         self.observer = observer
         self._config = loaded.config
         self._loaded = loaded
@@ -145,12 +150,15 @@ class NodeService(Service):
         except (StartupError, CallFSError) as error:
             self.failure_status = 2 if isinstance(error, KeysUnusable) else 1
             self._fail("CallFS can't start: {reason}", reason=str(error))
+            if isinstance(error, RootInUse):
+                self._failure_text = ""  # another daemon or a maintenance command has the node
         except Exception:
             self._log.failure("CallFS can't start", event="start_failed")
             self._fail("CallFS can't start; the cause is in the log above")
 
     def _fail(self, text: str, **fields: Any) -> None:
         self.failed = True
+        self._failure_text = self.observer.redacted(text.format(**fields))
         self._log.critical(text, event="start_failed", **fields)
         self._report_status(text.format(**fields))
         self._reactor.callLater(0, self._stop_reactor)
@@ -194,6 +202,7 @@ class NodeService(Service):
             await self._listen(node.sftp_listener, config.sftp.listen_addr, "sftp.listen_addr")
         if config.metrics.listen_addr:
             await self._listen(self._node.metrics_site, config.metrics.listen_addr, "metrics.listen_addr")
+        node.notifier.startService()  # the following steps can wait indefinitely
         expected_id = await self._identity_checks.expected_store_id()
         await self._start_raft()
         await self._retry_until_available(lambda: self._identity_checks.open_store(expected_id))
@@ -218,6 +227,7 @@ class NodeService(Service):
         if not self._is_stopping:
             await self._node.processes.start_workers(self._node, self._config)
             self._node.site.ready = True
+            node.notifier.waiting_for = None
             self._start_renewal()
             self._checks.start_monitoring()
             self._supervisor.ready()
@@ -266,6 +276,8 @@ class NodeService(Service):
 
     def _report_status(self, text: str) -> None:
         self._supervisor.status(self.observer.redacted(text))
+        if self._node.notifier.waiting_for is not None:
+            self._node.notifier.waiting_for = self.observer.redacted(text)
 
     async def _listen(self, site: Factory, address: str, key: str) -> None:
         self._ports.append(await listen(self._reactor, site, address, key))
@@ -302,7 +314,7 @@ class NodeService(Service):
             return
         if membership.certificate_watch is not None:
             membership.certificate_watch.start()
-        self._supervisor.status("waiting for the metadata cluster")
+        self._report_status("waiting for the metadata cluster")
         try:
             await membership.raft.start()
         except CancelledError:
@@ -493,6 +505,8 @@ class NodeService(Service):
             await maybeDeferred(self._http_3_port.stopListening)
         if self._audit is not None:
             self._audit.close()
+        if self._failure_text:  # this blocks, but the reactor has nothing else left to do
+            report_once(self._config, startup_problem(node.instance_id, self._failure_text), time.time())
         self._log.info("stopped", event="stopped")
 
     def _log_repeated_signal(self) -> None:

@@ -20,5 +20,6 @@ Each job is a Twisted service that only the main process runs. :func:`callfs.dae
 - ``webhooks``: delivers the change feed to webhooks
 - ``feed_trimming``: deletes the oldest entries of the change feed
 - ``health/``: assesses the cluster
+- ``notifications/``: tells the owner when the assessment needs action
 - ``stored_alarms``: the alarms that outlast a restart
 """

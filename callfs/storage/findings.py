@@ -9,6 +9,8 @@ from typing import Any
 
 import msgspec
 
+from callfs.runtime.quantities import count_text
+
 
 class Verdict(StrEnum):
     """The answer to "is my data safe?", worst first."""
@@ -79,6 +81,8 @@ class Finding(msgspec.Struct, frozen=True):
     @property
     def severity(self) -> str:
         """One of ``critical``, ``unknown``, ``warning``, ``info`` and ``ok``."""
+        if self.verdict is Verdict.NO_REDUNDANCY and self.is_advisory and not self.next_step:
+            return "info"  # a backup makes up for it
         return _SEVERITIES.get(self.verdict, "info" if self.text else "ok")
 
     @property
@@ -112,6 +116,16 @@ def time_text(at: int) -> str:
     return f"{datetime.fromtimestamp(at / 1e6, UTC):%Y-%m-%d %H:%M} UTC"
 
 
+def age_text(age: int) -> str:
+    """Format the age of a backup, which is in microseconds."""
+    hours = age // 3_600_000_000
+    if hours < 1:
+        return "less than an hour"
+    if hours < 72:
+        return count_text(hours, "hour")
+    return f"{hours // 24} days"
+
+
 def _rfc3339(at: int) -> str:
     return f"{datetime.fromtimestamp(at / 1e6, UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
 
@@ -122,12 +136,14 @@ class Assessment(msgspec.Struct, frozen=True):
 
     :param instance_id: the node that collected the findings, if any.
     :param backup_at: the time of the last verified backup that covers the whole store.
+    :param protected_at: the same for backups on another disk, unless the last one is overdue.
     """
 
     instance_id: str | None
     at: int
     findings: list[Finding]
     backup_at: int | None = None
+    protected_at: int | None = None
 
     @property
     def needs_action(self) -> bool:
@@ -137,9 +153,17 @@ class Assessment(msgspec.Struct, frozen=True):
     def as_json(self) -> dict[str, Any]:
         """Return the body of ``GET /v1/status``."""
         verdict = verdict_of(self.findings)
+        summary, is_backed_up = SUMMARIES[verdict], False
+        if verdict is Verdict.NO_REDUNDANCY and self.protected_at is not None:
+            is_backed_up = True
+            summary = (
+                f"Backed up {age_text(self.at - self.protected_at)} ago. No damage is known. A disk failure would "
+                "cost the changes since then, and the time for a restore."
+            )
         return {
             "verdict": verdict,
-            "summary": SUMMARIES[verdict],
+            "summary": summary,
+            "backed_up": is_backed_up,
             "needs_action": self.needs_action,
             "instance_id": self.instance_id,
             "checked_at": _rfc3339(self.at),
@@ -153,6 +177,7 @@ class Assessment(msgspec.Struct, frozen=True):
                     "next_step": each.next_step or None,
                     "alarm": each.alarm or None,
                     "advisory": each.is_advisory,
+                    "needs_action": each.needs_action,
                     **({} if each.details is None else {"details": each.details}),
                 }
                 for each in worst_first(self.findings)

@@ -188,7 +188,7 @@ def is_served_before_ready(raw_path: str) -> bool:
 
     A node must be able to join a metadata cluster and report its health before it has any metadata.
     """
-    return _is_below(raw_path, "/health") or _is_below(raw_path, "/v1/internal/raft")
+    return any(_is_below(raw_path, each) for each in ("/health", "/v1/internal/raft", "/v1/internal/notifications"))
 
 
 def _is_below(raw_path: str, prefix: str) -> bool:

@@ -7,6 +7,7 @@ the daemon is down, the commands run the checks of the machine in their own proc
 
 - ``last_backup``: the record that a verified backup leaves on its node
 - ``backups``: the age of the last backup of the whole store
+- ``failed_backup``: the finding of a backup job that has just failed
 - ``arrays``: the state of btrfs, md and ZFS arrays
 - ``acme``: the state of automatic HTTPS
 - ``machine``: checks of a node's directories, certificates and limits

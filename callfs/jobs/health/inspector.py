@@ -13,9 +13,10 @@ from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.cluster.interfaces import ClusterStatus
+from callfs.config.schema import IntegrityConfig
 from callfs.errors import CallFSError, PeerUnavailable
 from callfs.jobs.health import redundancy
-from callfs.jobs.health.backups import check_backups
+from callfs.jobs.health.backups import check_backups, covering
 from callfs.jobs.health.early_purges import check_early_purges
 from callfs.jobs.health.last_backup import LastBackup
 from callfs.jobs.health.store import (
@@ -43,6 +44,7 @@ LOCAL_SECONDS = 8.0
 _PEER_SECONDS = LOCAL_SECONDS + 2
 _VERSION_SECONDS = 2.0
 _CLUSTER_SECONDS = 20.0
+_MAX_BACKUP_SKEW = 3600 * MICROSECONDS
 
 Check = Coroutine[Any, Any, list[Finding]]
 
@@ -128,6 +130,8 @@ class Inspector:
     :param raft_status: returns this node's Raft status, or ``None`` with another metadata store.
     :param store_type: the value of ``metadata_store.type``.
     :param max_backup_age: the value of ``integrity.max_backup_age``.
+    :ivar peers: the URL of each other node when the store last listed them, or ``None`` before that.
+    :ivar check_notifications: returns the findings of the notifier, which sets it.
     """
 
     def __init__(
@@ -138,6 +142,9 @@ class Inspector:
         store_type: str,
         max_backup_age: float,
     ) -> None:
+        self.peers: dict[str, str] | None = None
+        self.check_notifications: Callable[[], list[Finding]] = list
+        self._latest: tuple[float, Assessment] | None = None
         self._reports = reports
         self.instance_id = context.settings.instance_id
         self.now = context.now
@@ -152,6 +159,12 @@ class Inspector:
         self._disks = [self.instance_id] if store_type == "sqlite" else ["any node"]
         self._needs_backup = store_type == "sqlite"
         context.alarms.on_change = self._export_alarms
+
+    async def recent(self, max_age_seconds: float = 1.5 * INTERVAL_SECONDS) -> Assessment:
+        """Return the latest assessment, or a new background assessment if that is too old."""
+        if self._latest is not None and self._context.clock.seconds() - self._latest[0] < max_age_seconds:
+            return self._latest[1]
+        return await self.assess(in_background=True)
 
     async def assess(self, in_background: bool = False) -> Assessment:
         """
@@ -168,14 +181,18 @@ class Inspector:
         ]
         found = await run_checks(checks, _CLUSTER_SECONDS, context.clock)
         found = await run_checks([("Raft", self._check_quorum())], LOCAL_SECONDS, context.clock) + found
+        found += self.check_notifications()
         machines = {node: each.machine for node, each in seen.reports.items() if each.machine}
         if (survey := seen.survey) is not None:
             found += redundancy.check_machines(survey.cluster.topology.zones, machines, survey.survives_loss_of)
         if len(seen.reports) > 1 and not any(each.alarm == "clock_skew" for each in found):
             found.append(Finding("clocks", f"the clocks of {len(seen.reports)} nodes agree"))
         backup, backup_at = self._check_backups(seen, found)
-        assessment = Assessment(self.instance_id, self.now(), [*found, backup], backup_at)
+        if (protected_at := self._protected_at()) is not None:
+            found = redundancy.with_backup(found)
+        assessment = Assessment(self.instance_id, self.now(), [*found, backup], backup_at, protected_at)
         self._export(assessment, seen)
+        self._latest = context.clock.seconds(), assessment
         return assessment
 
     def _check_backups(self, seen: _Round, found: list[Finding]) -> tuple[Finding, int | None]:
@@ -192,6 +209,17 @@ class Inspector:
         if not records.keys() >= set(self._disks):
             finding = replace(finding, text=f"not all nodes have reported; as far as is known, {finding.text}")
         return finding, at
+
+    def _protected_at(self) -> int | None:
+        """Return the time of the last backup of the whole store on another disk, if it is recent."""
+        max_age = (self._max_backup_age or IntegrityConfig.max_backup_age) * MICROSECONDS
+
+        def protects(backup: LastBackup) -> bool:
+            age = self.now() - backup.at
+            return backup.is_external and not backup.omits_s3 and -_MAX_BACKUP_SKEW <= age <= max_age
+
+        last = covering({node: list(filter(protects, found)) for node, found in self._backups.items()}, self._disks)
+        return None if last is None else last.at
 
     def _export(self, assessment: Assessment, seen: _Round) -> None:
         verdict = verdict_of(assessment.findings)
@@ -247,6 +275,7 @@ class Inspector:
 
     async def _check_peers(self, seen: _Round) -> list[Finding]:
         peers = [node for node in await self._context.metadata.instances() if node.id != self.instance_id]
+        self.peers = {node.id: node.api_endpoint for node in peers}
         checks = [(node_subject(node), self._check_peer(node, seen)) for node in peers]
         return await run_checks(checks, _CLUSTER_SECONDS, self._context.clock)
 
@@ -296,7 +325,10 @@ def _check_single_copies(status: Status) -> list[Finding]:
     if not any(each.tolerance == each.target == 0 for each in verdicts):
         return []
     text = "some files have one copy because their policy sets survive to 0; a disk failure loses them"
-    step = "run callfs redundancy list --condition single_copy for the paths; set survive to 1 or back them up"
+    step = (
+        "run callfs redundancy list --condition single_copy for the paths; set survive to 1, or run callfs backup "
+        "regularly"
+    )
     return [limitation(redundancy.SUBJECT, text, step)]
 
 
@@ -314,7 +346,7 @@ class StatusWatch(Service):
 
     def __init__(self, context: StorageContext, inspector: Inspector) -> None:
         async def assess() -> None:
-            await inspector.assess(in_background=True)
+            await inspector.recent(INTERVAL_SECONDS / 2)  # the notifier may just have made one
 
         self._job = new_job(context, "status", "status", "assessment_failed", assess, INTERVAL_SECONDS)
 

@@ -51,6 +51,13 @@ def record_path(config: Config, repository_file: Path) -> Path | None:
     return directory / (_PREFIX + hashlib.sha256(os.fsencode(repository_file.resolve())).hexdigest()[:8])
 
 
+def record_paths(config: Config) -> list[Path]:
+    """Return the records of all repositories."""
+    if (directory := record_directory(config)) is None:
+        return []
+    return sorted(directory.glob(_PREFIX + "?" * 8))
+
+
 def read_record(path: Path | None) -> OffsiteRecord | None:
     """Return a record, if it exists and can be read."""
     if path is not None:
@@ -68,9 +75,7 @@ def write_record(path: Path, record: OffsiteRecord) -> None:
 
 def check_offsite(config: Config, now: int) -> list[Finding]:
     """Return a finding for each repository to which this node sends backups."""
-    if (directory := record_directory(config)) is None:
-        return []
-    paths = sorted(directory.glob(_PREFIX + "?" * 8))
+    paths = record_paths(config)
     return [describe(path, read_record(path), now, config.integrity.max_backup_age) for path in paths]
 
 

@@ -152,6 +152,16 @@ def check_metadata(status: Any, store_type: str) -> Finding:
     return limitation("metadata", text, step)
 
 
+def with_backup(findings: list[Finding]) -> list[Finding]:
+    """Return the findings of a store that has a recent backup, without the advice to make one."""
+    return [
+        replace(each, next_step="")
+        if each.verdict is Verdict.NO_REDUNDANCY and "callfs backup" in each.next_step
+        else each
+        for each in findings
+    ]
+
+
 def check_quorum(voters: Collection[str], reached: Collection[str], has_leader: bool) -> list[Finding]:
     """Return a finding if a Raft member has no leader. ``reached`` includes the member itself."""
     if has_leader or not voters:

@@ -10,6 +10,6 @@ last told. Each node keeps the receipts in a file, and the nodes exchange them d
 - ``delivery``: sends a message or a heartbeat through a child process
 - ``sender``: that process, which alone imports Apprise
 - ``notifier``: applies the rules in a daemon, and selects the node that sends
-- ``monitor``: calls the heartbeat URL
+- ``monitor``: the schedule and the alarm of the heartbeat URL
 - ``without_daemon``: reports a problem while no daemon can
 """

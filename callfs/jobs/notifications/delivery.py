@@ -13,6 +13,8 @@ from callfs.config.secret import Secret
 from callfs.jobs.notifications.messages import Message, trial_message
 
 HEARTBEAT_SETTING = "notifications.heartbeat_url"
+PROCESS = "the sending process"
+"""The start of each error that says nothing about a URL."""
 TIMEOUT_SECONDS = 15.0
 _STARTUP_SECONDS = 30.0
 
@@ -58,9 +60,9 @@ def deliver(messages: Sequence[tuple[Secret, Message | None]], heartbeat_url: Se
         )
         return msgspec.json.decode(child.stdout, type=list[str])
     except OSError as error:
-        return [f"the sending process cannot start: {error.strerror}"] * count
+        return [f"{PROCESS} cannot start: {error.strerror}"] * count
     except (subprocess.TimeoutExpired, msgspec.MsgspecError):
-        return ["the sending process gave no result"] * count
+        return [f"{PROCESS} gave no result"] * count
 
 
 def check_urls(urls: Sequence[Secret]) -> list[str]:

@@ -8,13 +8,18 @@ from typing import Annotated, Any, Literal
 from klein import Klein
 from msgspec import UNSET, Meta, Struct, UnsetType
 
+from callfs.jobs.notifications.delivery import Attempt
 from callfs.storage.findings import SUMMARIES, Assessment, Verdict
 from callfs.web.messages import Request
+from callfs.web.query import Parameter
 from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import DateTime
 from callfs.web.semantics.dates import rfc3339
 
 _VERDICTS = " ".join(f"{verdict}: {summary}" for verdict, summary in SUMMARIES.items())
+_CACHED = Parameter(
+    "cached", "Accept the node's latest assessment, which is up to 90 seconds old.", bool, is_reserved=False
+)
 
 
 class Finding(Struct):
@@ -26,6 +31,7 @@ class Finding(Struct):
     :param next_step: what to do, if anything.
     :param alarm: its name in the metric callfs_alarm, if it has one.
     :param advisory: whether callfs doctor succeeds in spite of it.
+    :param needs_action: whether it makes callfs status fail, and causes a notification.
     :param details: only with the subject server.acme_domains: state, reason, failed_at, expires_at and
         next_attempt_at.
     """
@@ -37,6 +43,7 @@ class Finding(Struct):
     next_step: str | None
     alarm: str | None
     advisory: bool
+    needs_action: bool
     details: dict[str, str | None] | UnsetType = UNSET
 
 
@@ -44,7 +51,9 @@ class Status(Struct):
     """
     The verdict and the findings.
 
-    :param summary: the verdict as a sentence.
+    :param summary: the verdict in words.
+    :param backed_up: whether the verdict is no_redundancy, but a recent backup of the whole store is on another
+        disk. The first sentence of the summary then gives its age.
     :param needs_action: whether callfs status exits with status 1.
     :param instance_id: the node that collected the findings.
     :param last_backup_at: the last verified backup of the whole store.
@@ -53,6 +62,7 @@ class Status(Struct):
 
     verdict: Annotated[Verdict, Meta(description=_VERDICTS)]
     summary: str
+    backed_up: bool
     needs_action: bool
     instance_id: str
     checked_at: DateTime
@@ -91,6 +101,12 @@ class _Nodes(Struct):
     nodes: list[Node]
 
 
+class _Attempts(Struct):
+    """The result for each configured URL."""
+
+    attempts: list[Attempt]
+
+
 class StatusResource:
     """The routes that report the health of the cluster and list its nodes."""
 
@@ -99,12 +115,16 @@ class StatusResource:
     def __init__(
         self,
         assess: Callable[[], Awaitable[Assessment]],
+        recent: Callable[[], Awaitable[Assessment]],
+        send_test: Callable[[], Awaitable[list[Attempt]]],
         probe_nodes: Callable[[], Awaitable[list[dict[str, Any]]]],
     ) -> None:
         self._assess = assess
+        self._recent = recent
+        self._send_test = send_test
         self._probe_nodes = probe_nodes
 
-    @route(router, "/v1/status", access=Access.ADMIN, action="read the status")
+    @route(router, "/v1/status", access=Access.ADMIN, action="read the status", parameters=(_CACHED,))
     @Operation("readStatus", "system")
     async def status(self, request: Request) -> Status:
         """
@@ -113,8 +133,21 @@ class StatusResource:
         Assesses the redundancy and runs the checks of callfs doctor on every node. This takes at most 20 seconds.
         The status is 200 whatever the verdict is.
         """
-        fields = (await self._assess()).as_json()
+        assess = self._recent if _CACHED.of(request) else self._assess
+        fields = (await assess()).as_json()
         return Status(**fields | {"findings": [Finding(**each) for each in fields["findings"]]})
+
+    @route(
+        router, "/v1/status/test-notification", methods=("POST",), access=Access.ADMIN, action="test notifications"
+    )
+    @Operation("testNotification", "system")
+    async def test_notification(self, request: Request) -> _Attempts:
+        """
+        Send a test notification, and call the heartbeat URL.
+
+        The responding node tries each URL in its configuration. The status is 200 even if an attempt fails.
+        """
+        return _Attempts(await self._send_test())
 
     @route(router, "/v1/nodes", access=Access.ADMIN, action="list nodes")
     @Operation("listNodes", "system")

@@ -65,10 +65,18 @@ function Menu({ me, places }) {
   `;
 }
 
+function Banner() {
+  const { page, path } = route.use();
+  const { data } = useLoad(() => import("./admin/banner.js"));
+  const isHealthPage = page === "admin" && ["/", "/health"].includes(path);
+  return data && !isHealthPage && html`<${data.StatusBanner} />`;
+}
+
 function Frame({ me, home }) {
   const places = usePlaces(me, home);
   return html`
     <div id="shell">
+      ${me.is_admin && html`<${Banner} />`}
       <${Menu} me=${me} places=${places} />
       <main><${Page} me=${me} places=${places} /><${CopyPanel} /><${UploadPanel} /><${Toasts} /></main>
     </div>

@@ -46,6 +46,17 @@ function Finding({ finding }) {
   `;
 }
 
+/** Return the tone, the title and the explanation of a status. */
+function answerOf({ verdict, summary, backed_up: isBackedUp, needs_action: needsAction }) {
+  if (isBackedUp) {
+    const [age, ...rest] = summary.split(". ");
+    return [needsAction ? "caution" : "good", age, rest.join(". ")];
+  }
+  // The owner has turned off the check of backups, or they omit the content in S3.
+  if (verdict === "no_redundancy" && !needsAction) return ["", "That depends on your backups", summary];
+  return [...(VERDICTS[verdict] ?? VERDICTS.unknown), summary];
+}
+
 function Summary({ data, error }) {
   if (error) {
     return html`
@@ -56,10 +67,10 @@ function Summary({ data, error }) {
     `;
   }
   if (!data) return html`<${Verdict} tone="" title="Checking all nodes…" />`;
-  const [tone, title] = VERDICTS[data.verdict] ?? VERDICTS.unknown;
+  const [tone, title, explanation] = answerOf(data);
   return html`
     <${Verdict} tone=${tone} title=${title}>
-      <p>${data.summary} <strong>${data.needs_action ? "Action is needed." : "No action is needed."}</strong></p>
+      <p>${explanation} <strong>${data.needs_action ? "Action is needed." : "No action is needed."}</strong></p>
       <p class="hint">
         Checked by ${data.instance_id}, ${dateText(data.checked_at, true)}. Damage counts once a read or the scrubber
         has found it.

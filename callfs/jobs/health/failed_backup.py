@@ -1,0 +1,49 @@
+"""Finds out why the backup job has just failed. Everything in this module blocks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from callfs.config.schema import Config
+from callfs.jobs.health import offsite
+from callfs.jobs.health.backups import check_backups, check_scheduled_backup
+from callfs.jobs.health.last_backup import last_failure_at, read_backups, record_failure
+from callfs.storage.findings import Finding, warning
+
+_SAME_RUN_SECONDS = 300
+"""A failure that was recorded this recently is that of the run which has just ended."""
+_REASON = "it could not start, was killed, or could not record its error"
+_REMEDY = "check that the disks are mounted, and see journalctl -u callfs-backup"
+
+
+def find_or_record_failure(config: Config, now: float) -> tuple[Finding, bool]:
+    """Return the job's finding, and whether the status has it. Record a failure if the job itself has not."""
+    found = next(_recorded(config, now), None)
+    if found is None:
+        with suppress(OSError):
+            record_failure(config, None, _REASON, _REMEDY)
+        found = next(_recorded(config, now), None)
+    if found is None:
+        return warning("backup", f"the scheduled backup failed: {_REASON}", _REMEDY), False
+    return found, True
+
+
+def _recorded(config: Config, now: float) -> Iterator[Finding]:
+    """Yield the recent failures as the daemon reports them."""
+    node, max_age, timestamp = (
+        config.instance_discovery.instance_id,
+        config.integrity.max_backup_age,
+        int(now * 1e6),
+    )
+    if abs(now - (last_failure_at(config) or 0) / 1e6) < _SAME_RUN_SECONDS:
+        yield from (replace(each, node=node) for each in check_scheduled_backup(config))
+        failed = [each for each in read_backups(config) if each.failure]
+        if (finding := check_backups({node: failed}, [node], timestamp, max_age, False)[0]).needs_action:
+            yield finding
+    for path in offsite.record_paths(config):
+        record = offsite.read_record(path)
+        if record is not None and record.failure and abs(now - path.stat().st_mtime) < _SAME_RUN_SECONDS:
+            yield replace(offsite.describe(path, record, timestamp, max_age), node=node)

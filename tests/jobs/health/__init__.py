@@ -1,0 +1,1 @@
+"""Tests of the findings and their advice."""

@@ -1,0 +1,93 @@
+"""HTTP and SMTP servers on loopback that record notifications, and a daemon that sends them without long waits."""
+
+import email
+import email.policy
+import json
+import sys
+import threading
+from http.server import BaseHTTPRequestHandler
+from socketserver import StreamRequestHandler, ThreadingTCPServer
+
+TOKEN = "s3cret-t0ken"
+
+HURRIED = (
+    sys.executable,
+    "-c",
+    """
+from callfs import __main__
+from callfs.jobs.notifications import notifier, rules
+notifier.ROUND_SECONDS = 0.5
+rules._CONFIRM_SECONDS = rules._GONE_SECONDS = rules.RESTART_SECONDS = 2
+notifier._STARTUP_SECONDS = 5
+__main__.main()
+""",
+    "server",
+)
+"""A launcher for a daemon whose rounds take half a second."""
+
+
+class _Server(ThreadingTCPServer):
+    daemon_threads = True
+
+    def __init__(self, handler):
+        super().__init__(("127.0.0.1", 0), handler)
+        self.address = f"127.0.0.1:{self.server_address[1]}"
+        self.messages = []
+        threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+
+    def __exit__(self, *_):
+        self.shutdown()
+        self.server_close()
+
+
+class _Http(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.server.heartbeats.append(self.headers)
+        self._respond()
+
+    def do_POST(self):
+        self.server.messages.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+        self._respond()
+
+    def _respond(self):
+        self.server.responding.wait(60)
+        self.wfile.write(f"HTTP/1.0 {self.server.status} {self.path}\r\n\r\n{self.path}".encode())
+
+
+class HttpReceiver(_Server):
+    """A receiver of JSON messages, with ``title`` and ``message``, and of heartbeats. It echoes the secret path."""
+
+    def __init__(self):
+        self.heartbeats = []
+        self.status = 200
+        self.responding = threading.Event()
+        self.responding.set()
+        super().__init__(_Http)
+        self.url = f"json://{self.address}/{TOKEN}"
+        self.heartbeat_url = f"http://{self.address}/{TOKEN}"
+
+    def states(self):
+        """Return the end of each message's title, such as ``resolved``."""
+        return [each["title"].rpartition(": ")[2] for each in self.messages]
+
+
+class _Smtp(StreamRequestHandler):
+    def handle(self):
+        self.wfile.write(b"220 ready\r\n")
+        for line in self.rfile:
+            verb = line[:4].upper()
+            if verb == b"DATA":
+                self.wfile.write(b"354 go on\r\n")
+                data = b"".join(iter(lambda: self.rfile.readline() or b".\r\n", b".\r\n"))
+                self.server.messages.append(email.message_from_bytes(data, policy=email.policy.default))
+            replies = {b"EHLO": b"250-hello\r\n250 AUTH PLAIN", b"AUTH": self.server.to_login, b"QUIT": b"221 bye"}
+            self.wfile.write(replies.get(verb, b"250 ok") + b"\r\n")
+
+
+class MailReceiver(_Server):
+    """A mail server."""
+
+    def __init__(self):
+        self.to_login = b"235 welcome"
+        super().__init__(_Smtp)
+        self.url = f"mailto://owner:{TOKEN}@{self.address}?from=callfs@example.org&to=owner@example.org"
