@@ -129,7 +129,7 @@ traces: programs $(VENV)/.dev-installed ## record the requests of real programs 
 	$(BIN)/python -m tests.programs $(ONLY)
 
 bench: $(VENV)/.dev-installed ## run the benchmarks, which print ratios; installs nginx, wrk and sshd if missing
-	@etc/dev/require $(NGINX) $(ISAL) ngtcp2-client:gtlsclient wrk nghttp2-client:h2load rclone \
+	@etc/dev/require $(NGINX) $(ISAL) ngtcp2-client:gtlsclient wrk nghttp2-client:h2load rclone restic \
 	  openssh-client:sftp openssh-server:sshd
 	$(BIN)/python -m benchmarks
 

@@ -84,6 +84,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "import-memory": importing.measure_memory,
     "backup": offline.measure,
     "backup-blobs": offline.measure_blobs,
+    "backup-offsite": offline.measure_offsite,
     "backup-unchanged": offline.measure_unchanged,
     "s3-objects": s3_objects.measure,
     "s3-api-small": s3_api.measure_small,

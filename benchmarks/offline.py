@@ -24,6 +24,10 @@ from benchmarks.populate import populate
 from benchmarks.released import RELEASE, RELEASE_COMMIT, released_code
 from benchmarks.servers import daemon
 from benchmarks.subjects import NEW_CONFIGURATION
+from callfs.offline.generation import generations
+from callfs.offline.offsite.repository import Repository
+from callfs.offline.offsite.restic import Restic
+from callfs.offline.offsite.transfer import send
 from tests.support.daemon import Daemon
 from tests.support.forking import child_environment
 
@@ -106,6 +110,31 @@ def measure_unchanged(directory: Path, scale: Scale) -> Iterator[Figure]:
     yield Figure("first backup per GiB of large files", first.seconds * GIB / (size * _LARGE_FILES), detail, "s")
     yield _compare("backup after 1% was added: bytes read", new.read_mib, old.read_mib, "MiB")
     yield _compare("backup after 1% was added: time", new.seconds, old.seconds, "s")
+
+
+def measure_offsite(directory: Path, scale: Scale) -> Iterator[Figure]:
+    """Measure what restic reads and uploads for an unchanged store of photos and documents, with the metadata."""
+    repository = directory / "repository"
+    variables = {"RESTIC_REPOSITORY": str(repository), "RESTIC_PASSWORD": "benchmark"}
+    restic = Restic(Repository(variables), cache=directory / "cache")
+    restic.run("init")
+
+    def counters() -> tuple[int, int]:
+        read = int(Path("/proc/self/io").read_text().split()[1])  # this includes the children that have ended
+        return read, sum(each.stat().st_size for each in repository.rglob("*") if each.is_file())
+
+    groups = {"/photos": (scale.large_bytes // (4 * MIB), 4 * MIB), "/documents": (scale.small_files // 10, 65_536)}
+    with daemon(directory / "node", NEW_CONFIGURATION) as (node, _):
+        for path, (count, size) in groups.items():
+            _upload(node, path, count, size)
+        total, backups = sum(count * size for count, size in groups.values()), node.folder / "backups"
+        for _night in range(2):
+            _run(node, None, "Backed up", "backup", "--verify-every", str(_RUNS), backups)
+            before = counters()
+            send(restic, generations(backups)[-1])
+        for name, old, new in zip(("read", "uploaded"), before, counters(), strict=True):
+            detail = f"{(new - old) / MIB:.1f} of {total / MIB:.0f} MiB"
+            yield Figure(f"unchanged off-site backup: {name}", 100 * (new - old) / total, detail, "%")
 
 
 def _compare(name: str, new: float, old: float, unit: str) -> Figure:

@@ -15,6 +15,7 @@ from callfs.offline.offsite.repository import Repository
 from callfs.offline.offsite.restic import Restic
 from callfs.offline.offsite.snapshots import select_snapshot
 from callfs.offline.reporting import CommandFailed
+from tests.support.advice import follows_advice
 from tests.support.daemon import Daemon, callfs
 from tests.support.s3_api import new_bucket, s3_client, s3_endpoint, s3_settings
 from tests.support.waiting import eventually
@@ -50,7 +51,7 @@ class Site:
     def finding(self, subject="off-site backup"):
         with closing(self.node.client("carol")) as client:
             findings = client.request("GET", "/v1/status").json()["findings"]
-        return next(each for each in findings if each["subject"] == subject)
+        return next((each for each in findings if each["subject"] == subject), None)
 
 
 @pytest.fixture
@@ -95,6 +96,7 @@ def test_nights_with_a_second_server(site, tmp_path):
     assert callfs("backup", "--verify", str(fetched)).returncode == 0
 
 
+@follows_advice("callfs.jobs.health.offsite", "correct the cause", "start a new repository", "have stopped these")
 def test_a_failure_is_reported_until_its_cause_is_corrected(site, tmp_path):
     repository = tmp_path / "repository"
     restic = site.use(repository)
@@ -121,6 +123,25 @@ def test_a_failure_is_reported_until_its_cause_is_corrected(site, tmp_path):
     assert site.back_up("--keep=1")["exit_status"] == 1
     assert "new repository" in site.finding()["next_step"]
     assert len(os.listdir(repository / "snapshots")) == 2
+    site.use(tmp_path / "new").run("init")
+    assert (site.back_up()["ok"], site.finding()["alarm"]) == (True, None)
+
+    (record,) = site.node.root.glob(".offsite-backup-*")
+    record.write_text("")
+    os.unlink(site.finding()["next_step"].rpartition("delete ")[2])
+    assert site.finding() is None
+
+
+@pytest.mark.full
+@follows_advice("callfs.jobs.health.offsite", "run the backup again", "check the clock", "see journalctl")
+def test_the_next_backup_ends_the_other_findings(site, tmp_path):
+    site.use(tmp_path / "repository").run("init")
+    site.back_up()
+    (record,) = site.node.root.glob(".offsite-backup-*")
+    for at in (1, 2**52, "damaged"):
+        record.write_text(json.dumps(json.loads(record.read_text()) | {"at": at}))
+        assert site.finding()["alarm"]
+        assert (site.back_up()["ok"], site.finding()["alarm"]) == (True, None)
 
 
 @pytest.mark.full

@@ -9,6 +9,7 @@ from callfs.metadata.commands import RegisterInstance, Remove, SetDirectory
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.runtime.clock import NodeClock
 from callfs.storage.alarms import Alarms
+from tests.support.advice import follows_advice
 from tests.support.engine import ADMIN, SECOND, START_AT, EngineCase
 
 DAY = 86_400
@@ -40,6 +41,7 @@ class TestClock(EngineCase):
         times = self.node_clock.earliest(), self.node_clock.now()
         return *((each - self.time()) // SECOND for each in times), bool(self.alarms.active)
 
+    @follows_advice("callfs.jobs.clock", "check the clocks of all nodes")
     async def test_a_brief_step_of_a_single_node_shortens_nothing(self):
         await self.start()
         for self.error in (4 * DAY, -4 * DAY):
@@ -62,6 +64,7 @@ class TestClock(EngineCase):
         own = {"instance_id": self.filesystem.context.settings.instance_id, "root_id": None, "api_endpoint": ""}
         await self.store.apply(RegisterInstance(at=self.time(self.error), **own))
 
+    @follows_advice("callfs.jobs.clock", "check the clock, unless")
     async def test_a_single_node_believes_a_week_of_downtime_after_an_hour(self):
         await self.start()
         self.seconds += 7 * DAY
@@ -69,6 +72,8 @@ class TestClock(EngineCase):
         assert await self.after(10) == (0, 0, False)
         self.error = 8 * DAY
         assert await self.start() == await self.after(DAY - 10) == (0, 8 * DAY, True)
+        self.error = 0
+        assert await self.after() == (0, 0, False)
 
     async def test_a_quick_restart_causes_no_doubt(self):
         await self.start()
@@ -118,6 +123,7 @@ class TestClock(EngineCase):
             assert await self.after() == (self.error, 7200, True)
             assert self.node_clock.for_credentials() == self.time()
 
+    @follows_advice("callfs.jobs.clock", "correct it with chrony")
     async def test_one_peer_and_the_uptime_outvote_a_step(self):
         self.peers = (0,)
         await self.start()
