@@ -1,7 +1,8 @@
 """
-One order of a certificate from an ACME CA (RFC 8555), with ``http-01`` challenges.
+One order of a certificate from an ACME CA (RFC 8555), with ``http-01`` challenges, and the request for the
+time of its renewal (RFC 9773).
 
-Everything in this module blocks. Its imports are slow, so it is imported only when an order is due.
+Everything in this module blocks. Its imports are slow, so it is imported only when a request is due.
 """
 
 from __future__ import annotations
@@ -12,12 +13,14 @@ from collections.abc import MutableMapping
 from contextlib import closing, suppress
 from datetime import datetime, timedelta
 from email.utils import parsedate_to_datetime
-from typing import Any
+from typing import Annotated, Any
 
+import msgspec
 import requests
 from acme import challenges, client, crypto_util, errors, messages
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from josepy.errors import Error as JoseError
+from josepy.json_util import field
 from josepy.jwa import ES256
 from josepy.jwk import JWKEC
 from requests.adapters import HTTPAdapter
@@ -29,6 +32,7 @@ from callfs.jobs.health.acme import OrderFailed, Reason
 _REQUEST_SECONDS = 30
 _ORDER_SECONDS = 180
 _NONCE_TRIES = 5
+_OUTAGE_SECONDS = 3600.0
 _MAX_RETRY_AFTER_SECONDS = 7 * 86400.0
 _REASONS = {
     "dns": Reason.DNS,
@@ -39,6 +43,21 @@ _REASONS = {
     "tls": Reason.WRONG_SERVER,
 }
 """The reasons for the error codes of a challenge."""
+
+
+class _Window(msgspec.Struct):
+    start: Annotated[datetime, msgspec.Meta(tz=True)]
+    end: Annotated[datetime, msgspec.Meta(tz=True)]
+
+
+class _Suggestion(msgspec.Struct, rename="camel"):
+    suggested_window: _Window
+
+
+class _Replacement(messages.NewOrder):
+    """An order that names the certificate which it replaces. The library has no such field."""
+
+    replaces: str = field("replaces")
 
 
 class _Trust(HTTPAdapter):
@@ -55,16 +74,32 @@ class _Trust(HTTPAdapter):
 
 
 class _Network(client.ClientNetwork):
-    """A connection to the CA. It keeps the last response, because the library's errors omit the headers."""
+    """
+    A connection to the CA. It keeps the last response, because the library's errors omit the headers.
+
+    :ivar replaces: the identifier of a certificate, which is added to a new order.
+    """
 
     def __init__(self, account_key: bytes) -> None:
         key = JWKEC(key=load_pem_private_key(account_key, None))
         super().__init__(key, alg=ES256, user_agent=f"CallFS/{__version__}", timeout=_REQUEST_SECONDS)
         self.last: requests.Response | None = None
+        self.replaces: str | None = None
         self.session.trust_env = False
         self.session.hooks["response"].append(lambda response, **_: setattr(self, "last", response))
 
-    def post(self, *args: Any, **kwargs: Any) -> requests.Response:
+    def post(self, url: str, payload: Any, *args: Any, **kwargs: Any) -> requests.Response:
+        """Send a request."""
+        if self.replaces is not None and isinstance(payload, messages.NewOrder):
+            try:
+                return self._post(url, _Replacement(**payload, replaces=self.replaces), *args, **kwargs)
+            except (messages.Error, errors.ClientError):
+                # The CA refuses if an interrupted order has replaced the certificate, or if the account is new.
+                if self.last is None or self.last.status_code not in (400, 403, 404, 409):
+                    raise
+        return self._post(url, payload, *args, **kwargs)
+
+    def _post(self, *args: Any, **kwargs: Any) -> requests.Response:
         """Send a request. A CA may reject any nonce, and the library retries only once."""
         for _ in range(_NONCE_TRIES - 1):
             try:
@@ -76,18 +111,62 @@ class _Network(client.ClientNetwork):
 
     def retry_after_seconds(self) -> float:
         """Return the delay in the ``Retry-After`` header of an error response, or 0."""
-        value = "" if self.last is None or self.last.ok else self.last.headers.get("Retry-After", "")
-        with suppress(ValueError, OverflowError):
-            seconds = int(value) if value.isdigit() else parsedate_to_datetime(value).timestamp() - time.time()
-            return min(seconds, _MAX_RETRY_AFTER_SECONDS)
-        return 0.0
+        if self.last is None or self.last.ok:
+            return 0.0
+        return _retry_after_seconds(self.last) or 0.0
 
 
-def order(server: ServerConfig, account_key: bytes, key: bytes, answers: MutableMapping[str, str]) -> bytes:
+def _retry_after_seconds(response: requests.Response) -> float | None:
+    value = response.headers.get("Retry-After", "")
+    with suppress(ValueError, OverflowError):
+        seconds = int(value) if value.isdigit() else parsedate_to_datetime(value).timestamp() - time.time()
+        return min(seconds, _MAX_RETRY_AFTER_SECONDS)
+    return None
+
+
+def renewal_window(server: ServerConfig, certificate_id: str) -> tuple[tuple[float, float] | None, float | None]:
+    """
+    Ask the CA when to renew a certificate. The library's own function hides the window, and uses local times.
+
+    :return: the start and the end of the window, unless the CA gives no valid one; and the seconds until the next
+        request, if there is a reason for a particular delay.
+    """
+    try:
+        with requests.Session() as session:
+            session.trust_env = False
+            session.headers["User-Agent"] = f"CallFS/{__version__}"
+            session.mount("https://", _Trust(server))
+            response = session.get(server.acme_directory_url, timeout=_REQUEST_SECONDS)
+            if response.ok:
+                url = f"{response.json()['renewalInfo'].rstrip('/')}/{certificate_id}"
+                response = session.get(url, timeout=_REQUEST_SECONDS)
+        delay_seconds = _retry_after_seconds(response)
+        if response.status_code >= 500:
+            return None, delay_seconds or _OUTAGE_SECONDS
+        if not response.ok:
+            return None, delay_seconds
+        window = msgspec.json.decode(response.content, type=_Suggestion).suggested_window
+    except (ValueError, LookupError, TypeError, AttributeError, msgspec.MsgspecError):
+        return None, None
+    except OSError:
+        return None, _OUTAGE_SECONDS
+    if window.end <= window.start:
+        return None, None
+    return (window.start.timestamp(), window.end.timestamp()), delay_seconds
+
+
+def order(
+    server: ServerConfig,
+    account_key: bytes,
+    key: bytes,
+    answers: MutableMapping[str, str],
+    replaces: str | None = None,
+) -> bytes:
     """
     Order a certificate for ``key``, and return its chain. The keys and the chain are in PEM format.
 
     :param answers: receives the response to each challenge by token. The caller serves and then removes them.
+    :param replaces: the identifier of the certificate that is renewed. CAs exempt such orders from rate limits.
     :raises OrderFailed: the CA is unavailable or did not issue the certificate.
     """
     network = _Network(account_key)
@@ -96,6 +175,8 @@ def order(server: ServerConfig, account_key: bytes, key: bytes, answers: Mutable
             network.session.mount("https://", _Trust(server))
             acme = client.ClientV2(client.ClientV2.get_directory(server.acme_directory_url, network), network)
             _register(acme, server.acme_email)
+            if "renewalInfo" in acme.directory.to_partial_json():
+                network.replaces = replaces
             pending = acme.new_order(crypto_util.make_csr(key, list(dict.fromkeys(server.acme_domains))))
             for authorization in pending.authorizations:
                 if authorization.body.status == messages.STATUS_PENDING:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -20,12 +21,14 @@ from callfs.errors import StartupError
 from callfs.jobs.health.acme import (
     ATTEMPTS_FILE,
     ISSUED_FILE,
+    RENEWAL_FILE,
     AcmeState,
     Attempts,
     Failure,
     Issued,
     OrderFailed,
     Reason,
+    RenewalInfo,
     failure_text,
     parse_issued,
     read_state,
@@ -41,6 +44,9 @@ _CHECK_SECONDS = 60.0
 _WRONG_CLOCK_DELAY_SECONDS = 2 * 86400.0
 """The delay after a certificate that is already due. Let's Encrypt issues five per week for the same names."""
 _MAX_DETAIL_LENGTH = 500
+_ASK_SECONDS = 6 * 3600.0
+"""The interval of requests for renewal information, unless the CA names one."""
+_MAX_ASK_SECONDS = 86400.0
 
 _log = Logger()
 
@@ -131,10 +137,37 @@ class AcmeRenewal:
             now = time.time()
             if (attempts := self._state.attempts_at(now)) != self._state.attempts:
                 self._record(attempts)
-            if (wait_seconds := self._state.next_order_at(now) - now) > 0:
+            if (current := self._state.current) is not None and current.is_check_due(now):
+                await self._ask_when_to_renew(current)
+            elif (wait_seconds := self._state.next_order_at(now) - now) > 0:
                 await self._sleep(min(wait_seconds, _CHECK_SECONDS))
             else:
                 await self._attempt(switch)
+
+    async def _ask_when_to_renew(self, issued: Issued) -> None:
+        """Update the renewal information. Without a valid answer, the previous schedule stays."""
+        assert issued.renewal is not None
+        info, window, delay_seconds = issued.renewal, None, None
+        try:
+            window, delay_seconds = await self._thread.run(self._fetch_window, info)
+        except CancelledError:
+            raise
+        except Exception:  # the renewals must go on
+            _log.failure("cannot ask the CA when to renew the certificate", event="renewal_info_failed")
+        if delay_seconds is None:
+            delay_seconds = _ASK_SECONDS
+        now = time.time()
+        info = replace(info, checked_at=now, next_check_at=now + min(max(delay_seconds, 60), _MAX_ASK_SECONDS))
+        if window is not None and window != info.window:
+            info = replace(info, window=window, chosen_at=secrets.SystemRandom().uniform(*window))
+        self._set(replace(self._state, issued=replace(issued, renewal=info)))
+        with suppress(OSError, StartupError):  # the next start then asks again
+            await self._thread.run(replace_durably, self._directory / RENEWAL_FILE, msgspec.json.encode(info))
+
+    def _fetch_window(self, info: RenewalInfo) -> tuple[tuple[float, float] | None, float | None]:
+        from callfs.daemon.tls.acme_order import renewal_window
+
+        return renewal_window(self._config.server, info.certificate_id)
 
     async def _sleep(self, seconds: float) -> None:
         with suppress(TimeoutError):
@@ -195,15 +228,22 @@ class AcmeRenewal:
         """Order a certificate for a new key, and store both. This call blocks."""
         from callfs.daemon.tls.acme_order import order
 
-        key = new_key()
+        key, replaces = new_key(), None
+        if (current := self._state.current) is not None and current.renewal is not None:
+            replaces = current.renewal.certificate_id
         try:
-            chain = order(self._config.server, _account_key(self._directory / _ACCOUNT_FILE), key, self._answers)
+            chain = order(
+                self._config.server, _account_key(self._directory / _ACCOUNT_FILE), key, self._answers, replaces
+            )
         finally:
             self._answers.clear()
         data = msgspec.json.encode(self._state.request) + b"\n" + key + chain
         issued = parse_issued(data)
         replace_durably(self._directory / ISSUED_FILE, data)
-        return issued
+        if issued.renewal is None:
+            return issued
+        not_before = time.time() + min(_ASK_SECONDS, (issued.expires_at - issued.starts_at) / 10)
+        return replace(issued, renewal=replace(issued.renewal, not_before=not_before))
 
 
 def new_key() -> bytes:

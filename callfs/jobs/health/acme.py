@@ -7,6 +7,7 @@ since the Unix epoch.
 
 from __future__ import annotations
 
+import base64
 from contextlib import suppress
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -21,6 +22,7 @@ from callfs.storage.findings import Finding, Verdict, time_text
 ISSUED_FILE = "server.pem"
 """A line with the :class:`Request`, then the key and the chain. They share a file so that they cannot mismatch."""
 ATTEMPTS_FILE = "attempts.json"
+RENEWAL_FILE = "renewal.json"
 
 _SUBJECT = "server.acme_domains"
 _FIRST_DELAY_SECONDS = 120.0
@@ -82,17 +84,45 @@ class Request(msgspec.Struct, frozen=True):
         return cls(config.server.acme_directory_url, frozenset(config.server.acme_domains))
 
 
+class RenewalInfo(msgspec.Struct, frozen=True):
+    """
+    The CA's advice on when to renew one certificate (ARI, RFC 9773).
+
+    :param window: the start and the end of the last valid suggestion, if there was one.
+    :param chosen_at: a random time in the window. It changes only with the window.
+    :param not_before: a limit for a new certificate, so that a CA that always says "now" causes no loop of orders.
+    """
+
+    certificate_id: str
+    window: tuple[float, float] | None = None
+    chosen_at: float = 0.0
+    not_before: float = 0.0
+    checked_at: float = 0.0
+    next_check_at: float = 0.0
+
+
 class Issued(msgspec.Struct, frozen=True):
-    """A certificate from the CA."""
+    """A certificate from the CA. ``renewal`` is ``None`` if it lacks the identifier that ARI needs."""
 
     request: Request
     starts_at: float
     expires_at: float
+    renewal: RenewalInfo | None = None
 
     @property
     def renews_at(self) -> float:
-        """The time after two thirds of the lifetime."""
-        return self.expires_at - (self.expires_at - self.starts_at) / 3
+        """The time that the CA suggests, or else the time after two thirds of the lifetime."""
+        lifetime = self.expires_at - self.starts_at
+        if self.renewal is None or self.renewal.window is None:
+            return self.expires_at - lifetime / 3
+        latest = self.expires_at - lifetime / 6  # a failure must be reported while there is time to act
+        return min(max(self.renewal.chosen_at, self.renewal.not_before), latest)
+
+    def is_check_due(self, now: float) -> bool:
+        """Return whether to ask the CA when to renew. A check in the future is from a wrong clock."""
+        if self.renewal is None or now >= self.renews_at:
+            return False
+        return not self.renewal.checked_at <= now < self.renewal.next_check_at
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -171,7 +201,17 @@ def parse_issued(data: bytes) -> Issued:
     if leaf.public_key() != load_pem_private_key(data, None).public_key():
         raise ValueError("the certificate is for another key")
     request = msgspec.json.decode(data.partition(b"\n")[0], type=Request)
-    return Issued(request, leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp())
+    renewal = RenewalInfo(name) if (name := certificate_id(leaf)) else None
+    return Issued(request, leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp(), renewal)
+
+
+def certificate_id(leaf: x509.Certificate) -> str | None:
+    """Return a certificate's identifier as in RFC 9773, section 4.1, if it has one."""
+    with suppress(x509.ExtensionNotFound):
+        if authority := leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier:
+            serial = leaf.serial_number.to_bytes(leaf.serial_number.bit_length() // 8 + 1, signed=True)
+            return ".".join(base64.urlsafe_b64encode(each).decode().rstrip("=") for each in (authority, serial))
+    return None
 
 
 def read_state(config: Config) -> AcmeState:
@@ -185,6 +225,9 @@ def read_state(config: Config) -> AcmeState:
     issued, attempts = None, Attempts(settings)
     with suppress(FileNotFoundError, ValueError, msgspec.MsgspecError):
         issued = parse_issued((config.acme_path / ISSUED_FILE).read_bytes())
+        renewal = msgspec.json.decode((config.acme_path / RENEWAL_FILE).read_bytes(), type=RenewalInfo)
+        if issued.renewal is not None and issued.renewal.certificate_id == renewal.certificate_id:
+            issued = msgspec.structs.replace(issued, renewal=renewal)
     with suppress(FileNotFoundError, ValueError, msgspec.MsgspecError):
         stored = msgspec.json.decode((config.acme_path / ATTEMPTS_FILE).read_bytes(), type=Attempts)
         attempts = stored if stored.settings == settings else attempts

@@ -37,7 +37,7 @@ def run(config, monkeypatch):
     monkeypatch.setattr(acme_renewal, "WorkerThread", lambda *_: SynchronousRunner())
 
     def start(age_days):
-        def order(_server, _account_key, key_pem, _answers):
+        def order(_server, _account_key, key_pem, _answers, _replaces):
             key, name = load_pem_private_key(key_pem, None), x509.Name.from_rfc4514_string("CN=test")
             begin = datetime.now(UTC) - timedelta(days=age_days)
             builder = x509.CertificateBuilder(name, name, key.public_key(), 1, begin, begin + timedelta(days=90))
