@@ -13,7 +13,7 @@ import click
 import msgspec
 
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
-from callfs.cli.administrator import local_client, server_client, server_options, uses_configuration
+from callfs.cli.administrator import connected, local_client, server_client, server_options, uses_configuration
 from callfs.cli.connect import FAILURE_STATUS, connect
 from callfs.cli.files.common import printable
 from callfs.cli.files.failures import UsageFailure, report_failures
@@ -43,7 +43,10 @@ _SETTLE_SECONDS = 3
 @click.option(
     "--backup-failed", is_flag=True, help="Record that this node's backup job failed, and notify at once."
 )
-def status(server: str, as_json: bool, test_notification: bool, backup_failed: bool) -> None:
+@click.option("--acknowledge", metavar="ALARM", help="First end this alarm about a past event, such as corruption.")
+def status(
+    server: str, as_json: bool, test_notification: bool, backup_failed: bool, acknowledge: str | None
+) -> None:
     """
     Check whether the data is safe: the nodes, redundancy, RAID arrays, clocks, alarms and the last backup.
 
@@ -53,13 +56,18 @@ def status(server: str, as_json: bool, test_notification: bool, backup_failed: b
     A store without redundancy passes only if it has a recent backup on another disk.
 
     Exit status: 0 if no action is needed, 1 if there is a problem or the answer is unknown, 2 on a usage or
-    configuration error, 4 if the server denies access. With --test-notification or --backup-failed, 1 means that a
-    receiver was not reached.
+    configuration error, 3 if there is no such alarm to acknowledge, 4 if the server denies access. With
+    --test-notification or --backup-failed, 1 means that a receiver was not reached.
     """
     with report_failures("status"):
+        if test_notification + backup_failed + (acknowledge is not None) > 1:
+            raise UsageFailure("specify only one of --test-notification, --backup-failed and --acknowledge")
+        if acknowledge is not None:
+            with connected("status", server) as client:
+                client.acknowledge_alarm(acknowledge)
         if backup_failed:
-            if server or test_notification:
-                raise UsageFailure("--backup-failed cannot be combined with --server or --test-notification")
+            if server:
+                raise UsageFailure("--backup-failed works only on the node itself; omit --server")
             report_failed_backup(as_json)
             return
         if test_notification:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from urllib.parse import quote
 
 from callfs.client.base import BaseClient
 from callfs.client.connections import Request
@@ -22,3 +23,7 @@ class StatusMethods(BaseClient):
     def test_notification(self) -> list[dict[str, Any]]:
         """Make the server try its notification and heartbeat URLs. Return each ``receiver`` with its ``error``."""
         return list(self._json(Request(method="POST", target="/v1/status/test-notification"))["attempts"])
+
+    def acknowledge_alarm(self, alarm: str) -> None:
+        """End an alarm about a past event, such as ``corruption``, until the next such event."""
+        self._execute(Request(method="DELETE", target=f"/v1/status/alarms/{quote(alarm, safe='')}"))

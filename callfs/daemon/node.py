@@ -65,6 +65,7 @@ from callfs.fs.webhooks.sender import Sender
 from callfs.jobs.charges import ChargeJob
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
+from callfs.jobs.health.acknowledgments import acknowledge
 from callfs.jobs.health.inspector import Inspector, StatusWatch
 from callfs.jobs.lifecycle import LifecycleJob
 from callfs.jobs.maintenance.janitor import Janitor
@@ -567,7 +568,9 @@ def build(
         render,
         credentials,
         sign_in,
-        StatusResource(inspector.assess, inspector.recent, notifier.send_test, inspector.nodes),
+        StatusResource(
+            inspector.assess, inspector.recent, notifier.send_test, partial(acknowledge, storage), inspector.nodes
+        ),
         None if host_keys is None else host_keys.public_keys,
     )
     resources.append(NodeResource(filesystem, store, partial(read_cluster, storage), reconciler.retry_now))

@@ -71,7 +71,8 @@ class CorruptionAlarm:
             "corruption",
             f"{context.settings.instance_id} read corrupt content at {time_text(context.now())}; this is reported "
             "for three days, even after a repair",
-            "see the blob_checksum_mismatch and shard_damaged events in its log, and check the disks and memory",
+            "see the blob_checksum_mismatch and shard_damaged events in its log, and check the disks and memory; "
+            "then run callfs status --acknowledge corruption",
             Verdict.NEEDS_ATTENTION,
             is_advisory=True,
         )

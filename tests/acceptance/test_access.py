@@ -82,6 +82,7 @@ FOR_ADMINISTRATORS = {
     "/v1/nodes": "GET",
     "/v1/policies": "GET",
     "/v1/status": "GET",
+    "/v1/status/alarms/{alarm}": "DELETE",
     "/v1/status/test-notification": "POST",
     "/v1/user-usage": "GET",
     "/v1/users": "GET POST",

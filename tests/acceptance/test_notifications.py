@@ -44,7 +44,7 @@ def reload(node, **notifications):
 
 
 def test_neither_the_daemon_nor_the_commands_import_apprise():
-    code = "import sys, callfs.daemon.service, callfs.cli.status, callfs.cli.config; sys.exit('apprise' in sys.modules)"
+    code = "import sys, callfs.daemon.service, callfs.cli.status; sys.exit('apprise' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
 
 

@@ -23,6 +23,7 @@ from callfs.web.rest.openapi import document
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_metrics import value
 from tests.cli.test_fsck_bucket import Bucket
+from tests.support.advice import follows_advice
 from tests.support.cluster import instance_of, running_cluster
 from tests.support.daemon import callfs
 from tests.support.damage import flip, sidecar_path
@@ -116,6 +117,7 @@ def test_the_findings_are_those_of_doctor(start_daemon):
         assert (found["severity"], bool(found["next_step"])) == ("warning", True)
 
 
+@follows_advice("callfs.jobs.stored_alarms", "--acknowledge corruption")
 def test_a_corrupt_shard(start_daemon):
     node = start_daemon({"erasure": {"enabled": True, "min_file_size": 0}})
     with Client(node.origin, node.keys["carol"]) as admin:
@@ -127,6 +129,10 @@ def test_a_corrupt_shard(start_daemon):
         flip(shard, 5)
         assert admin.read("/f") == CONTENT
     eventually(lambda: "corruption" in alarms(node))
+    refused = command(node, "status", "--acknowledge", "backup")
+    assert (refused.returncode, "those are: corruption" in refused.stderr) == (3, True)
+    assert "read corrupt content" not in command(node, "status", "--acknowledge", "corruption").stdout
+    assert "corruption" not in alarms(node)
 
 
 def test_missing_checksums(start_daemon):
@@ -277,13 +283,14 @@ def test_the_command(start_daemon, monkeypatch):
     expect("doctor", 0, "NOTE    redundancy: There is one disk", "NOTE    backup: no verified")
     record(str(node.folder))
     record("/dev/shm")
-    expect("status", 1, "not on a separate disk")
+    expect("status", 1, "not on a separate disk", "can lose data")
     monkeypatch.setattr("callfs.jobs.health.last_backup.is_on_other_disk", lambda *_: True)
     record("/dev/shm", days=4)
-    expect("status", 1, "4 days old")
+    expect("status", 1, "4 days old", "can lose data")
     assert alarms(node) == {"backup"}
     record("/dev/shm")
-    expect("status", 0, "No action is needed")
+    expect("status", 0, "No action is needed", "no_redundancy: Backed up less than an hour ago", "would cost")
+    assert not [each for each in get(node, "/v1/status")["findings"] if "backup" in (each["next_step"] or "")]
     assert value(node, "callfs_alarm") == value(node, "callfs_status_needs_action") == 0
     assert 0 <= time.time() - value(node, "callfs_last_backup_timestamp_seconds") < 180
     done = remote("carol")

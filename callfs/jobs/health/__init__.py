@@ -14,6 +14,7 @@ the daemon is down, the commands run the checks of the machine in their own proc
 - ``encryption``: the check of the key file
 - ``store``: checks that read the metadata store
 - ``early_purges``: the history that was recently purged early
+- ``acknowledgments``: ends the alarms about past events
 - ``sync_targets``: the lag of the directories that ``callfs sync --watch`` keeps up to date
 - ``redundancy``: the findings of a redundancy assessment
 - ``inspector``: runs all checks for the whole cluster, lists its nodes, and repeats the checks for the metrics

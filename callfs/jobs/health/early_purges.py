@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from callfs.metadata.history.early_purges import EARLY_PURGES, LOST, REPORT_PERIOD
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.history.early_purges import EARLY_PURGES, LOST, REPORT_PERIOD, EarlyPurges
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import RecordKind
 from callfs.runtime.quantities import count_text, size_text
 from callfs.storage.findings import Finding, Verdict, time_text
 
@@ -13,6 +15,8 @@ _CAUSES = {
     "quota": ("a quota was full", "check for ransomware, or raise the quota"),
     LOST: ("the content was lost", "check the disks"),
 }
+_ACKNOWLEDGED = RecordKind("job/acknowledged", EarlyPurges)
+"""By reason, the totals that an administrator has seen."""
 
 
 async def check_early_purges(store: IMetadataStore, now: int) -> list[Finding]:
@@ -28,6 +32,23 @@ async def check_early_purges(store: IMetadataStore, now: int) -> list[Finding]:
                 f"{time_text(purges.last_at + REPORT_PERIOD)}"
             )
             step = f"list the losses with callfs trash ls --purged, and {step}"
-            alarm = "" if is_routine else f"{stored.name}_purge"
+            seen = await _ACKNOWLEDGED.read(store, stored.name)
+            if seen is not None and seen.value == purges:
+                found.append(Finding("history", text))
+                continue
+            if seen is not None and stored.name == "quota" and seen.value.fresh_at == purges.fresh_at:
+                is_routine = True
+            alarm = ""
+            if not is_routine:
+                alarm = f"{stored.name}_purge"
+                step += f"; then run callfs status --acknowledge {alarm}"
             found.append(Finding("history", text, step, Verdict.NEEDS_ATTENTION, alarm=alarm, is_advisory=True))
     return found
+
+
+async def acknowledge_purges(store: IMetadataStore, reason: str, now: int) -> None:
+    """End the alarm for the purges so far."""
+    if (purges := await EARLY_PURGES.read(store, reason)) is not None:
+        seen = await _ACKNOWLEDGED.read(store, reason)
+        write = _ACKNOWLEDGED.create(reason, purges.value) if seen is None else seen.replace(purges.value)
+        await store.apply(WriteRecords(at=now, lock="alarm", writes=(write,)))

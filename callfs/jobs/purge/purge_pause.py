@@ -47,7 +47,8 @@ class PurgePause:
         if self._has_space_appeared is not None and await self._has_space_appeared():
             self._until_seconds, self._has_space_appeared = self._context.clock.seconds(), None
         is_paused = is_backup_running or self._context.clock.seconds() < self._until_seconds
-        self._alert(is_paused or self._context.clock.seconds() < self._futile_until_seconds, "a backup is running")
+        step = "a backup is running; wait until it has finished, or add space"
+        self._alert(is_paused or self._context.clock.seconds() < self._futile_until_seconds, step)
         return is_paused
 
     def report_futile(self) -> None:
@@ -85,18 +86,18 @@ class PurgePause:
         self._pause_seconds = min(2 * self._pause_seconds, _MAX_PAUSE_SECONDS)
         self._alert(True, "the last purge freed nothing; add space, or delete snapshots")
 
-    def _alert(self, is_paused: bool, cause: str = "") -> None:
+    def _alert(self, is_paused: bool, step: str = "") -> None:
         alarm = f"{self._reason}_purge_paused"
         if not is_paused:
             self._context.alarms.set(alarm, None)
         elif not self.is_alerting:
             text = f"{self._reason} space is low, but the early purge is paused"
-            self._context.alarms.set(alarm, warning("history", text, cause))
+            self._context.alarms.set(alarm, warning("history", text, step))
             _log.error(
                 "{reason} space is low, but the early purge of history is paused: {cause}",
                 event="history_purge_paused",
                 reason=self._reason,
-                cause=cause,
+                cause=step,
             )
         self.is_alerting = is_paused
         self._context.metrics.history_purge_paused(self._reason, is_paused)

@@ -103,24 +103,21 @@ class Status:
         if cluster.topology.is_single_node:  # its plain files are not indexed
             for node in cluster.down(cluster.topology.zones):
                 text = f"the only disk, on {node}, is unavailable; check that it is mounted"
-                found.append((text, "mount the disk, or restore a backup if it has failed", unavailable, ""))
+                step = "mount the disk, or restore a backup if it has failed"
+                found.append(findings.Finding("redundancy", text, step, unavailable))
         if survey.is_bucket_down:
             text = "S3 is unavailable, so the content in it cannot be read"
-            found.append((text, "check the S3 service and the node's log", unavailable, "s3_outage"))
+            step = "check the S3 service and the node's log"
+            found.append(findings.Finding("redundancy", text, step, unavailable, alarm="s3_outage"))
         if survey.quorum is not None and (actual := survey.quorum.tolerance(cluster)) < survey.target:
             voters = survey.quorum.voters
             text = (
                 f"Raft has tolerance {max(actual, 0)} and target {survey.target}, with {sum(voters.values())} of "
                 f"{len(voters)} voters available; it needs {2 * survey.target + 1} in separate zones"
             )
-            found.append((text, "start the voters that are down, or add nodes", at_risk, ""))
-        return [
-            *(
-                findings.Finding("redundancy", text, step, verdict, alarm=name)
-                for text, step, verdict, name in found
-            ),
-            *survey.alarms,
-        ]
+            step = "start the voters that are down, or add nodes"
+            found.append(findings.Finding("redundancy", text, step, at_risk))
+        return [*found, *survey.alarms]
 
     @property
     def has_findings(self) -> bool:

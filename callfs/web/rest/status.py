@@ -117,10 +117,12 @@ class StatusResource:
         assess: Callable[[], Awaitable[Assessment]],
         recent: Callable[[], Awaitable[Assessment]],
         send_test: Callable[[], Awaitable[list[Attempt]]],
+        acknowledge: Callable[[str], Awaitable[None]],
         probe_nodes: Callable[[], Awaitable[list[dict[str, Any]]]],
     ) -> None:
         self._assess = assess
         self._recent = recent
+        self._acknowledge = acknowledge
         self._send_test = send_test
         self._probe_nodes = probe_nodes
 
@@ -148,6 +150,24 @@ class StatusResource:
         The responding node tries each URL in its configuration. The status is 200 even if an attempt fails.
         """
         return _Attempts(await self._send_test())
+
+    @route(
+        router, "/v1/status/alarms/{alarm}", methods=("DELETE",), access=Access.ADMIN, action="acknowledge alarms"
+    )
+    @Operation(
+        "acknowledgeAlarm",
+        "system",
+        "The alarm has ended.",
+        errors=(404, 409, 504),
+        captures={"alarm": "The name of the alarm."},
+    )
+    async def acknowledge(self, request: Request) -> None:
+        """
+        Acknowledge an alarm about a past event.
+
+        This ends the alarm corruption, or one that ends in _purge, until the next such event.
+        """
+        await self._acknowledge(request.captured["alarm"])
 
     @route(router, "/v1/nodes", access=Access.ADMIN, action="list nodes")
     @Operation("listNodes", "system")

@@ -1,0 +1,29 @@
+"""
+Ends the alarms about past events, which no repair can end. The next such event raises the alarm again.
+
+The end of firm retention is not among them: its delay protects against a stolen administrator's key.
+"""
+
+from __future__ import annotations
+
+from callfs.errors import NotFound
+from callfs.jobs.health.early_purges import acknowledge_purges, check_early_purges
+from callfs.jobs.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm, store_alarm
+from callfs.storage.context import StorageContext
+
+
+async def acknowledge(context: StorageContext, alarm: str) -> None:
+    """
+    End an alarm on all nodes.
+
+    :raises NotFound: it is not active, or is not about a past event.
+    """
+    found = await read_alarm(context, CORRUPTION, CORRUPTION_SECONDS)
+    found += await check_early_purges(context.metadata, context.now())
+    names = [each.alarm for each in found if each.alarm]
+    if alarm not in names:
+        raise NotFound(f"that is not an active alarm about a past event; those are: {', '.join(names) or 'none'}")
+    if alarm == CORRUPTION:
+        await store_alarm(context, CORRUPTION, None)
+    else:
+        await acknowledge_purges(context.metadata, alarm.removesuffix("_purge"), context.now())
