@@ -64,9 +64,10 @@ def run(unit):
         *words(settings, "ReadWritePaths"),
         *(f"/var/lib/{each}" for each in words(settings, "StateDirectory")),
     ):
-        subprocess.run(["mount", "--rbind", path, path], check=True)
-    subprocess.run(["mount", "-o", "remount,bind,ro", "/"], check=True)
-    os.chdir(settings["WorkingDirectory"][0])
+        subprocess.run(["mount", "--rbind", path.lstrip("-"), path.lstrip("-")], check=path[0] != "-")
+    if settings["ProtectSystem"] == ["strict"]:
+        subprocess.run(["mount", "-o", "remount,bind,ro", "/"], check=True)
+    os.chdir(settings.get("WorkingDirectory", ["/"])[0])
     os.umask(int(settings["UMask"][0], 8))
     for line in (*settings.get("ExecStartPre", ()), *settings["ExecStart"]):
         command = ["setpriv", "--reuid", user, "--regid", user, "--init-groups", "--no-new-privs"]

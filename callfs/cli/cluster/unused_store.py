@@ -21,13 +21,17 @@ from callfs.runtime.disk_check import DiskNotMounted, require_disk
 from callfs.runtime.durable_files import sync_path
 
 _BUSY_SECONDS = 10.0
-_HAS_DATA = """
+HAS_ENTRIES = """
     SELECT 1 FROM inodes WHERE hex(id) != hex(zeroblob(16)) AND hex(id) NOT LIKE 'FFFFFFFFFFFFFFFFFFFFFFFFFFFFFF__'
-    UNION ALL SELECT 1 FROM records
+    LIMIT 1
+"""
+"""Finds an entry other than the root and the hidden directories."""
+_HAS_RECORDS = """
+    SELECT 1 FROM records
     WHERE substr(key, 1, instr(key, '/')) NOT IN ('job/', 'node/', 'usage/', 'change/', 'walk/', 'tiering/')
     LIMIT 1
 """
-"""Finds an entry other than the root and the hidden directories, or a record that is not the daemon's own."""
+"""Finds a record that is not the daemon's own."""
 
 
 def has_joined(config: Config) -> bool:
@@ -98,7 +102,10 @@ def _find_metadata(config: Config) -> Path | str | None:
         return config.raft.data_dir
     if _has_database(config) and config.backend.s3_bucket_name is not None:
         return f"the bucket {config.backend.s3_bucket_name} probably"
-    return store.sqlite_path if _has_database(config) and _has_rows(store.sqlite_path, _HAS_DATA, True) else None
+    queries = HAS_ENTRIES, _HAS_RECORDS
+    if _has_database(config) and any(_has_rows(store.sqlite_path, each, True) for each in queries):
+        return store.sqlite_path
+    return None
 
 
 def _find_content(config: Config, roots_with_database: set[Path | None]) -> Path | None:

@@ -6,18 +6,19 @@ import errno
 import os
 import pwd
 import re
-from collections.abc import Callable, Mapping
+import stat
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, astuple, replace
 
-from callfs.cli.backups.backup import DEFAULT_KEEP
+from callfs.cli.setup.checks import backup_entries, may_access
 from callfs.config.schema import Config
 from callfs.jobs.health.last_backup import read_backups
-from callfs.offline.backup.retention import select_kept
+from callfs.offline.backup.retention import DEFAULT_KEEP, select_kept
 from callfs.offline.generation import NoBackup, Periods, history, read_identity
 from callfs.offline.reporting import CommandFailed
 
@@ -36,31 +37,72 @@ def hand_over(
     :param undo: receives the actions that revert the changes. They work until ``fds`` is closed.
     :raises CommandFailed: the path now leads elsewhere, or the directory is not empty.
     """
-    changed = CommandFailed(f"{directory} has changed since it was checked; run the command again")
-
-    def open_exactly(path: Path) -> int:
-        try:
-            fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-        except OSError as error:
-            if error.errno in (errno.ELOOP, errno.ENOTDIR):
-                raise changed from None
-            raise
-        fds.callback(os.close, fd)
-        if os.readlink(f"/proc/self/fd/{fd}") != str(path):  # O_NOFOLLOW covers only the last component
-            raise changed
-        return fd
-
-    parent = open_exactly(directory.parent)
+    parent = _open_exactly(directory.parent, fds)
     with suppress(FileExistsError):
         os.mkdir(directory.name, 0o700, dir_fd=parent)
         undo.append(partial(os.rmdir, directory.name, dir_fd=parent))
-    fd = open_exactly(directory)
+    fd = _open_exactly(directory, fds)
     if set(os.listdir(fd)) - {"lost+found"}:
-        raise changed
+        raise _changed(directory)
     status = os.fstat(fd)
     with suppress(OSError):  # some file systems have no owners
         os.fchown(fd, account.pw_uid, account.pw_gid)
         undo.append(partial(os.fchown, fd, status.st_uid, status.st_gid))
+
+
+def adopt_backups(directory: Path, account: pwd.struct_passwd) -> None:
+    """Give a directory and the backups in it to a user. Other files keep their owners."""
+    adopt(directory, backup_entries(directory), account)
+
+
+def adopt(directory: Path, names: Iterable[str], account: pwd.struct_passwd) -> None:
+    """
+    Give a directory and some trees in it to a user. The directory comes last, so an interruption is noticed.
+
+    :param directory: a path without symlinks. None is followed below it.
+    """
+
+    def give(name: str, parent: int) -> None:
+        status = os.lstat(name, dir_fd=parent)
+        if status.st_uid != account.pw_uid and stat.S_IFMT(status.st_mode) in (stat.S_IFREG, stat.S_IFDIR):
+            with suppress(PermissionError):  # some file systems have no owners
+                os.chown(name, account.pw_uid, account.pw_gid, dir_fd=parent, follow_symlinks=False)
+
+    with ExitStack() as fds:
+        top = _open_exactly(directory, fds)
+        for name in set(os.listdir(top)).intersection(names):
+            if stat.S_ISDIR(os.lstat(name, dir_fd=top).st_mode):
+                for _, directories, files, parent in os.fwalk(name, dir_fd=top):
+                    for each in (*directories, *files):
+                        give(each, parent)
+            give(name, top)
+        if not may_access(account, "-w", directory):
+            give(".", top)
+
+
+def _open_exactly(path: Path, fds: ExitStack) -> int:
+    try:
+        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    except OSError as error:
+        if error.errno in (errno.ELOOP, errno.ENOTDIR):
+            raise _changed(path) from None
+        raise
+    fds.callback(os.close, fd)
+    if os.readlink(f"/proc/self/fd/{fd}") != str(path):  # O_NOFOLLOW covers only the last component
+        raise _changed(path)
+    return fd
+
+
+def _changed(path: Path) -> CommandFailed:
+    return CommandFailed(f"{path} has changed since it was checked; run the command again")
+
+
+def present_store(config: Config) -> str | None:
+    """Return the ID of the store to which the data directory belongs, if it has one."""
+    if config.backend.localfs_root_path is not None:
+        with suppress(NoBackup):
+            return read_identity(config.backend.localfs_root_path).store_id
+    return None
 
 
 def has_backup(config: Config, directory: Path) -> bool:
@@ -94,12 +136,18 @@ class Retention:
         counts = {name: getattr(self.periods, name, 0) for name in ("daily", "weekly", "monthly")}
         return ", ".join([f"the {self.newest} newest", *(f"{n} {name}" for name, n in counts.items() if n)])
 
+    def extended(self, periods: Periods) -> Retention:
+        """Return rules that also keep what some calendar rules keep."""
+        return Retention(self.newest, Periods(*map(max, astuple(self.periods or periods), astuple(periods))))
+
+    def as_options(self) -> str:
+        """Return the rules as options of ``callfs backup``."""
+        counts = asdict(self.periods or Periods())
+        return " ".join([f"--keep {self.newest}", *(f"--keep-{name} {n}" for name, n in counts.items() if n)])
+
     def preview(self, config: Config, directory: Path, now: float) -> tuple[int, int]:
         """Return how many of the node's backups in a directory a new one would remove, and how many there are."""
-        store_id = None
-        if config.backend.localfs_root_path is not None:
-            with suppress(NoBackup, OSError):
-                store_id = read_identity(config.backend.localfs_root_path).store_id
+        store_id = present_store(config)
         if not (series := list(history(directory, config.instance_discovery.instance_id, store_id).values())):
             return 0, 0
         new = replace(series[-1], at=int(now * 1_000_000), sequence=series[-1].sequence + 1)

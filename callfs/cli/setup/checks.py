@@ -27,11 +27,13 @@ from callfs.client.servers import trusting
 from callfs.config.addresses import HostPort, is_host
 from callfs.config.files import HIDDEN_DIRECTORIES
 from callfs.daemon.tls.server_tls import Credentials, UnusableCertificate
+from callfs.offline.generation import UNFINISHED, generations, newest_by_store
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.disk_check import DiskNotMounted, require_disk
 
 _CA_TIMEOUT_SECONDS = 30
 _MAX_DIRECTORY_BYTES = 65_536
+_OTHER_ENTRIES = (f"{UNFINISHED}*", "fetching", "verify-*.position", ".offsite-*")
 _TCP_LISTEN = "0A"
 
 
@@ -139,8 +141,14 @@ def check_readable(path: Path, account: pwd.struct_passwd) -> Path:
     return path
 
 
-def check_backup_directory(given: Path, account: pwd.struct_passwd, data_directories: Iterable[Path]) -> Path:
-    """Return the real path of a directory that the backup unit can use once it is created or handed over."""
+def check_backup_directory(
+    given: Path, account: pwd.struct_passwd, data_directories: Iterable[Path], store_id: str | None = None
+) -> Path:
+    """
+    Return the real path of a directory that the backup unit can use once it is created or handed over.
+
+    :param store_id: the store whose backups may be there under another user, as on an earlier machine.
+    """
     path = Path(os.path.realpath(given.expanduser()))
     _check_visible(path, "mount the disk below /mnt or /srv")
     check_mounted(path)
@@ -156,9 +164,27 @@ def check_backup_directory(given: Path, account: pwd.struct_passwd, data_directo
     user = f"the service's user {account.pw_name}"
     if not may_access(account, "-x", path.parent):
         raise WrongAnswer(f"{user} cannot enter {path.parent}; change its mode, or mount the disk below /mnt")
-    if path.exists() and not may_access(account, "-w", path) and set(os.listdir(path)) - {"lost+found"}:
+    if not path.exists() or may_access(account, "-w", path):
+        return path
+    others = set(os.listdir(path)) - {"lost+found"}
+    if stores := newest_by_store(path):
+        if store_id not in stores:
+            raise WrongAnswer(
+                f"{path} has the backups of another server. To bring that back, run 'callfs setup --restore "
+                f"{path}'. Otherwise use {path / 'callfs'}"
+            )
+        if path.stat().st_uid == stores[store_id].stat().st_uid != 0:
+            return path  # the earlier service had the whole directory
+        others.difference_update(backup_entries(path))
+    if others:
         raise WrongAnswer(f"{user} cannot write to {path}, which has other files; use {path / 'callfs'} instead")
     return path
+
+
+def backup_entries(directory: Path) -> list[str]:
+    """Return the names of the entries that backups have created in a directory."""
+    others = (each for pattern in _OTHER_ENTRIES for each in directory.glob(pattern))
+    return [each.name for each in (*generations(directory), *others)]
 
 
 def check_mounted(path: Path) -> None:

@@ -5,26 +5,31 @@ from __future__ import annotations
 import fcntl
 import os
 import signal
-import subprocess  # nosec B404
 import sys
-from collections.abc import Iterator
+import tempfile
+from collections.abc import Iterable
+from pathlib import Path
 from typing import Any, NoReturn
 
 import click
 
 from callfs.cli.files.failures import EXPECTED_ERRORS, FAILURE_STATUS, USAGE_ERRORS, USAGE_STATUS, UsageFailure
 from callfs.cli.options import config_option, config_path, exit_if_invalid
-from callfs.cli.setup.backups import has_backup
 from callfs.cli.setup.checks import fetch_terms
-from callfs.cli.setup.installation import Installation, inspect, service_environment
+from callfs.cli.setup.installation import Installation, inspect
 from callfs.cli.setup.listener import name_leads_elsewhere
+from callfs.cli.setup.notifications import HEARTBEAT, URLS
+from callfs.cli.setup.options import Options
 from callfs.cli.setup.plan import SIGNALS, Plan
-from callfs.cli.setup.questions import Interview, Options
+from callfs.cli.setup.prompts import Prompter
+from callfs.cli.setup.questions import Interview
+from callfs.cli.setup.restore.plan import RestorePlan
 from callfs.cli.setup.settings import ACME, FILES, SELF_SIGNED, Answers
-from callfs.cli.setup.systemd import BACKUP, read_unit
+from callfs.cli.setup.summary import summary
 from callfs.cli.store_job import TERMINAL, format_error
-from callfs.client.servers import DEFAULT_NAME
-from callfs.errors import KeysUnusable
+from callfs.config.schema import ServerConfig
+from callfs.errors import KeysUnusable, StartupError
+from callfs.offline.generation import NoBackup
 from callfs.offline.reporting import CommandFailed
 
 _LOCK = "/run/callfs-setup.lock"
@@ -39,6 +44,11 @@ _LOCK = "/run/callfs-setup.lock"
     type=click.Choice([ACME, SELF_SIGNED, FILES]),
     help="Get the certificate automatically from Let's Encrypt or another ACME CA, create it, or use your own.",
 )
+@click.option(
+    "--behind-proxy",
+    is_flag=True,
+    help="Serve HTTP to a reverse proxy on this machine, on --port or 8443, and print blocks for Caddy and nginx.",
+)
 @click.option("--cert-file", metavar="FILE", help="Your certificate, followed by any intermediate certificates.")
 @click.option("--key-file", metavar="FILE", help="The key of your certificate, without a passphrase.")
 @click.option("--email", metavar="ADDRESS", help="Contact address for the CA, or none.")
@@ -47,6 +57,13 @@ _LOCK = "/run/callfs-setup.lock"
 @click.option("--password-file", metavar="PATH", help="File with the administrator's password, or - for stdin.")
 @click.option("--backup-dir", metavar="DIR", help="Directory for nightly backups, on another disk.")
 @click.option("--no-backup", is_flag=True, help="Make no nightly backups.")
+@click.option("--offsite", metavar="REPOSITORY", help="Also send each backup to this restic repository.")
+@click.option("--no-offsite", is_flag=True, help="Send no backups off-site.")
+@click.option(
+    "--offsite-credentials",
+    metavar="FILE",
+    help="File with RESTIC_PASSWORD and the repository's credentials, as NAME=value lines.",
+)
 @click.option(
     "--sharing",
     type=click.Choice(["explicit", "modes"]),
@@ -56,7 +73,34 @@ _LOCK = "/run/callfs-setup.lock"
 @click.option(
     "--saved-copy",
     metavar="FILE",
-    help="Where to save a copy of the encryption key file, away from the data and the backups. Implies --encrypt.",
+    help="Where to save a copy of the encryption key file, away from the data and the backups. Implies --encrypt. "
+    "With --restore: the copy to read.",
+)
+@click.option(
+    "--include-secrets", is_flag=True, help="Put the secrets and the settings into the encrypted backups."
+)
+@click.option(
+    "--recovery-file",
+    metavar="FILE",
+    help="Where to save the secrets and the settings instead. With --restore: the file to read.",
+)
+@click.option(
+    "--no-secrets",
+    is_flag=True,
+    help="Do not save or restore the secrets, which links, S3 keys and second factors need.",
+)
+@click.option("--notify-file", metavar="FILE", help="File with Apprise URLs for notifications, one on each line.")
+@click.option("--heartbeat-file", metavar="FILE", help="File with a URL to call while all is well.")
+@click.option("--sftp/--no-sftp", default=None, help="Whether to serve SFTP, on port 2022.")
+@click.option("--s3/--no-s3", default=None, help="Whether to serve the S3 API, on port 9000.")
+@click.option(
+    "--restore",
+    metavar="BACKUP",
+    help="Bring back a server from a backup, a directory of backups or a restic repository.",
+)
+@click.option("--snapshot", metavar="ID", help="With --restore: the repository's snapshot, instead of the newest.")
+@click.option(
+    "--allow-damage", is_flag=True, help="With --restore: continue if some files are damaged in the backup."
 )
 @click.option(
     "-y",
@@ -75,6 +119,9 @@ def setup(**given: Any) -> None:
 
     Run it again to change an answer. Keys, data and other settings are kept, and encryption is never disabled. If
     the service does not start or the CA refuses, the previous configuration is restored.
+
+    On a new machine, --restore verifies a backup, restores it with its settings, starts the server and resumes the
+    backups. It never replaces a store that has files or users. If it is interrupted, run it again.
 
     Exit status: 0 on success, 1 on failure, 2 on a wrong or missing answer or key, or a configuration error.
     """
@@ -95,7 +142,7 @@ def setup(**given: Any) -> None:
         _fail("interrupted", error, 128 + interruption)
     except KeysUnusable as error:
         _fail(str(error), error, USAGE_STATUS)
-    except (CommandFailed, *EXPECTED_ERRORS) as error:
+    except (CommandFailed, NoBackup, StartupError, *EXPECTED_ERRORS) as error:
         _fail(format_error(error), error, USAGE_STATUS if isinstance(error, USAGE_ERRORS) else FAILURE_STATUS)
 
 
@@ -106,68 +153,82 @@ def _fail(text: str, error: BaseException, status: int) -> NoReturn:
 
 
 def _set_up(options: Options) -> None:
-    options.implied_certificate()
+    options.check()
     if os.geteuid() != 0:
         raise CommandFailed("the command changes the system's service, so it needs root; run 'sudo callfs setup'")
     try:
         fcntl.flock(os.open(_LOCK, os.O_RDONLY | os.O_CREAT, 0o600), fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         raise CommandFailed("another 'callfs setup' is running; wait for it to finish") from None
-    installation = inspect(config_path())
-    answers = Interview(options, installation).answers()
+    installation, prompter = inspect(config_path()), Prompter(options.yes, options.dry_run)
+    if options.restore is not None:
+        _restore(options, installation, prompter)
+        return
+    answers = Interview(options, installation, prompter).answers()
     plan = Plan(installation, answers, TERMINAL)
-    TERMINAL.say("Changes:" if plan.steps else "Nothing to change.")
-    for step in plan.steps:
-        for line in f"  {step.text}".splitlines():
-            TERMINAL.say(line)
-    for warning in plan.warnings():
-        TERMINAL.warn(f"Warning: {warning}.")
+    _show([step.text for step in plan.steps], plan.warnings(), options.dry_run)
     if options.dry_run:
-        TERMINAL.say("This was a dry run. Nothing was changed.")
         return
     if plan.steps:
-        _confirm(plan, options.yes)
+        _confirm(plan.config.server if plan.needs_certificate else None, options.yes)
         plan.apply()
+    _finish(installation, answers, plan, prompter)
+
+
+def _restore(options: Options, installation: Installation, prompter: Prompter) -> None:
+    with tempfile.TemporaryDirectory(prefix="callfs-setup-", dir="/run") as scratch:
+        restore = RestorePlan(options, installation, prompter, Path(scratch), TERMINAL)
+        _show([*(step.text for step in restore.steps), *restore.outlook()], restore.warnings(), options.dry_run)
+        if options.dry_run:
+            return
+        _confirm(None, options.yes)
+        restore.apply()
+    installation, answers = inspect(config_path()), restore.answers
+    plan = Plan(installation, answers, TERMINAL)
+    _show([step.text for step in plan.steps], plan.warnings(), False)
+    if answers.host and plan.needs_certificate:
+        _confirm(plan.config.server, options.yes, "the data is restored; to start the server, run 'callfs setup'")
+    plan.apply()
+    _finish(installation, answers, plan, prompter)
+    if not restore.is_complete:
+        raise CommandFailed("the server is running, but the restore found the problems that are listed above")
+
+
+def _show(steps: list[str], warnings: Iterable[str], is_dry_run: bool) -> None:
+    TERMINAL.say("Changes:" if steps else "Nothing to change.")
+    for text in steps:
+        for line in f"  {text}".splitlines():
+            TERMINAL.say(line)
+    for warning in warnings:
+        TERMINAL.warn(f"Warning: {warning}.")
+    if is_dry_run:
+        TERMINAL.say("This was a dry run. Nothing was changed.")
+
+
+def _confirm(acme: ServerConfig | None, yes: bool, refusal: str = "nothing was changed") -> None:
+    """Ask for consent to the changes, and to the terms of the CA if one is about to be used."""
+    if not yes and not sys.stdin.isatty():
+        raise UsageFailure("there is no terminal to ask on; specify --yes to make these changes")
+    if acme is not None and (terms := fetch_terms(acme.acme_directory_url, acme.acme_ca_file)):
+        TERMINAL.say(f"Using this CA accepts its terms of service: {terms}")
+    if not yes and not click.confirm("Continue?", err=True):
+        raise CommandFailed(refusal)
+
+
+def _finish(installation: Installation, answers: Answers, plan: Plan, prompter: Prompter) -> None:
+    prompter.forget()
+    installation.restore_record.unlink(missing_ok=True)
     if name_leads_elsewhere(plan.config):
         TERMINAL.warn(
             f"Warning: from this machine, {plan.config.external_url} leads to another server. Unless that is your "
             "proxy or router, check the name and its DNS record before anyone signs in there."
         )
-    click.echo()
-    for line in _summary(installation, answers, plan):
+    for line in ("", *summary(installation, answers, plan), ""):
         TERMINAL.say(line)
-    click.echo()
-    # The status may ask for a backup or another disk, which is no failure of the setup.
-    command = [sys.executable, "-P", "-m", "callfs", "status", "--config", str(installation.config_file)]
-    service = installation.service
-    subprocess.run(command, env=service_environment(service), cwd=service.directory, check=False)  # nosec B603
-
-
-def _confirm(plan: Plan, yes: bool) -> None:
-    if not yes and not sys.stdin.isatty():
-        raise UsageFailure("there is no terminal to ask on; specify --yes to make these changes")
-    server = plan.config.server
-    if plan.needs_certificate and (terms := fetch_terms(server.acme_directory_url, server.acme_ca_file)):
-        TERMINAL.say(f"Using this CA accepts its terms of service: {terms}")
-    if not yes and not click.confirm("Continue?", err=True):
-        raise CommandFailed("nothing was changed")
-
-
-def _summary(installation: Installation, answers: Answers, plan: Plan) -> Iterator[str]:
-    yield f"CallFS is running at {plan.config.external_url}/. Sign in as {installation.administrator}."
-    if answers.certificate == SELF_SIGNED:
-        yield f"Devices warn about the certificate until you install {plan.config.server.cert_file} on them."
-    if plan.login_name != DEFAULT_NAME:
-        yield f"For the administrator's login to this server, use --server {plan.login_name}."
-    if answers.keys is not None:
-        yield f"Encryption is on. Keep {answers.keys[1]} away from this machine and from the backups."
-        yield "Without it or the key file, nobody can recover the files or the backups."
-    if answers.backup_directory is None:
-        yield "There are no nightly backups. To start them, run 'callfs setup --backup-dir DIR'."
-    else:
-        yield f"Backups go to {answers.backup_directory} every night."
-        if not has_backup(plan.config, answers.backup_directory):
-            advice = "See 'journalctl -u callfs-backup'."
-            if read_unit(BACKUP).is_running:
-                advice = "When the running backup has ended, run 'callfs setup' again."
-            yield f"The first backup to {answers.backup_directory} is outstanding. {advice}"
+    installation.run("status")  # it may ask for a backup or another disk, which is no failure of the setup
+    has_receiver = answers.services.get(URLS) or answers.services.get(HEARTBEAT)
+    if has_receiver and installation.run("status", "--test-notification") != 0:
+        raise CommandFailed(
+            "the server is running, but the test of the notifications failed; correct the URL with --notify-file "
+            "or --heartbeat-file"
+        )

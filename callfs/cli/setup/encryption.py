@@ -52,7 +52,7 @@ def choose_key_file(installation: Installation) -> Path:
     :raises KeysUnusable: it is damaged, or lacks a key that the data needs.
     """
     configured = installation.config.encryption.key_file
-    path = configured or installation.config_file.with_name("encryption.keys")
+    path = installation.key_file
     for data in installation.data_directories:
         if path.resolve().is_relative_to(data.resolve()):
             raise WrongAnswer(f"the key file {path} is in the data directory; set encryption.key_file to another")
@@ -62,8 +62,8 @@ def choose_key_file(installation: Installation) -> Path:
     return path
 
 
-def check_saved_copy(given: Path, key_file: Path, installation: Installation, backups: Path | None) -> Path:
-    """Return the real path for the saved copy. The file is missing, or has the same keys as the key file."""
+def check_safe_place(given: Path, installation: Installation, backups: Path | None, example: str) -> Path:
+    """Return the real path for a file with keys, which must be away from the data and the backups."""
     path = Path(os.path.realpath(given.expanduser()))
     check_mounted(path)
     for directory in filter(None, (*installation.data_directories, backups)):
@@ -72,7 +72,13 @@ def check_saved_copy(given: Path, key_file: Path, installation: Installation, ba
     if not path.parent.is_dir():
         raise WrongAnswer(f"{path.parent} does not exist; check that its disk is mounted, or create it")
     if path.is_dir():
-        raise WrongAnswer(f"{path} is a directory; name a file, such as {path / 'callfs.keys'}")
+        raise WrongAnswer(f"{path} is a directory; name a file, such as {path / example}")
+    return path
+
+
+def check_saved_copy(given: Path, key_file: Path, installation: Installation, backups: Path | None) -> Path:
+    """Return the real path for the saved copy. The file is missing, or has the same keys as the key file."""
+    path = check_safe_place(given, installation, backups, "callfs.keys")
     if path == key_file.resolve() or (path.exists() and key_file.exists() and path.samefile(key_file)):
         raise WrongAnswer(f"{path} is the key file itself; choose a file on another disk")
     if not os.path.lexists(path):
@@ -99,17 +105,21 @@ def provide_key_file(path: Path, group: int) -> None:
 
 
 def save_copy(key_file: Path, copy: Path) -> None:
-    """Copy the key file durably to a new file. This also works on a file system without owners, such as FAT."""
-    content = key_file.read_bytes()
-    fd = os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    """Copy the key file durably to a new file."""
+    write_new(copy, key_file.read_bytes())
+
+
+def write_new(path: Path, content: bytes) -> None:
+    """Create a private file durably. This also works on a file system without owners, such as FAT."""
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
         with open(fd, "wb") as file:
             file.write(content)
             file.flush()
             os.fsync(fd)
-        sync_directory(str(copy.parent))
+        sync_directory(str(path.parent))
     except BaseException:
-        copy.unlink()
+        path.unlink()
         raise
 
 

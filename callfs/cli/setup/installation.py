@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import os
 import pwd
+import subprocess  # nosec B404
+import sys
 import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
@@ -25,6 +27,7 @@ from callfs.config.encodings import encode_like, to_utf8
 from callfs.config.loader import LoadedConfig, load
 from callfs.config.rules import has_peers
 from callfs.config.schema import Config
+from callfs.config.secret import Secret
 from callfs.config.sources import ConfigurationError
 from callfs.offline.reporting import CommandFailed
 
@@ -63,6 +66,16 @@ class Installation:
         return self.config_file.with_name("self-signed.crt"), self.config_file.with_name("self-signed.key")
 
     @property
+    def key_file(self) -> Path:
+        """The configured encryption key file, or the one that the setup creates."""
+        return self.config.encryption.key_file or self.config_file.with_name("encryption.keys")
+
+    @property
+    def restore_record(self) -> Path:
+        """The file that exists from the start of a restore until a setup has succeeded."""
+        return self.config_file.with_name(".unfinished-restore")
+
+    @property
     def data_directories(self) -> list[Path]:
         """The directories to which a backup writes, apart from its destination."""
         root, metadata = self.config.backend.localfs_root_path, self.config.metadata_path
@@ -76,19 +89,7 @@ class Installation:
         :raises CommandFailed: the result is invalid, or the environment overrides a setting.
         """
         trial = {key: stand_ins.get(value, value) for key, value in settings.items()}
-        # Relative paths start at the directory of the file.
-        with tempfile.NamedTemporaryFile(
-            dir=self.config_file.parent, prefix=".setup-", suffix=self.config_file.suffix, buffering=0
-        ) as file:
-            file.write(self._content_with(trial))
-            try:
-                loaded = _load(Path(file.name), self.service)
-            except ConfigurationError as error:
-                # Omit the source location if it is the temporary file.
-                problems = (
-                    replace(each, source="") if file.name in each.source else each for each in error.problems
-                )
-                raise CommandFailed(f"the new configuration is invalid: {'; '.join(map(str, problems))}") from None
+        loaded = self.load_with(trial)
         values, defaults = dict(loaded.config.items()), dict(Config().items())
         for key, value in trial.items():
             if values[key] != (defaults[key] if value is None else value):
@@ -97,23 +98,55 @@ class Installation:
                 )
         server = loaded.config.server
         files = {name: settings.get(f"server.{name}", getattr(server, name)) for name in ("cert_file", "key_file")}
-        return self._content_with(settings), replace(loaded.config, server=replace(server, **files))
+        return self.content_with(settings), replace(loaded.config, server=replace(server, **files))
 
-    def _content_with(self, settings: Mapping[str, Any]) -> bytes:
+    def load(self) -> LoadedConfig:
+        """Load the configuration file as it is now."""
+        return _load(self.config_file, self.service)
+
+    def load_with(self, settings: Mapping[str, Any]) -> LoadedConfig:
+        """Load the configuration with some settings changed, or raise :class:`CommandFailed` if it is invalid."""
+        # Relative paths start at the directory of the file.
+        with tempfile.NamedTemporaryFile(
+            dir=self.config_file.parent, prefix=".setup-", suffix=self.config_file.suffix, buffering=0
+        ) as file:
+            file.write(self.content_with(settings))
+            try:
+                return _load(Path(file.name), self.service)
+            except ConfigurationError as error:
+                # Omit the source location if it is the temporary file.
+                problems = (
+                    replace(each, source="") if file.name in each.source else each for each in error.problems
+                )
+                raise CommandFailed(f"the new configuration is invalid: {'; '.join(map(str, problems))}") from None
+
+    def run(self, *arguments: str) -> int:
+        """Run a command of CallFS with the service's configuration, and return its exit status."""
+        command = [sys.executable, "-P", "-m", "callfs", *arguments, "--config", str(self.config_file)]
+        environment = {key: value for key, value in os.environ.items() if not key.startswith("CALLFS_")}
+        environment |= self.service.environment
+        return subprocess.run(command, env=environment, cwd=self.service.directory, check=False).returncode  # nosec B603
+
+    def content_with(self, settings: Mapping[str, Any]) -> bytes:
+        """Return the content of the file with some settings changed."""
         if not settings:
             return self.content
         text, is_json = to_utf8(self.content).decode(), self.config_file.suffix.lower() == ".json"
         try:
             for key, value in settings.items():
                 section, _, name = key.partition(".")
-                text = with_value(text, is_json, section, name, json.loads(value_text(value)))
+                text = with_value(text, is_json, section, name, json.loads(json.dumps(value, default=_revealed)))
         except CannotEdit as error:
             raise CommandFailed(f"{error}; remove it from {self.config_file}") from None
         return encode_like(self.content, text)
 
 
+def _revealed(value: object) -> str:
+    return value.reveal() if isinstance(value, Secret) else str(value)
+
+
 def value_text(value: Any) -> str:
-    """Return the value of a setting as JSON."""
+    """Return the value of a setting as JSON, with secrets masked."""
     return json.dumps(value, default=str, ensure_ascii=False)
 
 
@@ -170,11 +203,6 @@ def inspect(given_file: Path | None) -> Installation:
 
 def _load(path: Path, service: systemd.Unit) -> LoadedConfig:
     return load(path, service.environment, service.directory)
-
-
-def service_environment(service: systemd.Unit) -> dict[str, str]:
-    """Return the environment in which a command sees the same configuration as the service."""
-    return {key: value for key, value in os.environ.items() if not key.startswith("CALLFS_")} | service.environment
 
 
 def local_client(config: Config) -> Client:

@@ -68,6 +68,8 @@ def name_leads_elsewhere(config: Config) -> bool:
 
     No response proves nothing, because many routers do not forward from the inside to their own public address.
     """
+    if not config.tls:
+        return False  # a proxy is expected there
     public = _presented_certificate(_address_of(config.external_url), config)
     return public is not None and public != _presented_certificate(local_address(config), config)
 

@@ -116,6 +116,8 @@ def login_stores(environ: Mapping[str, str]) -> list[LoginStore]:
 
 
 def _login(config: Config, key: str, ca_file: str | None) -> servers.Server:
+    if not config.tls:
+        return servers.Server(f"http://{local_address(config)}", key)
     url = urlsplit(config.external_url)._replace(path="").geturl()  # only a proxy understands a path prefix
     return servers.Server(url, key, ca_file, str(local_address(config)))
 

@@ -19,6 +19,8 @@ from callfs.cli.setup.checks import WrongAnswer
 from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.config.schema import Config
 from callfs.jobs.health.offsite import read_record, record_path
+from callfs.offline import saved_settings
+from callfs.offline.generation import MANIFEST, SECRETS
 from callfs.offline.offsite import transfer
 from callfs.offline.offsite.repository import (
     ADDRESS,
@@ -35,6 +37,7 @@ from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.runtime.durable_files import replace_durably
 
 _PROBE_SECONDS = 90
+REPOSITORY_ENTRIES = ("config", "data", "index", "keys", "locks", "snapshots")
 _PREFIXES = {
     "s3": ("AWS_",),
     "b2": ("B2_",),
@@ -232,6 +235,12 @@ def find_snapshot(repository: Repository, wanted: str | None) -> Snapshot:
     """
     with _wrong_answer(f"cannot restore from {repository}: "):
         return select_snapshot(transfer.list_snapshots(Restic(repository, seconds=_PROBE_SECONDS)), wanted)
+
+
+def download_description(repository: Repository, snapshot: Snapshot, directory: Path) -> None:
+    """Download only the manifest, the secrets and the settings, so that a wrong key costs no full download."""
+    patterns = [f"--include=/{name}" for name in (MANIFEST, SECRETS, f"{saved_settings.PREFIX}*")]
+    Restic(repository).run("restore", "--quiet", "--no-lock", f"--target={directory}", *patterns, snapshot.id)
 
 
 def download(repository: Repository, snapshot: Snapshot, directory: Path, report: Reporter) -> Path:

@@ -22,8 +22,8 @@ from typing import Any
 
 from callfs.cli.encryption.activation import saved_copy_warnings
 from callfs.cli.files.failures import EXPECTED_ERRORS, format_error
-from callfs.cli.setup import checks, encryption, systemd
-from callfs.cli.setup.backups import Retention, hand_over, has_backup
+from callfs.cli.setup import checks, encryption, offsite, recovery_file, systemd
+from callfs.cli.setup.backups import Retention, adopt_backups, hand_over, has_backup, present_store
 from callfs.cli.setup.installation import Installation, is_password, local_client, value_text
 from callfs.cli.setup.listener import VERIFIABLE_KEYS, is_in_effect
 from callfs.cli.setup.logins import LoginStore, login_stores
@@ -32,11 +32,15 @@ from callfs.cli.setup.settings import SELF_SIGNED, Answers, changed_history, cha
 from callfs.cli.setup.systemd import BACKUP, DROP_IN, SERVICE, TIMER, systemctl
 from callfs.client import CallFSError
 from callfs.config.environment import PREFIX
+from callfs.config.files import SYSTEM_FILE
 from callfs.config.reload import reloadable_changes
 from callfs.jobs.health.acme import read_state
 from callfs.jobs.health.arrays import is_on_other_disk
+from callfs.offline.generation import generations, newest_by_store
 from callfs.offline.reporting import CommandFailed, Reporter
+from callfs.offline.saved_settings import recovery_key_file
 from callfs.runtime.certificates import certificate_pem, generate_key, key_pem, parse_key, self_signed_certificate
+from callfs.runtime.disk_check import forget_disk
 from callfs.runtime.durable_files import replace_durably
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -88,7 +92,14 @@ class Plan:
         self._unconverted: dict[str, str] = {}
         self._encryption = list(self._encryption_steps())
         self._critical = [*self._directory_steps(), *self._key_steps(), *self._service_steps()]
-        self._additional = [*self._node_steps(), *self._login_steps(), *self._encryption, *self._backup_steps()]
+        self._recovery = [*self._secret_steps(), *self._offsite_steps()]
+        storage = [*self._encryption, *self._recovery, *self._backup_steps()]
+        if answers.host:
+            self._critical += self._certificate_steps()
+            self._additional = [*self._node_steps(), *self._login_steps(), *storage]
+        else:
+            # The name may still lead to the old machine, which is no reason to stop a restored server.
+            self._additional = [*self._node_steps(), *storage, *self._certificate_steps(), *self._login_steps()]
 
     @property
     def steps(self) -> list[Step]:
@@ -106,13 +117,17 @@ class Plan:
     def warnings(self) -> Iterator[str]:
         """Yield the doubts that do not prevent the setup."""
         before, directory = self._before, self._answers.backup_directory
-        if before.config.server.trusted_proxies and not before.config.tls:
+        if before.config.server.trusted_proxies and not before.config.tls and self.config.tls:
             yield "the node is configured for a reverse proxy, which will have to connect with HTTPS"
         if self._answers.keys is not None:
             key_file, copy = self._answers.keys
             yield from saved_copy_warnings(copy, key_file, before.data_directories, directory)
+        if (file := self._answers.recovery_file) and not is_on_other_disk(file.parent, [before.config_file.parent]):
+            yield f"{file} is not on a separate disk, so it can be lost together with the configuration"
         if directory is None:
             return
+        if (stores := newest_by_store(directory)) and present_store(before.config) not in stores:
+            yield f"{directory} has the backups of another server; to bring that back, use --restore instead"
         if self._encryption and has_backup(self.config, directory):
             yield f"the existing backups in {directory} are not converted, and may hold plaintext until they expire"
         if not is_on_other_disk(directory if directory.exists() else directory.parent, before.config.data_paths()):
@@ -147,7 +162,8 @@ class Plan:
             for step in self._additional:
                 step.run()
         except BaseException as error:
-            error.add_note(f"The server runs at {self.config.external_url}. Run 'callfs setup' again to finish.")
+            command = "the same command" if self._answers.is_restore else "'callfs setup'"
+            error.add_note(f"The server runs at {self.config.external_url}. Run {command} again to finish.")
             raise
         if self._unconverted:
             failure = CommandFailed("these files were not encrypted; correct that, and run 'callfs setup' again")
@@ -172,17 +188,25 @@ class Plan:
         if not self._has_touched_service:
             return "Nothing was changed."
         _UNFINISHED.unlink(missing_ok=True)
+        if self._answers.is_restore:
+            return "The data is restored, but the service is stopped. Correct that, and run the same command again."
         return "The previous configuration is in effect again."
 
     def _directory_steps(self) -> Iterator[Step]:
         directory, account = self._answers.backup_directory, self._before.account
         if directory is not None and not checks.may_access(account, "-w", directory):
             text = f"Give {directory} to" if directory.exists() else f"Create {directory} for"
-            yield Step(f"{text} the user {account.pw_name}", partial(self._prepare_directory, directory))
+            yield Step(
+                f"{text} the user {account.pw_name}",
+                partial(self._prepare_directory, directory, bool(generations(directory))),
+            )
 
-    def _prepare_directory(self, directory: Path) -> None:
+    def _prepare_directory(self, directory: Path, has_backups: bool) -> None:
         account = self._before.account
-        hand_over(directory, account, self._undo, self._descriptors)
+        if has_backups:
+            adopt_backups(directory, account)
+        else:
+            hand_over(directory, account, self._undo, self._descriptors)
         if not checks.may_access(account, "-w", directory):
             raise CommandFailed(
                 f"the service's user {account.pw_name} cannot write to {directory}; check its mode, or mount the "
@@ -200,7 +224,7 @@ class Plan:
             yield Step(f"Save a copy of the key file as {copy}", partial(encryption.save_copy, key_file, copy))
 
     def _service_steps(self) -> Iterator[Step]:
-        before, server = self._before, self.config.server
+        before = self._before
         if self._needs_self_signed:
             yield Step(f"Create a self-signed certificate for {self._answers.host}", self._create_certificate)
         if self.settings:
@@ -221,6 +245,9 @@ class Plan:
             yield Step("Restart the service", self._restart)
         elif is_verifiable:
             yield Step("Reload the service", self._reload)
+
+    def _certificate_steps(self) -> Iterator[Step]:
+        server = self.config.server
         if self.needs_certificate:
             text = f"Get a certificate for {', '.join(server.acme_domains)} from {server.acme_directory_url}"
             yield Step(text, self._wait_for_certificate)
@@ -308,7 +335,8 @@ class Plan:
         before, password = self._before, self._answers.password
         if not before.service.is_enabled:
             yield Step("Start the service at boot", partial(systemctl, "enable", SERVICE))
-        if changed_history(before.history or {}, self.config.limits.max_retention):
+        lacks_versions = changed_history(before.history or {}, self.config.limits.max_retention)
+        if lacks_versions and not self._answers.is_restore:
             yield Step("Keep versions of overwritten files", self._keep_versions)
         if self._answers.sharing not in (None, before.sharing):
             yield Step(f"Set the sharing policy of / to {self._answers.sharing}", self._set_sharing)
@@ -362,14 +390,55 @@ class Plan:
     def _convert(self) -> None:
         self._unconverted = encryption.convert(self.config)
 
+    def _secret_steps(self) -> Iterator[Step]:
+        before, answers = self._before, self._answers
+        if answers.recovery_file is not None:
+            arguments = answers.recovery_file, before, answers.backup_directory
+            if self.settings or self._needs_self_signed or not recovery_file.is_current(*arguments):
+                text = f"Write the recovery file {answers.recovery_file}"
+                yield Step(text, partial(recovery_file.write, *arguments))
+        key_file = recovery_key_file(before.config_file)
+        if answers.drops_recovery_key and key_file.exists():
+            yield Step("Stop using the recovery file; the existing backups still need it", key_file.unlink)
+
+    def _offsite_steps(self) -> Iterator[Step]:
+        before, repository, exists = self._before, self._answers.repository, self._answers.repository_exists
+        if repository is not None and exists is not None:
+            for change in offsite.changes(repository, exists, before.config_file, before.account):
+                yield Step(*change)
+
+    def _unit_steps(self) -> Iterator[Step]:
+        before, answers, present = self._before, self._answers, self._before.backup.environment
+        directory, directories = answers.backup_directory, []
+        variables = {"BACKUP_DIRECTORY": str(directory or ""), "BACKUP_CONFIG": str(before.config_file)}
+        if directory is not None:
+            directories = [directory, *before.data_directories]
+        if answers.saves_settings:
+            variables["BACKUP_SETTINGS"] = "--include-settings"
+        if answers.repository is not None:
+            variables["BACKUP_OFFSITE"] = str(offsite.repository_file(before.config_file))
+        elif present.get("BACKUP_OFFSITE"):
+            yield Step("Stop the off-site backups", partial(offsite.forget, self.config, before.config_file))
+        optional = {"BACKUP_SETTINGS", "BACKUP_OFFSITE"}
+        if optional.intersection(variables).difference(present):
+            raise CommandFailed(f"{BACKUP} is from an older version; copy the units from etc/systemd again")
+        repository = answers.repository.directory if answers.repository else None
+        content = systemd.drop_in_text(variables, directories, repository).encode()
+        # An earlier run may have been interrupted before systemd had read the file.
+        is_loaded = all(
+            present.get(name, "") == variables.get(name, "") for name in ("BACKUP_DIRECTORY", *optional)
+        )
+        if _content_of(DROP_IN) != content or not is_loaded:
+            yield Step(f"Write {DROP_IN}", partial(write_drop_in, DROP_IN, content))
+        path = systemd.FAILURE_DROP_IN
+        content = systemd.environment_text({"BACKUP_CONFIG": str(before.config_file)}).encode()
+        if (before.config_file != SYSTEM_FILE or path.exists()) and _content_of(path) != content:
+            yield Step(f"Write {path}", partial(write_drop_in, path, content))
+
     def _backup_steps(self) -> Iterator[Step]:
         before, directory = self._before, self._answers.backup_directory
-        content = systemd.drop_in_text(directory, before.config_file, before.data_directories).encode()
-        is_written = DROP_IN.exists() and DROP_IN.read_bytes() == content
-        # This also holds if an earlier run was interrupted before systemd had read the file.
         is_new = before.backup.environment.get("BACKUP_DIRECTORY") != str(directory or "")
-        if not is_written or is_new:
-            yield Step(f"Write {DROP_IN}", partial(_write_drop_in, content))
+        yield from self._unit_steps()
         if directory is None:
             if before.timer.is_enabled or before.timer.is_running:
                 yield Step("Stop the nightly backups", partial(systemctl, "disable", "--now", TIMER))
@@ -381,10 +450,22 @@ class Plan:
             if removed:
                 text += f"\n  Remove {removed} of the {total} backups in {directory} after the next backup"
             yield Step(text, partial(systemctl, "enable", "--now", TIMER))
-        if not before.backup.is_running and (self._encryption or not has_backup(self.config, directory)):
-            yield Step(f"Back up to {directory} now", self._back_up)
+        if not before.backup.is_running and self._needs_backup(directory):
+            yield Step(f"Back up to {directory} now", partial(self._back_up, directory))
 
-    def _back_up(self) -> None:
+    def _needs_backup(self, directory: Path) -> bool:
+        before, answers = self._before, self._answers
+        if answers.is_restore or self._encryption or self._recovery:
+            return True
+        if answers.saves_settings and not before.backup.environment.get("BACKUP_SETTINGS"):
+            return True
+        if answers.repository and not offsite.has_backup(answers.repository, self.config, before.config_file):
+            return True
+        return not has_backup(self.config, directory)
+
+    def _back_up(self, directory: Path) -> None:
+        if is_on_other_disk(directory, self.config.data_paths()):
+            forget_disk(directory, self.config.backend.localfs_root_path)  # the disk may have been replaced
         try:
             systemctl("start", BACKUP, timeout_seconds=_FIRST_BACKUP_SECONDS)
         except systemd.StillRunning:
@@ -407,9 +488,10 @@ def write_file(path: Path, data: bytes, mode: int = 0o600, owner: tuple[int, int
     replace_durably(path, data, mode, owner)
 
 
-def _write_drop_in(content: bytes) -> None:
-    DROP_IN.parent.mkdir(exist_ok=True)
-    write_file(DROP_IN, content, 0o644)
+def write_drop_in(path: Path, content: bytes) -> None:
+    """Write a drop-in file, and make systemd read it."""
+    path.parent.mkdir(exist_ok=True)
+    write_file(path, content, 0o644)
     systemctl("daemon-reload")
 
 
@@ -427,5 +509,5 @@ def _wait_until(condition: Callable[[], bool], seconds: float, problem: str) -> 
                 return
         except CallFSError as error:
             reason = f": {error}"
-        time.sleep(0.5)
+        time.sleep(0.1)
     raise CommandFailed(f"{problem} after {seconds} seconds{reason}")

@@ -2,93 +2,64 @@
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
-from callfs.cli.files.common import printable
+from callfs.cli.encryption.activation import recorded_fingerprints
 from callfs.cli.files.failures import UsageFailure
 from callfs.cli.files.prompts import read_secret
-from callfs.cli.setup import checks, encryption, systemd
+from callfs.cli.setup import checks, encryption, notifications, offsite, recovery_file, systemd
+from callfs.cli.setup.backups import present_store
 from callfs.cli.setup.checks import WrongAnswer
 from callfs.cli.setup.installation import Installation
+from callfs.cli.setup.options import Options
+from callfs.cli.setup.prompts import NONE, Prompter, complain, until_valid
 from callfs.cli.setup.settings import (
     ACME,
     FILES,
     HTTPS_PORT,
+    LOOPBACK,
+    PROXIED_PORT,
+    PROXY,
+    S3_PORT,
     SELF_SIGNED,
+    SFTP_PORT,
     Answers,
+    is_behind_proxy,
+    is_loopback,
     listen_address,
     present_host,
     present_port,
 )
-from callfs.config.addresses import tcp_address
+from callfs.config.addresses import HostPort, tcp_address
 from callfs.config.files import read_value
-from callfs.config.schema import ACME_DIRECTORY_URL, ACME_DOMAIN, EMAIL
+from callfs.config.schema import ACME_DIRECTORY_URL, ACME_DOMAIN, EMAIL, Config
 from callfs.config.sources import UnreadableFile
+from callfs.offline.offsite.repository import ADDRESS, Repository
 
-T = TypeVar("T")
-
-NONE = "none"
 _RENEW_SECONDS = 30 * 86_400
 _CERTIFICATES = f"""\
 The certificate can be:
   {ACME}         automatic, from Let's Encrypt. The Internet must reach this machine's port 80 under that name.
   {SELF_SIGNED}  for a private network. Each device must be told to trust it.
-  {FILES}        a certificate and a key that you already have."""
+  {FILES}        a certificate and a key that you already have.
+  {PROXY}        that of a reverse proxy on this machine, such as Caddy or nginx."""
 _SHARING = """\
 Explicit sharing is recommended: editors and copy tools then never change who can read a file. In return, local
 modes and SFTP's chmod no longer make anything private; use the web UI or 'callfs chmod o-r' for that."""
 _ENCRYPTION = """\
 Encryption protects the content of files if a disk or a backup is stolen without the key file. If the key file and
 its saved copy are lost, so are all files and backups."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class Options:
-    """The options of the command. ``None`` means that one was not given."""
-
-    host: str | None
-    port: int | None
-    certificate: str | None
-    cert_file: str | None
-    key_file: str | None
-    email: str | None
-    acme_directory: str | None
-    acme_ca_file: str | None
-    password_file: str | None
-    backup_dir: str | None
-    no_backup: bool
-    sharing: str | None
-    encrypt: bool
-    saved_copy: str | None
-    yes: bool
-    dry_run: bool
-
-    def implied_certificate(self) -> str | None:
-        """
-        Return the kind of certificate that the options ask for, if any.
-
-        :raises UsageFailure: they contradict each other.
-        """
-        if self.no_backup and self.backup_dir is not None:
-            raise UsageFailure("specify either --backup-dir or --no-backup, not both")
-        kinds = {self.certificate} - {None}
-        if (self.cert_file, self.key_file) != (None, None):
-            kinds.add(FILES)
-        if (self.email, self.acme_directory, self.acme_ca_file) != (None, None, None):
-            kinds.add(ACME)
-        if len(kinds) > 1:
-            raise UsageFailure(
-                f"--cert-file and --key-file need --certificate {FILES}, and --email, --acme-directory and "
-                f"--acme-ca-file need --certificate {ACME}"
-            )
-        return next(iter(kinds), None)
+_SECRETS = """\
+If this machine is lost, so are links, S3 keys, second factors and the settings, unless their secrets are saved.
+Anyone who gets those secrets can control the server."""
+_OFFSITE = """\
+A fire or a thief takes the backup disk too. CallFS can send each backup to a restic repository, such as
+s3:https://HOST/BUCKET or sftp:USER@HOST:PATH."""
 
 
 def is_good_self_signed(files: tuple[Path, Path], host: str) -> bool:
@@ -103,65 +74,89 @@ class Interview:
     """
     The questions. The methods raise :class:`UsageFailure` for a wrong option or a missing answer.
 
-    An option answers a question. Otherwise the terminal does, with the present value as its default. Without a
-    terminal, or with ``--yes``, the present value is used.
+    Only a first run on a terminal offers the optional features, and no run chooses one unasked.
     """
 
-    def __init__(self, options: Options, installation: Installation) -> None:
+    def __init__(self, options: Options, installation: Installation, prompter: Prompter) -> None:
         self._options = options
         self._installation = installation
         self._config = installation.config
-        self._has_terminal = sys.stdin.isatty()
+        self._ask, self._confirm = prompter.ask, prompter.confirm
+        self._has_terminal = prompter.has_terminal
+        self._may_offer = prompter.is_interactive and options.restore is None and not systemd.DROP_IN.exists()
 
     def answers(self) -> Answers:
         """Ask all questions."""
-        options = self._options
-        host = self._ask("Host name", "--host NAME", options.host, present_host(self._config), checks.check_host)
-        port = self._port(host)
-        certificate, files = self._certificate(host)
-        acme = self._acme() if certificate == ACME else {}
-        password = self._password()
-        backup_directory = self._backup_directory()
-        return Answers(
-            host=host,
-            port=port,
-            certificate=certificate,
-            files=files,
-            acme=acme,
-            password=password,
+        answers = replace(self._listener(present_host(self._config)), password=self._password())
+        present = self._installation.backup.environment.get("BACKUP_DIRECTORY")
+        if not present:
+            present = NONE if systemd.DROP_IN.exists() else None
+        directory = self._backup_directory(present, present_store(self._config))
+        answers = replace(answers, backup_directory=directory, sharing=self._sharing(), keys=self._keys(directory))
+        answers = self._with_repository(self._with_secrets(answers))
+        return replace(answers, services=self._services(self._config, answers.certificate == PROXY))
+
+    def restore_answers(self, restored: Config, directory: str | None, store_id: str) -> Answers:
+        """
+        Ask what a backup does not tell.
+
+        :param restored: the configuration after the restore.
+        :param directory: the directory in which the old server's backups are or were.
+        """
+        options, answers, has_proxy = self._options, Answers(), is_behind_proxy(restored)
+        if not present_host(restored) or options.host or options.port or options.implied_certificate():
+            answers = self._listener(present_host(restored))
+            has_proxy = answers.certificate == PROXY
+        if options.password_file is not None:
+            answers = replace(answers, password=self._password())
+        try:
+            backup_directory = self._backup_directory(directory, store_id)
+        except WrongAnswer as error:
+            error.add_note("For the restored server's backups, specify --backup-dir DIR or --no-backup.")
+            raise
+        return replace(
+            answers,
             backup_directory=backup_directory,
-            sharing=self._sharing(),
-            keys=self._keys(backup_directory),
+            sharing=options.sharing,
+            services=self._services(restored, has_proxy),
+            is_restore=True,
         )
 
-    def _ask(
-        self, question: str, option: str, given: str | None, present: str | None, check: Callable[[str], T]
-    ) -> T:
-        if given is not None:
-            return check(given)
-        if not self._has_terminal:
-            if present is None:
-                raise UsageFailure(f"there is no terminal to ask on; specify {option}")
-            return check(present)
-        if present is not None and self._options.yes:
-            return check(present)
-        return _until_valid(lambda: check(click.prompt(question, default=present, err=True).strip()))
+    def _listener(self, present: str | None) -> Answers:
+        options = self._options
+        host = self._ask("Host name", "--host NAME", options.host, present, checks.check_host)
+        given, port = options.implied_certificate(), None
+        if given != PROXY and (given is not None or not is_behind_proxy(self._config)):
+            port = self._port(host, present_port(self._config) or HTTPS_PORT)
+        certificate, files = self._certificate(host)
+        if certificate == PROXY:
+            address = tcp_address(self._config.server.listen_addr)
+            port = self._port(host, address.port if address and not self._config.tls else PROXIED_PORT, PROXY)
+        elif port is None:
+            port = self._port(host, HTTPS_PORT)
+        acme = self._acme() if certificate == ACME else {}
+        return Answers(host=host, port=port, certificate=certificate, files=files, acme=acme)
 
-    def _port(self, host: str) -> int:
+    def _port(self, host: str, usual: int, certificate: str | None = None) -> int:
         """Return the port. It becomes a question only if the usual one is taken."""
+        advice = "choose another port with --port"
+        if certificate != PROXY:
+            advice += ". If it is a reverse proxy, use --behind-proxy"
 
-        def check(port: int) -> int:
-            address = listen_address(self._config, host, port)
-            checks.check_port(address, self._installation.service.pid, "choose another port with --port")
-            return port
+        def check(text: str) -> int:
+            if not text.isdecimal() or not 1 <= int(text) <= 65535:
+                raise WrongAnswer("a port is a number from 1 to 65535")
+            address = listen_address(self._config, host, int(text), certificate)
+            checks.check_port(address, self._installation.service.pid, advice)
+            return address.port
 
         try:
-            return check(self._options.port or present_port(self._config) or HTTPS_PORT)
+            return check(str(self._options.port or usual))
         except WrongAnswer as error:
             if self._options.port or not self._has_terminal:
                 raise
-            _complain(error)
-        return _until_valid(lambda: check(click.prompt("Port", type=click.IntRange(1, 65535), err=True)))
+            complain(error)
+        return self._ask("Port", "--port PORT", None, None, check)
 
     def _certificate(self, host: str) -> tuple[str, tuple[Path, Path] | None]:
         server, own_files = self._config.server, self._installation.self_signed_files
@@ -169,14 +164,18 @@ class Interview:
         present = (
             ACME if server.acme_domains else None if not files else SELF_SIGNED if files == own_files else FILES
         )
+        if is_behind_proxy(self._config):
+            present = PROXY
 
         def check(kind: str) -> tuple[str, tuple[Path, Path] | None]:
+            if kind == PROXY:
+                return kind, None
             if kind == SELF_SIGNED:
                 return kind, files if files and is_good_self_signed(files, host) else own_files
             if kind == FILES:
                 return kind, self._files(host)
             if kind != ACME:
-                raise WrongAnswer(f"answer {ACME}, {SELF_SIGNED} or {FILES}")
+                raise WrongAnswer(f"answer {ACME}, {SELF_SIGNED}, {FILES} or {PROXY}")
             if not ACME_DOMAIN.accepts(host):
                 raise WrongAnswer(f"a CA needs a name like files.example.org; for {host}, choose {SELF_SIGNED}")
             if address := tcp_address(server.acme_listen_addr):
@@ -254,9 +253,9 @@ class Interview:
             )
             return checks.check_password(password) if password else None
 
-        return _until_valid(ask)
+        return until_valid(ask)
 
-    def _backup_directory(self) -> Path | None:
+    def _backup_directory(self, present: str | None, store_id: str | None) -> Path | None:
         installation = self._installation
 
         def check(text: str) -> Path | None:
@@ -264,23 +263,19 @@ class Interview:
                 return None
             if not text.startswith(("/", "~", "./", "../")):
                 raise WrongAnswer(f"{text!r} is not a full path; use one like /mnt/backup, or {NONE}")
-            return checks.check_backup_directory(Path(text), installation.account, installation.data_directories)
+            return checks.check_backup_directory(
+                Path(text), installation.account, installation.data_directories, store_id
+            )
 
         given = NONE if self._options.no_backup else self._options.backup_dir
-        present = installation.backup.environment.get("BACKUP_DIRECTORY") or (
-            NONE if systemd.DROP_IN.exists() else None
-        )
         question = f"Directory for nightly backups, on another disk (or {NONE})"
         return self._ask(question, "--backup-dir DIR or --no-backup", given, present, check)
 
     def _sharing(self) -> str | None:
-        """Return the sharing policy. Only a first run asks for it, and none chooses it unasked."""
-        options = self._options
-        is_first = not systemd.DROP_IN.exists() and self._installation.sharing is None
-        if options.sharing is not None or options.yes or not (self._has_terminal and is_first):
-            return options.sharing
+        if self._options.sharing is not None or self._installation.sharing is not None or not self._may_offer:
+            return self._options.sharing
         click.echo(_SHARING, err=True)
-        return "explicit" if click.confirm("Use explicit sharing?", default=True, err=True) else None
+        return "explicit" if self._confirm("Use explicit sharing?", True) else None
 
     def _keys(self, backup_directory: Path | None) -> tuple[Path, Path] | None:
         options = self._options
@@ -293,7 +288,7 @@ class Interview:
                 return None
             else:
                 click.echo(_ENCRYPTION, err=True)
-                if not click.confirm("Encrypt the files and backups?", err=True):
+                if not self._confirm("Encrypt the files and backups?"):
                     return None
         key_file = encryption.choose_key_file(self._installation)
 
@@ -303,14 +298,81 @@ class Interview:
         question = "File for the saved copy of the key, such as on a USB stick"
         return key_file, self._ask(question, "--saved-copy FILE", options.saved_copy, None, check)
 
+    def _with_secrets(self, answers: Answers) -> Answers:
+        """Add where the secrets are saved."""
+        options, installation = self._options, self._installation
+        if options.no_secrets:
+            return answers
+        is_encrypted = answers.keys is not None or bool(recorded_fingerprints(self._config))
+        in_backups = replace(answers, saves_settings=True, drops_recovery_key=True)
+        if options.include_secrets:
+            if not is_encrypted or answers.backup_directory is None:
+                raise UsageFailure(
+                    "--include-secrets needs encrypted backups; add --encrypt, or use --recovery-file"
+                )
+            return in_backups
+        if options.recovery_file is None:
+            if installation.backup.environment.get("BACKUP_SETTINGS"):
+                return replace(answers, saves_settings=True)
+            if answers.backup_directory is None or not self._may_offer:
+                return answers
+            click.echo(_SECRETS, err=True)
+            if is_encrypted and self._confirm("Put the secrets into the encrypted backups?", True):
+                return in_backups
 
-def _until_valid(ask: Callable[[], T]) -> T:
-    while True:
-        try:
-            return ask()
-        except WrongAnswer as error:
-            _complain(error)
+        def check(text: str) -> Answers:
+            if text == NONE:
+                return answers
+            path = recovery_file.check_place(Path(text), installation, answers.backup_directory)
+            if path in (answers.keys or ()):
+                raise WrongAnswer(f"{path} is for the encryption key; choose another name")
+            return replace(answers, saves_settings=True, recovery_file=path)
 
+        question = f"Recovery file for the secrets, such as on a USB stick (or {NONE})"
+        return self._ask(question, "--recovery-file FILE", options.recovery_file, None, check)
 
-def _complain(error: WrongAnswer) -> None:
-    click.echo(f"Error: {printable(str(error))}", err=True)
+    def _with_repository(self, answers: Answers) -> Answers:
+        """Add the off-site repository. One that stays as it is need not be reachable."""
+        options, installation = self._options, self._installation
+        given, credentials = options.offsite, options.offsite_credentials
+        is_wanted = answers.backup_directory is not None and not options.no_offsite
+        if is_wanted and given is None and installation.backup.environment.get("BACKUP_OFFSITE"):
+            present = Repository.read(offsite.repository_file(installation.config_file))
+            if credentials is None:
+                return replace(answers, repository=present)
+            given = present.variables[ADDRESS]
+        if not is_wanted or (given is None and not self._may_offer):
+            if given is not None or credentials is not None:
+                raise UsageFailure("an off-site backup needs both --backup-dir DIR and --offsite REPOSITORY")
+            return answers
+
+        def check(text: str) -> Answers:
+            if text == NONE:
+                return answers
+            saved = offsite.present_repository(installation.config_file)
+            repository = offsite.ask_repository(text, credentials, saved)
+            exists = offsite.check_repository(repository, installation.account, installation.data_directories)
+            return replace(answers, repository=repository, repository_exists=exists)
+
+        if given is None:
+            click.echo(_OFFSITE, err=True)
+        return self._ask("Off-site repository", "--offsite REPOSITORY", given, NONE, check)
+
+    def _services(self, config: Config, has_proxy: bool) -> dict[str, Any]:
+        options, present = self._options, dict(config.items())
+        settings = notifications.ask_settings(options, config, self._may_offer)
+        main = tcp_address(config.server.listen_addr)
+        interface = main.host if main and not is_loopback(main) else ""
+        s3_interface = LOOPBACK if has_proxy else interface
+        for key, name, is_wanted, address in (
+            ("sftp.listen_addr", "SFTP", options.sftp, HostPort(interface, SFTP_PORT)),
+            ("s3.listen_addr", "the S3 API", options.s3, HostPort(s3_interface, S3_PORT)),
+        ):
+            if is_wanted is None and present[key] is None and self._may_offer:
+                is_wanted = self._confirm(f"Serve {name} on port {address.port}?")
+            if is_wanted is False:
+                settings[key] = None
+            elif is_wanted and present[key] is None:
+                checks.check_port(address, self._installation.service.pid, f"set {key} to another port")
+                settings[key] = str(address)
+        return settings

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import subprocess  # nosec B404
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,6 +14,9 @@ from callfs.offline.reporting import CommandFailed
 
 SERVICE, BACKUP, TIMER = "callfs.service", "callfs-backup.service", "callfs-backup.timer"
 DROP_IN = Path(f"/etc/systemd/system/{BACKUP}.d/setup.conf")
+RESTORED_DROP_IN = DROP_IN.with_name("10-restored.conf")
+"""Sorts before the file of ``systemctl edit``, which therefore overrides it."""
+FAILURE_DROP_IN = Path("/etc/systemd/system/callfs-backup-failed.service.d/setup.conf")
 
 _TIMEOUT_SECONDS = 120.0
 _PROPERTIES = (
@@ -129,19 +132,30 @@ def _run(command: list[str], timeout_seconds: float) -> subprocess.CompletedProc
     )
 
 
-def drop_in_text(directory: Path | None, config_file: Path, data_directories: Iterable[Path]) -> str:
-    """Return the drop-in file of the backup unit. Without a directory, it only records that choice."""
-    paths = [] if directory is None else [_quote(str(each)) for each in (directory, *data_directories)]
+def drop_in_text(variables: Mapping[str, str], directories: Iterable[Path], repository: Path | None) -> str:
+    """
+    Return the drop-in file of the backup unit.
+
+    :param directories: the directories to which every backup writes.
+    :param repository: the directory of a local restic repository. The local backup also runs without it.
+    """
+    paths = [_quote(str(each)) for each in directories]
     lines = [
         "# Written by 'callfs setup'. For changes of your own, run 'systemctl edit callfs-backup'.",
         "[Unit]",
         *(f"RequiresMountsFor={path}" for path in paths),
-        "[Service]",
-        "Environment=" + _quote(f"BACKUP_DIRECTORY={directory or ''}"),
-        "Environment=" + _quote(f"BACKUP_CONFIG={config_file}"),
+        *environment_text(variables).splitlines(),
         *(f"ReadWritePaths={path}" for path in paths),
     ]
+    if repository is not None:
+        lines.append("ReadWritePaths=" + _quote(f"-{repository}"))
     return "\n".join(lines) + "\n"
+
+
+def environment_text(variables: Mapping[str, str]) -> str:
+    """Return the section of a drop-in file that sets some variables."""
+    assignments = (_quote(f"{name}={value}") for name, value in variables.items())
+    return "[Service]\n" + "".join(f"Environment={each}\n" for each in assignments)
 
 
 def _quote(text: str) -> str:

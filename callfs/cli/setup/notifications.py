@@ -1,0 +1,62 @@
+"""The questions about notifications. The URLs are secrets, so they come from files or from a hidden prompt."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from callfs.cli.setup.checks import WrongAnswer
+from callfs.cli.setup.options import Options
+from callfs.cli.setup.prompts import until_valid
+from callfs.config.files import read_value
+from callfs.config.schema import VALUE_TYPES, Config
+from callfs.config.sources import ConfigurationError, Origin, UnreadableFile
+from callfs.jobs.notifications.delivery import check_urls
+
+URLS, HEARTBEAT = "notifications.urls", "notifications.heartbeat_url"
+_QUESTIONS = {
+    URLS: (
+        "CallFS can send a message when it needs you, such as after a failed backup. It takes Apprise URLs, like\n"
+        "ntfys://ntfy.sh/TOPIC or mailtos://USER:PASSWORD@example.org.",
+        "URL for notifications (hidden; empty for none)",
+    ),
+    HEARTBEAT: (
+        "A dead machine sends nothing. An outside monitor notices that if CallFS stops calling its URL.",
+        "URL for heartbeats (hidden; empty for none)",
+    ),
+}
+
+
+def ask_settings(options: Options, config: Config, may_offer: bool) -> dict[str, Any]:
+    """Return the settings that were chosen, by full key."""
+    settings, present = {}, dict(config.items())
+    for key, file in ((URLS, options.notify_file), (HEARTBEAT, options.heartbeat_file)):
+        if file is not None:
+            try:
+                settings[key] = _parse(key, read_value(Path(file)))
+            except UnreadableFile as error:
+                raise WrongAnswer(f"cannot read {key} from {file}: {error}") from None
+        elif may_offer and not present[key]:
+            settings[key] = _prompt(key)
+    return settings
+
+
+def _prompt(key: str) -> Any:
+    explanation, question = _QUESTIONS[key]
+    click.echo(explanation, err=True)
+    return until_valid(
+        lambda: _parse(key, click.prompt(question, "", hide_input=True, show_default=False, err=True))
+    )
+
+
+def _parse(key: str, text: str) -> Any:
+    value = text.split() if key == URLS else text.strip()
+    try:
+        parsed = VALUE_TYPES[key].check(key, value, Origin("your answer", Path.cwd(), read_value))
+    except ConfigurationError as error:
+        raise WrongAnswer("; ".join(map(str, error.problems))) from None
+    if key == URLS and parsed and (problems := check_urls(parsed)):
+        raise WrongAnswer("; ".join(problems))
+    return parsed

@@ -1,0 +1,93 @@
+"""The options of ``callfs setup``, and the combinations that it refuses."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from callfs.cli.files.failures import UsageFailure
+from callfs.cli.setup.settings import ACME, FILES, PROXY
+
+_CONFLICTS = (
+    ("backup-dir", "no-backup"),
+    ("offsite", "no-offsite"),
+    ("offsite", "no-backup"),
+    ("include-secrets", "no-backup"),
+    ("include-secrets", "recovery-file"),
+    ("include-secrets", "no-secrets"),
+    ("recovery-file", "no-secrets"),
+    ("restore", "encrypt"),
+    ("restore", "include-secrets"),
+    ("restore", "offsite"),
+)
+_FOR_RESTORE = ("snapshot", "allow-damage")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Options:
+    """The options of the command. ``None`` means that one was not given."""
+
+    host: str | None
+    port: int | None
+    certificate: str | None
+    behind_proxy: bool
+    cert_file: str | None
+    key_file: str | None
+    email: str | None
+    acme_directory: str | None
+    acme_ca_file: str | None
+    password_file: str | None
+    backup_dir: str | None
+    no_backup: bool
+    offsite: str | None
+    no_offsite: bool
+    offsite_credentials: str | None
+    sharing: str | None
+    encrypt: bool
+    saved_copy: str | None
+    include_secrets: bool
+    recovery_file: str | None
+    no_secrets: bool
+    notify_file: str | None
+    heartbeat_file: str | None
+    sftp: bool | None
+    s3: bool | None
+    restore: str | None
+    snapshot: str | None
+    allow_damage: bool
+    yes: bool
+    dry_run: bool
+
+    def check(self) -> None:
+        """Raise :class:`UsageFailure` if the options contradict each other."""
+        for one, other in _CONFLICTS:
+            if self._is_given(one) and self._is_given(other):
+                raise UsageFailure(f"specify either --{one} or --{other}, not both")
+        for name in _FOR_RESTORE:
+            if self._is_given(name) and self.restore is None:
+                raise UsageFailure(f"--{name} requires --restore")
+        self.implied_certificate()
+
+    def _is_given(self, option: str) -> bool:
+        return getattr(self, option.replace("-", "_")) not in (None, False)
+
+    def implied_certificate(self) -> str | None:
+        """
+        Return the kind of certificate that the options ask for, if any.
+
+        :raises UsageFailure: they contradict each other.
+        """
+        kinds = {self.certificate} - {None}
+        if (self.cert_file, self.key_file) != (None, None):
+            kinds.add(FILES)
+        if (self.email, self.acme_directory, self.acme_ca_file) != (None, None, None):
+            kinds.add(ACME)
+        if self.behind_proxy:
+            if kinds:
+                raise UsageFailure("with --behind-proxy, the proxy has the certificate; omit the options for one")
+            return PROXY
+        if len(kinds) > 1:
+            raise UsageFailure(
+                f"--cert-file and --key-file need --certificate {FILES}, and --email, --acme-directory and "
+                f"--acme-ca-file need --certificate {ACME}"
+            )
+        return next(iter(kinds), None)

@@ -1,0 +1,8 @@
+"""
+``callfs setup --restore``: puts a backup in place on a new machine. The ordinary plan then starts the server.
+
+- ``source``: finds the backup, opens its settings, and verifies it
+- ``configuration``: computes and writes the configuration and its files
+- ``target``: decides whether the present store may be replaced, and records an unfinished restore
+- ``plan``: lists the steps, and runs them
+"""

@@ -1,0 +1,156 @@
+"""
+The configuration of a restored server: the old settings, with this machine's places for the data.
+
+The service's user wrote the backup, so root writes its files only to the directory of the configuration.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+from callfs.cli.cluster.data_owner import acting_as_owner
+from callfs.cli.setup import checks, offsite
+from callfs.cli.setup.installation import Installation
+from callfs.cli.setup.plan import write_file
+from callfs.cli.setup.restore.source import Source
+from callfs.cli.setup.settings import present_host
+from callfs.config.addresses import tcp_address
+from callfs.config.display import revealed_value
+from callfs.config.files import read_file
+from callfs.encryption.key_file import load_keyring
+from callfs.errors import KeysUnusable
+from callfs.offline.generation import CLUSTER
+from callfs.offline.offsite.repository import Repository
+from callfs.offline.saved_settings import (
+    ACME_FILES,
+    FILE_SETTINGS,
+    MACHINE_SETTINGS,
+    OFFSITE_FILES,
+    SavedSettings,
+    format_recovery_key,
+    recovery_key_file,
+)
+from callfs.runtime.durable_files import replace_durably
+
+_PLACES = ("backend.localfs_root_path", "metadata_store.type", "metadata_store.sqlite_path")
+
+
+class RestoredConfiguration:
+    """
+    The files to write. Creating it validates them, and changes nothing.
+
+    A configuration that has the backup's secrets and a host name stays. It has survived, and is then the newer one,
+    or it comes from an interrupted restore and may have been corrected since.
+
+    :param scratch: a private directory for temporary files.
+    :ivar files: the content of the files that change, by path, with the configuration last.
+    :ivar config: the configuration afterwards. The settings that name new files name a stand-in.
+    :ivar repository: the old server's off-site repository, if it is known.
+    """
+
+    def __init__(self, installation: Installation, source: Source, scratch: Path) -> None:
+        self._installation = installation
+        self._acme: dict[str, bytes] = {}
+        self._moved: dict[str, Path] = {}
+        self._saved = saved = source.settings
+        self.files: dict[Path, bytes] = {}
+        self.repository: Repository | None = None
+        config, path = installation.config, installation.config_file
+        settings: dict[str, Any] = {}
+        if saved is not None and not (source.is_configured and present_host(config)):
+            settings, self._acme = self._replace_settings(saved), saved.acme
+        if saved is not None and saved.offsite and source.remote is None:
+            self._add_repository(saved, scratch, source.is_configured)
+        if source.about.instance_id not in (CLUSTER, config.instance_discovery.instance_id):
+            settings["instance_discovery.instance_id"] = source.about.instance_id
+        if source.keyring.path is not None:
+            if not _has_keys(installation.key_file, source):
+                self.files[installation.key_file] = source.keyring.path.read_bytes()
+            if config.encryption.key_file is None:
+                settings["encryption.key_file"] = installation.key_file
+        if source.recovery_key is not None:
+            self.files[recovery_key_file(path)] = format_recovery_key(source.recovery_key)
+        stand_ins = {key: path for key in FILE_SETTINGS if isinstance(settings.get(key), Path)}
+        self.config = installation.load_with(settings | stand_ins).config
+        self.files[path.resolve()] = installation.content_with(settings)
+        self.files = {
+            file: new for file, new in self.files.items() if not file.exists() or file.read_bytes() != new
+        }
+
+    def _replace_settings(self, saved: SavedSettings) -> dict[str, Any]:
+        tree = read_file(self._installation.config_file).tree
+        settings: dict[str, Any] = {f"{section}.{name}": None for section in tree for name in tree[section] or ()}
+        for key, value in saved.values.items():
+            group, _, name = key.rpartition(".")
+            if "." in group:  # a map in a section, such as auth.oidc
+                settings[group] = {**(settings.get(group) or {}), name: value}
+            elif key in FILE_SETTINGS and value:
+                paths = [self._place(each, saved) for each in saved.listed(key)]
+                settings[key] = paths if isinstance(value, list) else paths[0]
+            elif value is not None:
+                settings[key] = value
+        return {key: value for key, value in settings.items() if not key.startswith(MACHINE_SETTINGS)}
+
+    def _place(self, name: str, saved: SavedSettings) -> Path:
+        """Return the new path of a file that a setting names."""
+        path, directory = Path(name), self._installation.config_file.parent
+        if name not in saved.files:
+            return path
+        if path.parent != directory:
+            if checks.may_access(self._installation.account, "-r", path):
+                return path
+            path = self._moved.setdefault(name, directory / f"restored-{len(self._moved) + 1}-{path.name}")
+        self.files[path] = saved.files[name]
+        return path
+
+    def _add_repository(self, saved: SavedSettings, scratch: Path, prefers_present: bool) -> None:
+        path = self._installation.config_file
+        if prefers_present:
+            self.repository = offsite.present_repository(path)
+        if self.repository is None:
+            for name in saved.offsite.keys() & OFFSITE_FILES:
+                self.files[path.with_name(name)] = saved.offsite[name]
+                (scratch / name).write_bytes(saved.offsite[name])
+            self.repository = offsite.present_repository(scratch / path.name)
+
+    def warnings(self) -> Iterator[str]:
+        """Yield the ways in which this machine differs from the old one."""
+        present = dict(self.config.items())
+        for key in _PLACES:
+            value = revealed_value(key, present[key])
+            if self._saved is not None and self._saved.values.get(key, value) != value:
+                yield f"{key} was {self._saved.values[key]}, but this machine's {value} is used"
+        for old, new in self._moved.items():
+            yield f"{old} is restored as {new}, where nothing renews it"
+        for key in ("server.listen_addr", "sftp.listen_addr", "s3.listen_addr", "metrics.listen_addr"):
+            try:
+                if present[key] and (address := tcp_address(present[key])):
+                    checks.check_port(address, self._installation.service.pid, "change the setting")
+            except checks.WrongAnswer as error:
+                yield f"the service may not start with the restored {key}: {error}"
+        if bucket := self.config.backend.s3_bucket_name:
+            yield f"this server takes over the bucket {bucket}; if the old one still runs, both will lose files"
+
+    def write(self) -> None:
+        """Write the files, and keep those that they replace."""
+        if (directory := self.config.acme_path) is not None:
+            with acting_as_owner(directory):
+                for name in self._acme.keys() & ACME_FILES:
+                    directory.mkdir(mode=0o700, exist_ok=True)
+                    replace_durably(directory / name, self._acme[name])
+        for path, content in self.files.items():
+            if path.exists():
+                names = (path.with_name(f"{path.name}.old-{number}") for number in count(1))
+                replace_durably(next(each for each in names if not each.exists()), path.read_bytes())
+            write_file(path, content, 0o640, (0, self._installation.account.pw_gid))
+
+
+def _has_keys(key_file: Path, source: Source) -> bool:
+    with suppress(KeysUnusable):
+        load_keyring(key_file).check(source.about.fingerprints)
+        return True
+    return False

@@ -1,0 +1,197 @@
+"""
+Lists and runs the steps that put a backup in place.
+
+The keys, the settings and all content are verified before the service is stopped. Nothing is rolled back later,
+because the replaced store was unused. Instead, the same command finishes an interrupted restore.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from callfs.cli.setup import checks, encryption, offsite, systemd
+from callfs.cli.setup.backups import Retention, adopt, adopt_backups, hand_over
+from callfs.cli.setup.installation import Installation
+from callfs.cli.setup.options import Options
+from callfs.cli.setup.plan import Step, write_drop_in
+from callfs.cli.setup.prompts import Prompter
+from callfs.cli.setup.questions import Interview
+from callfs.cli.setup.restore.configuration import RestoredConfiguration
+from callfs.cli.setup.restore.source import Source
+from callfs.cli.setup.restore.target import Target
+from callfs.cli.setup.settings import Answers
+from callfs.offline.generation import generations
+from callfs.offline.reporting import CommandFailed, Reporter
+from callfs.runtime.file_owner import preserve_ownership
+
+
+class RestorePlan:
+    """
+    The steps before the service can start. Creating it asks the questions, and changes nothing.
+
+    :param scratch: an empty, private directory that outlives this object.
+    :ivar answers: the answers for the ordinary plan that follows.
+    :ivar config: the restored configuration, before those answers are applied.
+    :ivar is_complete: whether the restore has found no problems.
+    """
+
+    def __init__(
+        self, options: Options, installation: Installation, prompter: Prompter, scratch: Path, report: Reporter
+    ) -> None:
+        self._options, self._installation = options, installation
+        self._source = source = Source(options, installation, prompter, scratch, report)
+        named = os.path.realpath(options.restore or "")
+        if source.remote is not None:
+            named = f"{source.remote[0]} {options.snapshot or ''}".strip()
+        self._target = Target(installation, source.about, named)
+        self._configuration = RestoredConfiguration(installation, source, scratch)
+        self._download = self._target.root / ".download"
+        self.config = self._configuration.config
+        self.answers = self._ask(prompter)
+        self.is_complete = True
+        if source.remote is None and not self._target.is_restored:
+            source.verify()
+        self._preparation = list(self._preparation_steps())
+        self._changes = [*self._store_steps(), *self._backup_steps()]
+
+    def _ask(self, prompter: Prompter) -> Answers:
+        source, repository, directory = self._source, self._configuration.repository, None
+        if source.settings is not None:
+            directory = source.settings.backup_directory
+        if source.remote is not None:
+            repository = source.remote[0]
+        elif source.generation in generations(source.generation.parent):
+            directory = str(source.generation.parent)
+        interview = Interview(self._options, self._installation, prompter)
+        answers = interview.restore_answers(self.config, directory, source.about.store_id)
+        if self._options.no_offsite or answers.backup_directory is None:
+            repository = None
+        has_key = bool(source.recovery_key or source.about.fingerprints)
+        return replace(answers, repository=repository, saves_settings=has_key and source.settings is not None)
+
+    @property
+    def steps(self) -> list[Step]:
+        """All steps, in order."""
+        return [*self._preparation, *self._changes]
+
+    def outlook(self) -> Iterator[str]:
+        """Yield what the ordinary plan does afterwards."""
+        yield f"Start the service at {self.answers.host or self.config.external_url}"
+        if self.answers.backup_directory is not None:
+            yield f"Back up to {self.answers.backup_directory} now and every night (keep {self._retention()})"
+        if self.answers.repository is not None:
+            yield f"Send each backup to {self.answers.repository}, and expire the old server's snapshots there"
+
+    def warnings(self) -> Iterator[str]:
+        """Yield the doubts that do not prevent the restore."""
+        yield from self._configuration.warnings()
+        if self._source.is_configured:
+            return
+        if self._options.no_secrets:
+            yield "the old links and S3 keys will not work, and second factors will accept only recovery codes"
+        if self._source.settings is None:
+            yield "the old settings are not restored, including the API keys in the old configuration"
+
+    def apply(self) -> None:
+        """Run the steps. The service is stopped afterwards."""
+        for step in self._preparation:
+            step.run()
+        try:
+            for step in self._changes:
+                step.run()
+        except BaseException as error:
+            error.add_note("The restore is unfinished, and the service is stopped. Run the same command again.")
+            raise
+
+    def _preparation_steps(self) -> Iterator[Step]:
+        account, backups = self._installation.account, self.answers.backup_directory
+        directories = self._installation.data_directories
+        if backups is not None:
+            directories.append(backups)
+        for directory in directories:
+            if not checks.may_access(account, "-w", directory) and not generations(directory):
+                yield Step(f"Give {directory} to the user {account.pw_name}", partial(self._hand_over, directory))
+        if self._source.remote is not None and not self._target.is_restored:
+            place = backups or self._download
+            yield Step(f"Download {self._source} to {place}, and verify it", partial(self._fetch, place))
+
+    def _hand_over(self, directory: Path) -> None:
+        with ExitStack() as descriptors:
+            hand_over(directory.resolve(), self._installation.account, [], descriptors)
+
+    def _fetch(self, directory: Path) -> None:
+        directory.mkdir(mode=0o700, exist_ok=True)
+        self._source.download(directory)
+        # On the same disk, the restore can then link the content instead of copying it.
+        adopt(directory.resolve(), [self._source.generation.name], self._installation.account)
+
+    def _store_steps(self) -> Iterator[Step]:
+        yield Step("Stop the service", self._stop)
+        if self._target.has_unused_store:
+            yield Step(f"Set aside the store in {self._target.root}, which has no files", self._target.set_aside)
+        if files := self._configuration.files:
+            text = "\n    ".join(["Write these files, and keep any present ones as NAME.old-N:", *map(str, files)])
+            yield Step(text, self._configuration.write)
+        if self._target.is_restored:
+            yield Step("Check the store that the last attempt has restored", self._restore)
+        else:
+            yield Step(f"Restore {self._source}", self._restore)
+
+    def _stop(self) -> None:
+        if self._installation.timer.is_enabled:  # the timer could back up a store that is half restored
+            systemd.systemctl("disable", "--now", systemd.TIMER)
+        systemd.systemctl("stop", systemd.SERVICE)
+
+    def _restore(self) -> None:
+        installation, source = self._installation, self._source
+        if source.about.fingerprints and not checks.may_access(installation.account, "-r", installation.key_file):
+            encryption.provide_key_file(installation.key_file, installation.account.pw_gid)
+        arguments = ["restore", str(source.generation)]
+        if self._target.is_restored:
+            arguments = ["fsck"]
+        elif self._options.no_secrets:
+            arguments.append("--no-secrets")
+        elif source.secrets.single_use_link_secret:
+            arguments.append("--secrets")
+        self._target.begin()
+        with preserve_ownership(installation.data_directories):  # a killed command leaves files of root
+            self.is_complete = installation.run(*arguments) == 0
+        if not self._target.has_backup_store():
+            raise CommandFailed("the restore has failed, as shown above")
+        shutil.rmtree(self._download, ignore_errors=True)
+
+    def _retention(self) -> Retention:
+        """Return the old server's rules. The default ones might remove backups that it kept."""
+        present, settings = Retention.of_unit(self._installation.backup.environment), self._source.settings
+        if settings is not None and settings.keep:
+            return Retention(settings.keep, self._source.about.periods)
+        return present.extended(self._source.about.periods)
+
+    def _backup_steps(self) -> Iterator[Step]:
+        installation, directory = self._installation, self.answers.backup_directory
+        if directory is None:
+            return
+        account, repository, variables = installation.account, self.answers.repository, {}
+        text = f"Give the backups in {directory} to the user {account.pw_name}"
+        yield Step(text, partial(adopt_backups, directory, account))
+        if repository is not None:
+            place = repository.directory
+            if place and offsite.is_repository(str(place)) and not checks.may_access(account, "-w", place):
+                text = f"Give {place} to the user {account.pw_name}"
+                yield Step(text, partial(adopt, place, offsite.REPOSITORY_ENTRIES, account))
+            if self._source.remote is not None:
+                for change in offsite.changes(repository, True, installation.config_file, account):
+                    yield Step(*change)
+        if self._retention() != Retention.of_unit(installation.backup.environment):
+            variables["BACKUP_KEEP"] = self._retention().as_options()
+        if self._source.about.includes_s3 and self.config.backend.s3_bucket_name is not None:
+            variables["BACKUP_OPTIONS"] = "--include-s3"
+        if variables:
+            path, content = systemd.RESTORED_DROP_IN, systemd.environment_text(variables).encode()
+            yield Step(f"Write the old server's backup rules to {path}", partial(write_drop_in, path, content))

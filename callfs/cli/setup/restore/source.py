@@ -1,0 +1,177 @@
+"""The backup to restore, in a directory or in a restic repository, and the keys that open it."""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from contextlib import suppress
+from pathlib import Path
+
+from callfs.cli.files.failures import UsageFailure
+from callfs.cli.setup import checks, offsite, recovery_file
+from callfs.cli.setup.checks import WrongAnswer
+from callfs.cli.setup.installation import Installation
+from callfs.cli.setup.options import Options
+from callfs.cli.setup.prompts import Prompter
+from callfs.daemon.process import wall_clock
+from callfs.encryption.key_file import load_keyring
+from callfs.encryption.keys import Keyring
+from callfs.errors import KeysUnusable
+from callfs.offline.backup.verify import check_origin, verify_backups
+from callfs.offline.catalog import Inventory
+from callfs.offline.generation import NoBackup, history, name_for, read_manifest, select_backup
+from callfs.offline.keys import confirm_backup
+from callfs.offline.offsite.repository import Repository
+from callfs.offline.offsite.snapshots import Snapshot
+from callfs.offline.reporting import CommandFailed, Reporter
+from callfs.offline.saved_secrets import SavedSecrets, read_secrets, secrets_of
+from callfs.offline.saved_settings import SavedSettings, has_settings, read_recovery_key, read_settings
+
+
+class Source:
+    """
+    A backup whose keys are confirmed. Creating it asks for them if necessary, and changes nothing.
+
+    :param scratch: an empty directory that outlives this object.
+    :ivar generation: the backup. Until :meth:`download`, a snapshot has only its small files there.
+    :ivar remote: the repository and the snapshot, if the backup is off-site.
+    :ivar settings: the old server's settings, if they are available.
+    :ivar secrets: the secrets of ``backup --include-secrets``, or only their fingerprints.
+    :ivar is_configured: whether this machine's configuration already has the backup's secrets.
+    """
+
+    def __init__(
+        self, options: Options, installation: Installation, prompter: Prompter, scratch: Path, report: Reporter
+    ) -> None:
+        self._options, self._installation, self._prompter, self._report = options, installation, prompter, report
+        self.remote: tuple[Repository, Snapshot] | None = None
+        self.generation = self._find(options.restore or "", scratch)
+        self.about = read_manifest(self.generation)
+        self.keyring = self._ask_keys()
+        self._keys = confirm_backup(self.keyring, self.generation)
+        self.secrets = read_secrets(self.generation, self._keys) or SavedSecrets()
+        present = secrets_of(installation.config, False).link_fingerprints
+        self.is_configured = not set(present).isdisjoint(self.secrets.link_fingerprints)
+        self.recovery_key = read_recovery_key(installation.config_file)
+        self.settings = None if options.no_secrets else self._ask_settings()
+
+    def __str__(self) -> str:
+        if self.remote is None:
+            return str(self.generation)
+        return f"the snapshot {self.remote[1]} in {self.remote[0]}"
+
+    def _find(self, text: str, scratch: Path) -> Path:
+        options, installation = self._options, self._installation
+        if offsite.is_repository(text):
+            present = offsite.present_repository(installation.config_file)
+            repository = offsite.ask_repository(text, options.offsite_credentials, present, is_restore=True)
+            self.remote = repository, offsite.find_snapshot(repository, options.snapshot)
+            offsite.download_description(*self.remote, scratch)
+            return scratch
+        directory = Path(os.path.realpath(os.path.expanduser(text)))
+        checks.check_mounted(directory)
+        if not text or not directory.is_dir():
+            raise UsageFailure(f"{text!r} is neither a directory nor the address of a restic repository")
+        if options.snapshot is not None or options.offsite_credentials is not None:
+            raise UsageFailure(f"{text} is not a restic repository; omit --snapshot and --offsite-credentials")
+        return select_backup(directory, installation.config.instance_discovery.instance_id, wall_clock())
+
+    def _ask_keys(self) -> Keyring:
+        def check(text: str) -> Keyring:
+            try:
+                keyring = load_keyring(Path(text).expanduser())
+                keyring.check(self.about.fingerprints, "the backup")
+            except KeysUnusable as error:
+                raise WrongAnswer(str(error)) from None
+            return keyring
+
+        given = self._options.saved_copy
+        if not self.about.fingerprints:
+            if given is not None:
+                raise UsageFailure(f"{self} is not encrypted; omit --saved-copy, and encrypt after the restore")
+            return Keyring()
+        if given is None:
+            with suppress(WrongAnswer):
+                return check(str(self._installation.key_file))
+        option = "--saved-copy FILE, because the backup is encrypted"
+        return self._prompter.ask("Saved copy of the encryption key", option, given, None, check)
+
+    def _ask_settings(self) -> SavedSettings | None:
+        given = self._options.recovery_file
+        if given is None:
+            settings = self._read_settings()
+            if settings is not None or self.is_configured or self.secrets.single_use_link_secret:
+                return settings
+            if not (self._prompter.has_terminal and any(map(has_settings, self._series()))):
+                raise UsageFailure(
+                    f"the secrets of {self} are not available. Specify --recovery-file FILE, or copy the section "
+                    f"auth from the old configuration to {self._installation.config_file}. Otherwise, --no-secrets "
+                    "restores everything except links, S3 keys, second factors and the settings"
+                )
+        question = "Recovery file (if it is lost, start again with --no-secrets)"
+        return self._prompter.ask(question, "--recovery-file FILE", given, None, self._use_recovery_file)
+
+    def _use_recovery_file(self, text: str) -> SavedSettings:
+        file = recovery_file.read(Path(text))
+        if file.store_id not in (None, self.about.store_id) and not read_settings(self.generation, [file.key]):
+            raise WrongAnswer(f"{text} is the recovery file of another server than that of {self}")
+        self.recovery_key = file.key
+        if (settings := self._read_settings()) is not None:
+            return settings
+        self._report.warn(f"Warning: the settings come from {text}, so changes since it was written are lost.")
+        return file.settings
+
+    def _series(self) -> list[Path]:
+        """Return the backup, and then its neighbors, newest first. A manual backup has no settings of its own."""
+        if self.remote is not None:
+            return [self.generation]
+        others = history(self.generation.parent, self.about.instance_id, self.about.store_id)
+        return [self.generation, *reversed(others)]
+
+    def _read_settings(self) -> SavedSettings | None:
+        keys = list(self.keyring.loaded.values())
+        if self.recovery_key is not None:
+            keys.append(self.recovery_key)
+        for generation in self._series():
+            if (settings := read_settings(generation, keys)) is not None:
+                if generation != self.generation:
+                    self._report.warn(f"Warning: the settings come from another backup, {generation}.")
+                return settings
+        return None
+
+    def download(self, directory: Path) -> None:
+        """Download the snapshot, unless a directory already has that backup intact, and verify it."""
+        assert self.remote is not None
+        self.generation = directory / name_for(self.about.at)
+        if not self.generation.exists() or read_manifest(self.generation) != self.about:
+            offsite.download(*self.remote, directory, self._report)
+            self.verify()
+            return
+        try:
+            self.verify()
+        except (CommandFailed, NoBackup) as error:
+            error.add_note(f"{self.generation} already existed. To download it again, move it away.")
+            raise
+
+    def verify(self) -> None:
+        """
+        Read the whole backup.
+
+        :raises CommandFailed: some content is damaged, and the options do not allow that.
+        :raises NoBackup: the metadata is damaged.
+        """
+        self._report.say(f"Verifying {self.generation}...")
+        if verify_backups(self.generation, wall_clock(), self._report, keys=self.keyring):
+            return
+        older = "with --snapshot" if self.remote else "by its directory"
+        inventory = Inventory(self.generation, self.about.instance_id, self._keys)
+        try:
+            deque(inventory.blob_files(), 0)
+            check_origin(self.generation, self.about, inventory)
+        except NoBackup:
+            raise NoBackup(f"the backup is damaged, so nothing was restored. Name an older one {older}") from None
+        if not self._options.allow_damage:
+            raise CommandFailed(
+                f"the files above are damaged in the backup, so nothing was restored. Name an older one {older}, "
+                "or restore everything else with --allow-damage"
+            )

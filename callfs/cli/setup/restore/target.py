@@ -1,0 +1,126 @@
+"""The store that a restore finds on this machine, and the record of a restore that has not finished."""
+
+from __future__ import annotations
+
+import secrets
+import sqlite3
+import tempfile
+from contextlib import closing, suppress
+from pathlib import Path
+
+import msgspec
+
+from callfs.backends.localfs.root import DataDirectory
+from callfs.cli.cluster.data_owner import acting_as_owner
+from callfs.cli.cluster.unused_store import HAS_ENTRIES
+from callfs.cli.setup import checks
+from callfs.cli.setup.backups import present_store
+from callfs.cli.setup.installation import Installation
+from callfs.metadata.interfaces import StoreUnusable
+from callfs.metadata.sqlite.database_file import DatabaseFile
+from callfs.offline.generation import IDENTITY, About
+from callfs.offline.reporting import CommandFailed
+from callfs.runtime.durable_files import replace_durably, sync_directory
+
+_BUSY_SECONDS = 10.0
+_HAS_USERS = "SELECT 1 FROM records WHERE key GLOB 'user/*' AND key != ? LIMIT 1"
+"""Finds a user other than the administrator, whose password an earlier setup may have stored."""
+
+
+class _Attempt(msgspec.Struct, frozen=True):
+    """A restore that has begun. ``source`` is the directory or the repository and snapshot that were named."""
+
+    store_id: str
+    at: int
+    source: str
+
+
+class Target:
+    """
+    The data directory and the metadata store. Creating it changes nothing.
+
+    :raises CommandFailed: they are in use.
+    :ivar is_restored: whether an earlier attempt has restored the data, and only the later steps remain.
+    :ivar has_unused_store: whether there is a store without files and users, as a new service creates.
+    """
+
+    def __init__(self, installation: Installation, about: About, source: str) -> None:
+        self._installation, config = installation, installation.config
+        if config.backend.localfs_root_path is None:
+            raise CommandFailed(
+                "backend.localfs_root_path is empty; use 'callfs restore' for a node without a disk"
+            )
+        self.root = config.backend.localfs_root_path
+        for directory in installation.data_directories:
+            checks.check_mounted(directory)
+        self._attempt, earlier = _Attempt(about.store_id, about.at, source), None
+        with suppress(FileNotFoundError, msgspec.DecodeError):
+            earlier = msgspec.json.decode(installation.restore_record.read_bytes(), type=_Attempt)
+        self.is_restored = self.has_unused_store = False
+        if earlier is not None and earlier.store_id == about.store_id:
+            # The earlier attempt may have added a backup to the same source.
+            self.is_restored = self.has_backup_store() and (earlier.at == about.at or earlier.source == source)
+            if self.is_restored or (earlier.at == about.at and (self.root / "restoring").exists()):
+                return
+        try:
+            self._require_unused()
+        except CommandFailed as error:
+            if earlier is not None:
+                error.add_note(f"The restore of {earlier.source} is unfinished. To finish it, name that again.")
+            raise
+        self.has_unused_store = any(each.exists() for each in self._store_files())
+
+    def has_backup_store(self) -> bool:
+        """Return whether the data directory has the backup's identity, which a restore writes last."""
+        return present_store(self._installation.config) == self._attempt.store_id
+
+    def _require_unused(self) -> None:
+        with acting_as_owner(self.root):
+            is_used = DataDirectory(self.root, secrets.token_bytes).has_blobs() or self._has_metadata()
+        if is_used:
+            raise CommandFailed(
+                f"the store in {self.root} has files or users, so nothing was restored. To repair it, see 'callfs "
+                f"restore --help'. To replace it, stop the service, and move the content of {self.root} and its "
+                "database away"
+            )
+
+    def _has_metadata(self) -> bool:
+        database = self._installation.config.metadata_path
+        if database is None:  # "callfs restore" examines a database server
+            return (self.root / IDENTITY).exists()
+        if not database.exists():
+            return False
+        try:
+            file = DatabaseFile(database, read_only=True, busy_seconds=_BUSY_SECONDS)
+            with closing(file.reader(may_wait=True)) as reader:
+                users = reader.execute(_HAS_USERS, (f"user/{self._installation.administrator}",)).fetchall()
+                return bool(users or reader.execute(HAS_ENTRIES).fetchall())
+        except (sqlite3.Error, StoreUnusable):
+            return True
+
+    def _store_files(self) -> list[Path]:
+        files = [self.root / name for name in (IDENTITY, "scrubbed", "adopt")]
+        if (database := self._installation.config.metadata_path) is not None:
+            files += [Path(f"{database}{suffix}") for suffix in ("", "-wal", "-shm")]
+        return files
+
+    def set_aside(self) -> None:
+        """Move the unused store of the stopped service to a new subdirectory."""
+        self._require_unused()  # a file may have arrived since the first check
+        directory = DataDirectory(self.root, secrets.token_bytes)
+        with acting_as_owner(self.root):
+            directory.lock()
+            try:
+                files = [each for each in self._store_files() if each.exists()]
+                for parent in dict.fromkeys(each.parent for each in files):
+                    place = Path(tempfile.mkdtemp(prefix=".unused-store-", dir=parent))
+                    for file in files:
+                        if file.parent == parent:
+                            file.rename(place / file.name)
+                    sync_directory(str(parent.resolve()))
+            finally:
+                directory.unlock()
+
+    def begin(self) -> None:
+        """Record the attempt, so that the same command can finish it."""
+        replace_durably(self._installation.restore_record, msgspec.json.encode(self._attempt))
