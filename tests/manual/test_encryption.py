@@ -23,7 +23,7 @@ FILES = {"/small": MARKER, "/large": MARKER * 10_000}
 @pytest.fixture
 def node(node):
     node.write("/run/password", "correct horse battery\n")
-    node.run("mkdir -p /mnt/usb")
+    node.fork_commands().run("mkdir -p /mnt/usb")
     for path, content in FILES.items():
         node.client().stored(path, content)
     return node
@@ -120,7 +120,7 @@ def test_setup_never_replaces_a_key(node):
 
     blob = node.run("find /var/lib/callfs/blobs -type f").strip()
     node.run(f"chmod 0 {blob}")
-    answers = ["files.example.org", "self-signed", "none", "n", "y", "/mnt/usb", COPY, "y"]
+    answers = ["files.example.org", "self-signed", "none", "n", "y", "/mnt/usb", COPY, "", "", "n", "n", "y"]
     terminal = "on-terminal callfs setup --password-file /run/password"
     assert node.attempt(terminal, typed="\n".join(answers))
     assert re.search(r"not encrypted; correct that.*\n  /large: ", node.output), node.output

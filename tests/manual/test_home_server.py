@@ -8,6 +8,7 @@ import re
 import pytest
 
 from tests.manual.test_quick_starts import follow
+from tests.manual.test_setup_restore import reinstall
 from tests.support.loop_disks import loop_disks
 from tests.support.manual import block, blocks, shown
 from tests.support.pebble import Pebble
@@ -43,7 +44,8 @@ def backup_disk(machine, tmp_path):
 
 def test_home_server(machine, pebble, backup_disk):
     """The group reaches the photos with a password and over WebDAV, and others only through the link."""
-    node = machine
+    node = machine.fork_commands()
+    node.run("mkdir -p /mnt/usb")
     node.run("systemctl enable --now callfs")  # as the package does
     commands = blocks("home-server")[: blocks("home-server").index(block("home-server", "callfs import"))]
     assert commands[0] == block("home-server", section="Set up the server")
@@ -51,12 +53,13 @@ def test_home_server(machine, pebble, backup_disk):
     assert all(re.fullmatch(r"callfs [^;&|<>]+\n", each) for each in commands)
     setup, add_people, share = commands
     answers = ["files.example.org", "acme", "admin@example.org", PASSWORD, PASSWORD, "/mnt/backup/callfs"]
-    answers += ["y", "n", "y"]
+    answers += ["y", "n", "/mnt/usb/callfs.recovery", "", "", "", "n", "n", "y"]
     session = node.run(f"on-terminal {setup}", typed="\n".join(answers))
     expected = ".*".join(map(re.escape, shown("home-server", setup).split("...\n")))
     assert re.fullmatch(expected, re.sub(r" +\n", "\n", session), re.DOTALL), session
     assert re.search(r"terms of service: \S+\nContinue", session)
-    assert ("Warning" in session, PASSWORD in session, pebble.orders()) == (False, False, 1)
+    assert (PASSWORD in session, pebble.orders()) == (False, 1)
+    assert re.findall(r"Warning: (\S+)", session) == ["/mnt/usb/callfs.recovery"], "that is no separate disk"
     output = node.run(f"on-terminal {add_people}", typed=f"{PASSWORD}\n" * 6)
     key = re.search(r"^alice (\S+)$", output, re.MULTILINE)[1]
     node.run(share)
@@ -90,7 +93,14 @@ def test_home_server(machine, pebble, backup_disk):
     node.run("callfs rm /family/numbers; callfs restore /mnt/backup/callfs --path /family/numbers")
     node.run("callfs cat /family/numbers | cmp - <(seq 100000); callfs status")
     assert node.run("callfs setup").startswith("Nothing to change.")
-    assert pebble.orders() == 1
+
+    link = node.run("callfs share /family/numbers").split()[0]
+    node.run("systemctl start callfs-backup")
+    reinstall(node)
+    node.run(block("recovery", "--recovery-file"))
+    node.run(f"curl -fsS {link} | cmp - <(seq 100000); callfs status; callfs whoami")
+    assert node.run("find /mnt/backup/callfs /var/lib/callfs ! -user callfs") == ""
+    assert pebble.orders() == 1, "the restore did not bring the certificate"
 
     node.run("umount /mnt/backup")
     assert node.attempt("systemctl start callfs-backup")
@@ -98,7 +108,7 @@ def test_home_server(machine, pebble, backup_disk):
 
 
 def test_a_refusal_of_the_ca_is_rolled_back_and_can_be_repeated(machine, pebble):
-    machine.run("systemctl enable --now callfs")
+    machine.fork_commands().run("systemctl enable --now callfs")
     before = machine.read("/etc/callfs/config.yaml")
     command = (
         f"echo {PASSWORD} | callfs setup --yes --host files.example.org --no-backup --password-file - "
@@ -120,7 +130,7 @@ def test_a_refusal_of_the_ca_is_rolled_back_and_can_be_repeated(machine, pebble)
 
 
 def test_scripted_setup(node, backup_disk):
-    node.write("password.txt", f"\ufeff{PASSWORD}\r\n")
+    node.fork_commands().write("password.txt", f"\ufeff{PASSWORD}\r\n")
     script = block("home-server", "--password-file")
     assert f"CallFS is running at {URL}:8443/." in node.run(script)
     assert "explicit" in node.run("callfs policy show /")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
+import re
 
 import pytest
 
@@ -31,9 +33,9 @@ class ProxyClient(Client):
         return wire
 
 
-def nginx(machine, upstream=None):
+def nginx(machine, upstream=None, printed=None):
     """Start nginx, optionally with another ``upstream`` block, and return the certificate to trust."""
-    configuration = block("https", "proxy_pass")
+    configuration = printed or block("https", "proxy_pass")
     if upstream:
         configuration = upstream + configuration.partition("}\n")[2]
     machine.trust_new_certificate(f"/etc/ssl/{HOST}", HOST)
@@ -42,21 +44,40 @@ def nginx(machine, upstream=None):
     return f"/etc/ssl/{HOST}.crt"
 
 
-def caddy(machine):
+def caddy(machine, printed=None):
     """Start Caddy with its own CA instead of a public one, and return the certificate to trust."""
-    machine.write("Caddyfile", "{\n local_certs\n skip_install_trust\n}\n" + block("https", "reverse_proxy"))
+    machine.write(
+        "Caddyfile", "{\n local_certs\n skip_install_trust\n}\n" + (printed or block("https", "reverse_proxy"))
+    )
     certificate = "/home/reader/.local/share/caddy/pki/authorities/local/root.crt"
     machine.run(f"export CURL_CA_BUNDLE={certificate}; caddy run &")
     return certificate
 
 
+def set_up(machine, proxy):
+    """Run the setup, and return the block that it prints for a proxy."""
+    command = block("home-server", "--behind-proxy").strip()
+    options = f"--yes --host {HOST} --no-backup --s3 --password-file -"
+    output = machine.fork_commands().run(f"echo correct horse | {command} {options}")
+    assert "Warning" not in machine.output
+    assert machine.run("callfs setup --dry-run; callfs whoami").startswith("Nothing to change.")
+    assert set(re.findall(r"(\S+):\d+ ", machine.run("ss -Hltn"))) == {"127.0.0.1"}
+    return re.search(rf"For {proxy.__name__}, .*?\n\n(.*?\n)\n", output, re.DOTALL | re.IGNORECASE)[1]
+
+
+@pytest.mark.parametrize("source", ["setup", pytest.param("manual", marks=pytest.mark.full)])
 @pytest.mark.parametrize("proxy", [nginx, caddy])
-def test_proxy(machine, proxy):
+def test_proxy(machine, proxy, source):
     """Every protocol works through the proxy, and a client cannot choose the address that the node sees."""
-    machine.configure(block("https", "trusted_proxies"))
-    machine.run("systemctl start callfs")
-    certificate = proxy(machine)
+    if source == "setup":
+        certificate = proxy(machine, printed=set_up(machine, proxy))
+    else:
+        machine.configure(block("https", "trusted_proxies"))
+        machine.run("systemctl start callfs")
+        certificate = proxy(machine)
     machine.wait_for(f"curl -fsS https://{HOST}/health")
+    if source == "setup":
+        check_s3(machine)
     client = ProxyClient(machine.key, machine.path(certificate))
     with machine.network.entered():
         check_large_file(machine, client)
@@ -68,6 +89,13 @@ def test_proxy(machine, proxy):
             machine.run("systemctl stop callfs")
             assert tus.look(client, url).status == 423
     client.close()
+
+
+def check_s3(machine):
+    machine.run("export $(callfs key create --s3)")
+    signed = "--aws-sigv4 aws:amz:us-east-1:s3 -u $AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY"
+    command = f"curl -fsS {signed} -H 'x-amz-content-sha256: {hashlib.sha256().hexdigest()}' https://{HOST}:9443/"
+    assert "ListAllMyBucketsResult" in machine.run(command)
 
 
 def check_large_file(machine, client):

@@ -21,7 +21,7 @@ STATE = "find /etc/callfs /etc/systemd/system -type f -exec sha256sum {} + | sor
 @pytest.fixture
 def node(machine):
     machine.write("/run/password", "correct horse battery\n")
-    machine.run("systemctl enable --now callfs")
+    machine.fork_commands().run("systemctl enable --now callfs")
     return machine
 
 
@@ -56,7 +56,7 @@ def test_wrong_answers_change_nothing(node):
     other, expired = write_pair(node, "/opt/other", "other.example.org"), write_pair(node, "/opt/old", days=0)
     node.run("chmod 600 /opt/secret.key; mkdir -m 700 /opt/closed; echo /dev/usb /mnt/usb ext4 > /etc/fstab")
     occupy(node, 80)
-    before = node.run(STATE)
+    before, nightly = node.run(STATE), f"{SELF_SIGNED} --backup-dir /srv/backups"
     for command, status, message in (
         ("callfs setup", 2, "specify --host"),
         (SETUP, 2, "specify --certificate"),
@@ -79,6 +79,14 @@ def test_wrong_answers_change_nothing(node):
         (f"{SELF_SIGNED} --backup-dir /opt/closed/backups", 2, "cannot enter /opt/closed"),
         (f"{SELF_SIGNED} --backup-dir /opt", 2, "cannot write to /opt"),
         (f"{SELF_SIGNED} --backup-dir $'/srv/a\\nUser=root'", 2, "control character"),
+        (f"{SELF_SIGNED} --behind-proxy", 2, "the proxy has the certificate"),
+        (f"{SELF_SIGNED} --snapshot 1234", 2, "requires --restore"),
+        (f"{nightly} --include-secrets", 2, "needs encrypted backups"),
+        (f"{nightly} --recovery-file /srv/backups/file", 2, "beside the content"),
+        (f"{nightly} --recovery-file /opt/good.key", 2, "is not the recovery file of this server"),
+        (f"{nightly} --notify-file /run/password", 2, "an Apprise URL"),
+        (f"{nightly} --offsite /opt/repository", 2, "set RESTIC_PASSWORD"),
+        (f"{nightly} --offsite-credentials /run/password", 2, "needs both"),
         ("setpriv --reuid nobody callfs setup", 1, "needs root"),
         ("PATH=/usr/bin:/bin callfs setup", 1, "systemd is not running"),
         ("flock /run/callfs-setup.lock callfs setup", 1, "another 'callfs setup' is running"),
@@ -98,12 +106,17 @@ def test_a_terminal_asks_again(node):
     occupy(node, 443)
     password = "correct horse battery"
     answers = ["missing.example.org", "Files.Example.org.", "443", "8443", "other", "self-signed", "short", "short"]
-    answers += [password, password, "backups", "none", "", ""]
+    answers += [password, password, "backups", "none", "", "", "", "https://127.0.0.1:1/secret", "y", "n"]
     before = node.run(STATE)
     assert node.attempt("on-terminal callfs setup", typed="\n".join([*answers, "n"]))
     assert node.output.count("Error: ") == 6
     assert node.run(STATE) == before
-    session = node.run("on-terminal callfs setup", typed="\n".join([*answers, "y"]))
+    kept = node.read("/run/callfs-setup.answers")
+    assert (password in kept, "secret" in kept) == (False, False)
+    fail(node, "callfs setup --yes", 2, "specify --host")
+    session = node.run("on-terminal callfs setup", typed="\n".join([*[""] * 3, password, password, *[""] * 7, "y"]))
+    assert ("sftp://files.example.org:2022" in session, "S3 API is at" in session) == (True, False)
+    assert not node.path("/run/callfs-setup.answers").exists()
     assert "https://files.example.org:8443/. Sign in" in session
     assert "There are no nightly backups" in session
     assert "explicit" in node.run("callfs policy show /")

@@ -152,6 +152,16 @@ class Machine:
         self.use_key(yaml.safe_load(self.read(CONFIG))["auth"]["api_key_users"]["admin"])
         return self
 
+    def fork_commands(self):
+        """
+        Fork the shell's ``callfs`` commands from one process, because their imports cost more than their work.
+
+        They then ignore the shell's umask and signals. Other programs still start a new interpreter.
+        """
+        script = "$VENV/bin/python -IS $SOURCE/tests/support/machine_forks.py"
+        self.run(f'{script} serve >/var/log/forks.log 2>&1; callfs() {{ {script} run "$@"; }}')
+        return self
+
     def use_key(self, key):
         """Define ``KEY``, ``BASE`` and ``call``, which fails if the response is an error."""
         self.key = key

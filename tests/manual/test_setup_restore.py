@@ -1,0 +1,117 @@
+"""``callfs setup --restore`` from a backup disk, on a new system whose service has another user ID."""
+
+from __future__ import annotations
+
+import pytest
+import yaml
+
+from tests.manual.test_setup import SELF_SIGNED, SETUP, STATE, fail, on_first, write_pair
+from tests.support.encryption import files_with
+from tests.support.machine import CONFIG
+
+pytestmark = pytest.mark.timeout(300)
+
+RESTORE = "callfs setup --yes --restore /backup"
+BY_HAND = f"runuser -u callfs -- callfs backup --config {CONFIG} /backup"
+SECRET = "a secret that is newer than the recovery file"
+ALL_STATE = f"{STATE}; cat /run/callfs.pid /var/lib/callfs/identity.json; stat -c %u /backup"
+
+
+@pytest.fixture
+def old(machine):
+    machine.write("/run/password", "correct horse battery\n")
+    return machine.fork_commands()
+
+
+def reinstall(machine):
+    """Lose the system disk, and install the package again under another user ID."""
+    machine.run(
+        "systemctl stop callfs; rm -rf /etc/callfs /var/lib/callfs /etc/systemd/system/callfs* /run/callfs* ~/.config\n"
+        "usermod --uid $(($(id -u callfs) + 4000)) callfs; groupmod --gid $(id -u callfs) callfs"
+    )
+    machine.install().run("systemctl enable --now callfs")
+
+
+def add_file(machine):
+    """Store a file, and return a command that reads it through a link."""
+    link = machine.run("seq 100000 | callfs put - /numbers >&2; callfs share /numbers --uses 0").split()[0]
+    return f"curl -fsSk {link} | cmp - <(seq 100000)"
+
+
+def test_refusals_change_nothing_and_an_interrupted_restore_finishes(old):
+    node, restore = old, f"{RESTORE} --recovery-file /mnt/recovery"
+    rules = '[Service]\nEnvironment="BACKUP_KEEP=--keep 9 --keep-monthly 24"\n'
+    node.write("/etc/systemd/system/callfs-backup.service.d/override.conf", rules)
+    node.run(f"{SETUP} {write_pair(node, '/opt/own')} --backup-dir /backup --recovery-file /mnt/recovery")
+    assert node.run("stat -c %a /mnt/recovery /etc/callfs/recovery.key") == "600\n640\n"
+    read_link = add_file(node)
+    node.write("/etc/callfs/secret", SECRET)
+    node.configure({"auth": {"key_secret": {"file": "secret"}}})
+    node.run("systemctl start callfs-backup")
+    assert files_with(SECRET.encode(), node.path("/backup")) == []
+    fail(node, restore, 1, "has files or users")
+
+    node.run("rm /opt/own.*; cp -a $(ls -d /backup/2* | tail -n 1) /opt/copy")
+    reinstall(node)
+    before = node.run(ALL_STATE)
+    fail(node, f"{SELF_SIGNED} --backup-dir /backup", 2, "run 'callfs setup --restore /backup'")
+    fail(node, RESTORE, 2, "Specify --recovery-file")
+    fail(node, f"{RESTORE} --recovery-file /run/password", 2, "is not a recovery file")
+    for name, option, message in (
+        ("blobs/*/*", "", "--allow-damage"),
+        ("metadata.jsonl", "--allow-damage", "the backup is damaged"),
+        ("settings-*", "", "the settings in"),
+    ):
+        command = f"truncate -s -9 /opt/copy/{name}; {restore} --restore /opt/copy {option}"
+        fail(node, command, 1, message)
+    assert "is intact" in node.run(f"{restore} --dry-run")
+    assert node.run(ALL_STATE) == before
+
+    node.run("install -d -o callfs /var/lib/callfs/blobs; mount -t tmpfs -o size=4k full /var/lib/callfs/blobs")
+    fail(node, restore, 1, "The restore is unfinished")
+    node.run("umount /var/lib/callfs/blobs")
+    fail(node, f"{on_first(node, 'restart', 'kill -KILL $PPID; exit')} {restore}", 137, "Clean")
+    assert "(keep the 9 newest, 24 monthly)" in node.run(restore)
+    node.run(read_link)
+    assert yaml.safe_load(node.read(CONFIG))["auth"]["key_secret"] == SECRET
+    assert node.run("find /backup /var/lib/callfs ! -user callfs; ls /backup/*/settings-* | wc -l") == "3\n"
+    assert node.run("callfs setup --dry-run").startswith("Nothing to change.")
+    fail(node, restore, 1, "has files or users")
+
+
+@pytest.mark.parametrize("has_secrets", [True, pytest.param(False, marks=pytest.mark.full)])
+def test_a_backup_without_settings_replaces_only_an_unused_store(old, has_secrets):
+    node = old
+    node.configure({"server": {"external_url": "https://files.example.org"}})
+    node.configure({"instance_discovery": {"instance_id": "old"}})
+    node.run("systemctl start callfs; echo $KEY | callfs login $BASE; install -d -o callfs /backup")
+    read_link = add_file(node)
+    assert ("omits auth.single_use" in node.run(BY_HAND + " --include-secrets" * has_secrets)) != has_secrets
+    reinstall(node)
+    node.run("""call -X PUT -d '{"password": "from an earlier setup"}' $BASE/v1/users/admin/password""")
+    restore = RESTORE
+    if not has_secrets:
+        fail(node, restore, 2, "--no-secrets")
+        restore += " --no-secrets"
+    fail(node, restore, 2, "specify --host")
+    node.run(f"{restore} --host files.example.org --certificate self-signed")
+    node.run("callfs cat /numbers | cmp - <(seq 100000)")
+    assert bool(node.attempt(read_link)) != has_secrets
+
+
+@pytest.mark.full
+def test_a_damaged_backup_of_a_store_that_stopped_encrypting(old):
+    node = old
+    node.run("install -d -o callfs /srv/repository")
+    options = "--backup-dir /backup --saved-copy /mnt/keys --include-secrets --offsite /srv/repository"
+    node.run(f"RESTIC_PASSWORD=password {SELF_SIGNED} {options}")
+    node.run("callfs encryption disable; seq 9000 | callfs put - /lost")
+    read_link = add_file(node)
+    node.run(f"systemctl start callfs-backup; {BY_HAND}")
+    assert files_with(node.key.encode(), node.path("/backup")) == []
+    node.run("find /backup/*/blobs -type f -size -100k -delete")
+    reinstall(node)
+    fail(node, f"{RESTORE} --saved-copy /mnt/keys --allow-damage", 1, "the server is running, but the restore")
+    node.run(f"{read_link}; callfs repair --remove-lost; systemctl start callfs-backup")
+    assert "sent to /srv/repository" in node.run("callfs setup --yes")
+    assert "repository" not in node.run("callfs setup --yes --no-offsite")
