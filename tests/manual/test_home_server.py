@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from contextlib import contextmanager
 
 import pytest
 
@@ -32,13 +33,19 @@ def pebble(machine, tmp_path):
         yield pebble
 
 
-@pytest.fixture
-def backup_disk(machine, tmp_path):
-    with loop_disks(tmp_path) as disks:
+@contextmanager
+def mounted_backup_disk(machine, folder):
+    with loop_disks(folder) as disks:
         disks.create("mkfs.ext4", "backup")
         device = os.stat(disks.devices["backup"]).st_rdev
         machine.run(f"mknod /dev/backup b {os.major(device)} {os.minor(device)}; mkdir -p /mnt/backup")
         machine.run("echo /dev/backup /mnt/backup ext4 > /etc/fstab; mount /mnt/backup")
+        yield
+
+
+@pytest.fixture
+def backup_disk(machine, tmp_path):
+    with mounted_backup_disk(machine, tmp_path):
         yield
 
 
@@ -97,7 +104,7 @@ def test_home_server(machine, pebble, backup_disk):
     link = node.run("callfs share /family/numbers").split()[0]
     node.run("systemctl start callfs-backup")
     reinstall(node)
-    node.run(block("recovery", "--recovery-file"))
+    node.run("on-terminal " + block("recovery", "--recovery-file"), typed="y")
     node.run(f"curl -fsS {link} | cmp - <(seq 100000); callfs status; callfs whoami")
     assert node.run("find /mnt/backup/callfs /var/lib/callfs ! -user callfs") == ""
     assert pebble.orders() == 1, "the restore did not bring the certificate"

@@ -26,8 +26,8 @@ def old(machine):
 def reinstall(machine):
     """Lose the system disk, and install the package again under another user ID."""
     machine.run(
-        "systemctl stop callfs; rm -rf /etc/callfs /var/lib/callfs /etc/systemd/system/callfs* /run/callfs* ~/.config\n"
-        "usermod --uid $(($(id -u callfs) + 4000)) callfs; groupmod --gid $(id -u callfs) callfs"
+        "systemctl stop callfs; rm -rf /etc/callfs /var/lib/callfs /etc/systemd/system/callfs* /run/callfs*\n"
+        "rm -rf ~/.config; usermod --uid 742 callfs; groupmod --gid 742 callfs"
     )
     machine.install().run("systemctl enable --now callfs")
 

@@ -1,7 +1,7 @@
 """
 Runs ``callfs`` on a test machine in processes from :mod:`tests.support.forkserver`, which saves its imports.
 
-``machine_forks.py serve`` starts the server, and returns. ``machine_forks.py run ARGUMENT...`` runs a command as root
+``machine_forks.py serve`` starts the server. ``machine_forks.py run ARGUMENT...`` runs a command as root
 with the caller's streams, directory and environment. Only the standard library is available.
 """
 

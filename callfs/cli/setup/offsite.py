@@ -100,6 +100,11 @@ def ask_repository(
     if credentials_file is not None:
         with _wrong_answer():
             variables = _with_password(read_variables(Path(credentials_file).expanduser()))
+        for name in _COPIED.keys() & variables.keys():
+            # The owner's copy of the file names paths on the lost machine.
+            beside = Path(credentials_file).expanduser().parent / os.path.basename(variables[name])
+            if not os.path.exists(variables[name]) and beside.is_file():
+                variables[name] = str(beside)
     else:
         prefixes = (PASSWORD, CA_FILE, *_PREFIXES.get(backend, ()))
         variables = _with_password({name: text for name, text in os.environ.items() if name.startswith(prefixes)})
@@ -225,6 +230,9 @@ def summary(repository: Repository, config: Config, config_file: Path) -> Iterat
         yield "The first off-site backup is outstanding. 'callfs status' will show its result."
     yield f"Keep a copy of {repository_file(config_file)} away from this machine, such as in a password manager."
     yield "Without the password and the credentials in it, nobody can restore the off-site backup."
+    for name, copy in _COPIED.items():
+        if repository.variables.get(name):
+            yield f"Keep {config_file.with_name(copy)} beside that copy."
 
 
 def find_snapshot(repository: Repository, wanted: str | None) -> Snapshot:
