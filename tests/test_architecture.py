@@ -99,6 +99,7 @@ KNOW_THE_UPGRADE_LEVEL = {
         "fs.users",
         "fs.webhooks.registry",
         "jobs.health.store",
+        "jobs.redundancy.lost_files",
         "jobs.redundancy.status",
     ),
     "a request must be refused although its commands would succeed, or before it has any effect": (

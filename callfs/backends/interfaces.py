@@ -619,6 +619,14 @@ class OutOfResources(PeerUnavailable):
     """A read failed for lack of memory or file descriptors, which says nothing about the blob."""
 
 
+class DiskReadFailed(PeerUnavailable):
+    """This node's disk reported an error for a blob, such as a bad sector."""
+
+
+class ReadDenied(DiskReadFailed):
+    """The daemon's user may not read a blob, which is probably intact."""
+
+
 class BlobDamaged(PeerUnavailable):
     """The requested part of a blob does not match its checksum or is cut off. Another copy may be intact."""
 

@@ -57,6 +57,7 @@ COMMANDS = {
     "encryption": ("callfs.cli.encryption.commands", "encryption", "Encrypt the disks, the bucket and backups."),
     "backup": ("callfs.cli.backups.backup", "backup", "Back up a running node or cluster, or verify a backup."),
     "restore": ("callfs.cli.backups.restore", "restore", "Restore files, a node or a cluster from a backup."),
+    "repair": ("callfs.cli.backups.repair", "repair", "Repair damaged files from the backups."),
     "import": ("callfs.cli.importing.command", "import_command", "Import a directory, a bucket or another server."),
     "export": ("callfs.cli.exporting.command", "export", "Write the files of a stopped node to a directory."),
     "healthcheck": ("callfs.cli.healthcheck", "healthcheck", "Check that the local node is ready."),

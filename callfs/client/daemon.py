@@ -8,7 +8,7 @@ import ssl
 from collections.abc import Mapping
 from typing import Any
 
-from callfs.client.bodies import body_of
+from callfs.client.bodies import Body, body_of
 from callfs.client.connections import ConnectionPool, Request
 from callfs.client.errors import AuthenticationFailed, CallFSError, ConnectionFailed, parse_error_response
 
@@ -65,6 +65,10 @@ class DaemonClient:
         return self._send(
             Request(method="POST", target=path, headers=headers, body=body_of(json.dumps(body).encode()))
         )
+
+    def post_stream(self, path: str, body: Body) -> Any:
+        """Like :meth:`post`, with binary content."""
+        return self._send(Request(method="POST", target=path, body=body))
 
     def _send(self, request: Request) -> Any:
         try:

@@ -102,6 +102,7 @@ from callfs.web.internal.imports import ImportResource
 from callfs.web.internal.inline import InlineContentResource
 from callfs.web.internal.nodes import NodeResource
 from callfs.web.internal.redundancy import RedundancyResource
+from callfs.web.internal.repair import RepairResource
 from callfs.web.links.browse import BrowseResource
 from callfs.web.links.download import DownloadResource
 from callfs.web.links.guard import LinkLimits, embedded_limit
@@ -714,6 +715,7 @@ def _resources(
         EndpointResource(config, host_keys),
         PublicResource(filesystem, link_limits, base_path),
         UsageResource(filesystem),
+        RepairResource(filesystem.context),
         ImportResource(filesystem.imports),
         status,
         HealthResource(readiness),

@@ -45,6 +45,16 @@ def report_damaged(context: StorageContext, blob_ids: Iterable[str]) -> list[str
     return unreported
 
 
+def report_read_failure(context: StorageContext, blob_id: str) -> None:
+    """Mark a local copy that the disk refuses to read, unless the whole disk is gone."""
+
+    async def report() -> None:
+        if await context.has_disk():
+            report_damaged(context, [blob_id])
+
+    context.background.run(report())
+
+
 async def _mark_reported(context: StorageContext, blob_ids: list[str]) -> None:
     # After a failure, a later reader or the scrubber reports the damage again.
     with suppress(CallFSError):

@@ -90,7 +90,7 @@ class TestAdoption:
         assert (done.returncode, report["exit_status"], report["unresolved"]) == (1, 1, 1)
         assert [(each["kind"], each["path"]) for each in report["findings"]] == [("missing_blob", "/kept")]
         assert "missing_blob: /kept" in "\n".join(report["messages"])
-        assert "callfs restore --deep DIR" in done.stderr
+        assert "callfs repair --deep" in done.stderr
         assert stopped.fsck("--remove-lost").returncode == 0
         assert stopped.start().client().get("/kept").status == 404
 

@@ -23,12 +23,14 @@ from callfs.errors import CallFSError
 from callfs.fs.types import MoveRequest
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.write.spec import Coding, WriteSpec
+from callfs.jobs.redundancy import lost_files
 from callfs.jobs.redundancy.drain import drain_batch, forget_instance, mark_draining
 from callfs.metadata.commands import SetDirectory
 from callfs.metadata.storage.policy import StoragePolicy
 from callfs.model import Preconditions
 from callfs.offline.backup.cluster import ClusterBackup
 from callfs.offline.backup.rotation import prune_backups
+from callfs.offline.backup.search import BackupSearch
 from callfs.offline.generation import CLUSTER, MANIFEST, Periods, name_for, read_manifest
 from callfs.storage.cluster_state import CACHE_SECONDS, HEARTBEAT_SECONDS
 from callfs.storage.context import StorageContext
@@ -420,6 +422,25 @@ class Clients:
             self._rotate(await self._result(_start(other.create())), set())
             assert generation.exists(), "the backup of another store displaced this one"
 
+    async def rot_and_repair(self):
+        """Destroy all pieces of some files after a backup, and repair them as ``callfs repair --deep`` does."""
+        cluster, properties, directory = self._cluster, self._properties, self._directory / "repair"
+        backup = ClusterBackup(StorageContext(**Process(cluster, self._node()).parts), directory, includes_s3=True)
+        await self.run(backup.create())
+        saved = [each for each in await properties.stored_files() if each.size and each.path not in backup.lost]
+        victims = self._random.sample(saved, min(3, len(saved)))
+        for inode in victims:
+            cluster.log(f"let all of {describe(inode)} rot")
+            for piece in pieces_of(inode.blob):
+                properties.note_damage([piece.id])
+                disk = cluster.nodes[holder_of(piece)].disk if holder_of(piece) else cluster.bucket
+                disk.overwrite(piece.id, self._random.choice((None, bytes(piece.size + 1))))
+        await self.run(_repair(self._node().server.context, BackupSearch([directory], cluster.keys)))
+        for old in victims:
+            new = await cluster.store.get(old.path)
+            assert properties.tolerance(new) != UNREADABLE, f"{describe(new)} was not repaired"
+            assert (new.id, new.etag, new.mtime, new.mode) == (old.id, old.etag, old.mtime, old.mode)
+
     async def back_up_around_outage(self):
         """Make a second backup that may lack the files of a node."""
         await self.back_up()
@@ -487,3 +508,19 @@ class Clients:
         prune_backups(created.parent, 1, CLUSTER, created=created, excludes_s3=True, keys=self._cluster.keys)
         self._backups = {path: digests for path, digests in self._backups.items() if path.exists()}
         assert before & needed <= set().union(*self._backups.values()), "rotation removed the last copy of a file"
+
+
+async def _repair(context, search):
+    async def stream(chunks):
+        for chunk in chunks:
+            yield chunk
+
+    lost = []
+    for step in (lost_files.verify_page, lost_files.list_lost):
+        after = ""
+        while after is not None:
+            page = await step(context, after)
+            lost, after = lost + page.files, page.after
+    for found in search.find(each.sha256 for each in lost):
+        for file in (each for each in lost if each.sha256 == found.sha256):
+            await lost_files.supply(context, file.id, stream(found.read()))

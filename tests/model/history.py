@@ -96,7 +96,15 @@ class History:
         await clients.back_up_while_the_backup_rots()
         await self._bad_year.restart_often_while_a_disk_rots()
         await clients.back_up_by_calendar_with_a_wrong_clock()
+        await self._repair_from_backup()
         assert list(await cluster.store.verify()) == []
+
+    async def _repair_from_backup(self):
+        """This is the last step, so that the seeds keep their histories."""
+        await self._clients.rot_and_repair()
+        await self._settle()
+        for path in self._clients.contents:
+            await self._clients.read(path)
 
     async def _episode(self):
         random = self.cluster.random

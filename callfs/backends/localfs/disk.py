@@ -14,7 +14,7 @@ from typing import TypeVar
 from twisted.internet.defer import succeed
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import OutOfResources
+from callfs.backends.interfaces import DiskReadFailed, OutOfResources, ReadDenied
 from callfs.backends.localfs.reservations import ReservationTable
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, PayloadTooLarge, PeerUnavailable
 from callfs.runtime.disk_space import describe_free_space, free_bytes, is_disk_full_error
@@ -24,6 +24,9 @@ _SMALL_DECLARATION_BYTES = 1024 * 1024
 """Declared sizes up to this are reserved even below ``low_bytes``, so that small uploads need no request."""
 
 _NO_SPACE_MESSAGE = "There is not enough free space to store this content."
+
+_EFSCORRUPTED = 117
+"""The error of ext4 and XFS for a damaged inode."""
 
 _log = Logger()
 T = TypeVar("T")
@@ -202,8 +205,14 @@ class FreeSpace:
 def translate_read_error(error: OSError, operation: str, path: str) -> CallFSError:
     """Log a failed read, and return the error to raise to the caller."""
     _log_error(error, operation, path)
-    is_exhausted = error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
-    return (OutOfResources if is_exhausted else PeerUnavailable)("The content is temporarily unreadable.")
+    message = "The content is temporarily unreadable."
+    if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):
+        return OutOfResources(message)
+    if error.errno in (errno.EACCES, errno.EPERM):
+        return ReadDenied(message)
+    if error.errno in (errno.EIO, errno.EBADMSG, _EFSCORRUPTED):
+        return DiskReadFailed(message)
+    return PeerUnavailable(message)
 
 
 def _log_error(error: OSError, operation: str, path: str, more: str = "") -> None:

@@ -6,4 +6,5 @@ The options and output of ``callfs backup`` and ``callfs restore``. :mod:`callfs
 - ``report``, ``recording``: its results, for the terminal and for the status
 - ``offsite``: sends a backup to a restic repository
 - ``restore``: restores a node or a path
+- ``repair``: sends the content of lost files from the backups to the running node
 """

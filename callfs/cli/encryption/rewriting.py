@@ -38,10 +38,10 @@ def check_backup_room(config: Config, client: DaemonClient) -> None:
     )
     needed = min(outdated, space.tree_bytes(root / BLOBS))  # the count includes the other nodes
     if needed > free_bytes(directory):
+        advice = space.advise(directory, config.instance_discovery.instance_id, needed)
         raise DaemonFailure(
             f"the next backup would need {size_text(needed)}, but the backup disk of {directory} has "
-            f"{space.describe(directory)}; {space.advise(directory, config.instance_discovery.instance_id, needed)}. "
-            "Nothing was rewritten. To rewrite anyway, add --force"
+            f"{space.describe(directory)}; {advice}. Nothing was rewritten. To rewrite anyway, add --force"
         )
 
 

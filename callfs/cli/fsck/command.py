@@ -38,14 +38,13 @@ from callfs.errors import BadRequest, CallFSError, KeyUnavailable, PeerUnavailab
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind, Progress, Report
 from callfs.jobs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import INLINE
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import BLOBS
 from callfs.offline.keys import confirm_directory, confirm_store
 from callfs.offline.store_files import has_not_joined
 from callfs.runtime.file_owner import preserve_ownership
 from callfs.runtime.threads import ResilientThreadPool
-from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
+from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.telemetry.metrics import Metrics
 
 FAILURE_STATUS = 1
@@ -430,10 +429,10 @@ async def check_all(store: IMetadataStore, storage: Storage, config: Config, opt
         _summarize_replaceable(results)
     _print_findings(results.findings, storage)
     lost = [finding for finding in results.of(*_LOST) if not finding.is_replaceable]
-    if any(finding.backend == LOCAL_BACKEND for finding in lost) and not options.remove_lost:
-        click.echo("To recover lost or damaged content from a backup, run 'callfs restore --deep DIR'.", err=True)
-    if any(finding.backend == backend_of(INLINE) for finding in lost) and not options.remove_lost:
-        click.echo("To recover an inline file from a backup, run 'callfs restore DIR --path PATH'.", err=True)
+    if lost and not options.remove_lost:
+        click.echo(
+            "To recover the content from a backup, run 'callfs repair --deep' while the daemon runs.", err=True
+        )
     remaining = len(results.findings) - await _repair(store, storage, check(backends), results, options)
     remaining -= len(results.of(FindingKind.UNCLAIMED_BLOB))  # they are safe, and may be mere orphans
     found = len(results.findings)

@@ -33,7 +33,7 @@ FILE_PROBLEMS = {
         "lost",
         "restore from a backup or remove",
         Verdict.UNAVAILABLE,
-        "run callfs redundancy list --condition lost for the paths, and restore those files from a backup",
+        "run callfs repair, which takes the content from the backups and names any files that they lack",
     ),
     "unreadable": FileProblem(
         "unreadable",

@@ -139,41 +139,51 @@ class Repair:
             )
             await self._metadata.apply(forget)
             return Removed.SHARD if inode.blob.shards else Removed.COPY
-        item = inode if is_hidden(inode.path) else await self._remove_live(inode, root, at)
-        if item is not None:
-            purge = Purge(at=at, paths=(item.path,), garbage_not_before_at=at, reason=PurgeReason.LOST)
-            if not (await self._metadata.apply(purge)).paths:
-                raise BadRequest(f"{finding.path} was restored or purged in the meantime; run the check again")
+        await remove_lost_file(self._metadata, inode, finding.path or inode.path, at)
         return Removed.FILE
 
-    async def _remove_live(self, file: Inode, principal: Principal, at: int) -> Inode | None:
-        """Remove a file, and return it if it is now in the history. Purging it there records the loss."""
-        assert file.etag is not None
-        if not is_addressable(file.path):
-            raise BadRequest(
-                f"{file.path} is nested too deeply; move one of its parent directories closer to the root and retry"
-            )
-        chain = await self._metadata.get_chain(file.path)
-        versioning = versioning_of(chain)
-        if versioning is not None and versioning.is_suspended:
-            # A delete marker would replace the version null, which may be intact.
-            delete = DeleteObject(
-                at=at,
-                principal=principal,
-                path=file.path,
-                garbage_not_before_at=at,
-                parent_ids=(),
-                version_id=version_id_of(file),
-                unchanged=fingerprint(file),
-            )
-            await self._metadata.apply(delete)
-            item = await self._metadata.get_by_id(file.id)
-            return item if item is not None and is_hidden(item.path) else None
-        remove = Remove(
+
+async def remove_lost_file(metadata: IMetadataStore, inode: Inode, path: str, at: int) -> None:
+    """Destroy a lost file, even under firm retention. ``path`` is its name in messages."""
+    item = (
+        inode
+        if is_hidden(inode.path)
+        else await _remove_live(metadata, inode, Principal(ROOT_USER, is_admin=True), at)
+    )
+    if item is not None:
+        purge = Purge(at=at, paths=(item.path,), garbage_not_before_at=at, reason=PurgeReason.LOST)
+        if not (await metadata.apply(purge)).paths:
+            raise BadRequest(f"{path} was restored or purged in the meantime; run the check again")
+
+
+async def _remove_live(metadata: IMetadataStore, file: Inode, principal: Principal, at: int) -> Inode | None:
+    """Remove a file, and return it if it is now in the history. Purging it there records the loss."""
+    assert file.etag is not None
+    if not is_addressable(file.path):
+        raise BadRequest(
+            f"{file.path} is nested too deeply; move one of its parent directories closer to the root and retry"
+        )
+    chain = await metadata.get_chain(file.path)
+    versioning = versioning_of(chain)
+    if versioning is not None and versioning.is_suspended:
+        # A delete marker would replace the version null, which may be intact.
+        delete = DeleteObject(
             at=at,
             principal=principal,
             path=file.path,
             garbage_not_before_at=at,
-            preconditions=Preconditions(if_match=(file.etag,)),
+            parent_ids=(),
+            version_id=version_id_of(file),
+            unchanged=fingerprint(file),
         )
-        return (await self._metadata.apply(remove)).item
+        await metadata.apply(delete)
+        item = await metadata.get_by_id(file.id)
+        return item if item is not None and is_hidden(item.path) else None
+    remove = Remove(
+        at=at,
+        principal=principal,
+        path=file.path,
+        garbage_not_before_at=at,
+        preconditions=Preconditions(if_match=(file.etag,)),
+    )
+    return (await metadata.apply(remove)).item

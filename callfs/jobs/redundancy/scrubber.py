@@ -4,11 +4,13 @@ The scrubber, the one background job that detects damage. It sets and clears mar
 It takes an inventory of this node's disk at startup and hourly, and of the bucket at startup and at least daily.
 A slow pass verifies every local blob, and the inline content; ``scrub_schedule`` decides when. The marked pieces of
 lost files are verified again whenever they change, so a restored blob or a remounted disk takes effect at once.
+A lost file in the history is healed once the same content has been uploaded again.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -18,24 +20,35 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import BlobMissing, BlobStat, OutOfResources
+from callfs.backends.interfaces import BlobMissing, BlobStat, DiskReadFailed, OutOfResources, ReadDenied
 from callfs.backends.sidecars import CHUNK_BYTES
-from callfs.errors import PeerUnavailable
+from callfs.errors import CallFSError, PeerUnavailable
 from callfs.jobs.redundancy.inline_scrub import InlineScrub
 from callfs.jobs.redundancy.inventory import take_inventory
 from callfs.jobs.redundancy.scrub_schedule import ScrubSchedule
 from callfs.jobs.services import new_job
 from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
-from callfs.metadata.storage.layout import BUCKET, INDEX_PREFIX, UNREADABLE, Layout, location_of, parse_groups
+from callfs.metadata.storage.layout import (
+    BUCKET,
+    INDEX_PREFIX,
+    UNREADABLE,
+    Layout,
+    is_lost,
+    location_of,
+    parse_groups,
+)
 from callfs.metadata.storage.stored import COPIES, damaged_ids
 from callfs.model import INLINE, BlobRef, Inode, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import TaskGroup, gather_all, returns_deferred
 from callfs.runtime.periodic_job import PeriodicJob, RunSkipped
 from callfs.storage.cluster_state import read_cluster, read_groups
+from callfs.storage.content.healing import find_successor, heal_from
+from callfs.storage.content.read import Unreadable
 from callfs.storage.content.verified import check_small_blobs, verify_blob
 from callfs.storage.context import StorageContext, do_nothing
 from callfs.storage.display import display_path
+from callfs.storage.findings import Finding, Verdict
 from callfs.storage.marks import log_corrupt, mark
 from callfs.storage.placement.cluster import responsible_node
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
@@ -53,6 +66,12 @@ _PASS_OVERDUE_SECONDS = 7 * 24 * 3600.0
 _ROW_BYTES = 8192
 """The cost of listing a blob that is not on this disk, for the rate limit."""
 _MAX_REMEMBERED = 100_000
+_DENIED = Finding(
+    "data directory",
+    "the daemon's user may not read some content, which counts as lost until it may",
+    "give backend.localfs_root_path to that user with chown -R, and make it readable with chmod -R u+rwX",
+    Verdict.UNAVAILABLE,
+)
 
 _log = Logger()
 
@@ -107,6 +126,7 @@ class Scrubber(Service):
         self._schedule = ScrubSchedule(context, settings.interval_seconds, settings.position)
         self._tasks = TaskGroup()
         self._still_damaged: dict[str, BlobStat] = {}
+        self._denied_id: str | None = None
         self._recheck_cursors: dict[str, str] = {}
         self._recheck = self._new_job("marks", "scrub_failed", self.recheck_marks, RECHECK_SECONDS)
         self._inventory = self._new_job("shard_census", "shard_watch_failed", self.check_disk, INVENTORY_SECONDS)
@@ -254,6 +274,8 @@ class Scrubber(Service):
         except PeerUnavailable as error:
             if not is_local or isinstance(error, OutOfResources):
                 raise
+            if isinstance(error, ReadDenied):
+                self._denied_id = piece.id
             is_intact = False
         if not is_intact and is_local:
             await self._require_disk()
@@ -284,7 +306,7 @@ class Scrubber(Service):
         if Layout.of(inode.blob, {*damaged_ids(inode), piece.id}).tolerance(str) == UNREADABLE:
             _log.critical(
                 "{path} is damaged and has no intact copy, so it was left unchanged. Restore it from a backup "
-                "with 'callfs restore --path'",
+                "with 'callfs repair'",
                 event="blob_damaged",
                 path=path,
                 blob_id=piece.id,
@@ -317,10 +339,27 @@ class Scrubber(Service):
             if len(rows) == PAGE_SIZE:
                 cursors[group.prefix] = rows[-1][0] + SEPARATOR
         self._recheck_cursors = cursors
+        await self._recheck_denied()
+
+    async def _recheck_denied(self) -> None:
+        """Keep an alarm up while the last blob that the daemon was not allowed to read is needed and unreadable."""
+        context, is_denied = self._context, False
+        if self._denied_id is not None and await context.metadata.get_by_blob(self._denied_id) is not None:
+            try:
+                (await context.backends[LOCAL_BACKEND].open(self._denied_id)).close()
+            except (BlobMissing, PeerUnavailable) as error:
+                is_denied = isinstance(error, ReadDenied)
+        if not is_denied:
+            self._denied_id = None
+        context.alarms.set("content_denied", _DENIED if is_denied else None)
 
     async def _recheck_file(self, inode_id: str, own: set[str]) -> None:
         context = self._context
         inode = await context.metadata.get_by_id(inode_id)
+        if inode is not None and is_lost(inode) and (successor := await find_successor(context, inode)):
+            with suppress(CallFSError, Unreadable):  # the next run tries again
+                await self._tasks.run(heal_from(context, inode, successor))
+                return
         if inode is not None and inode.blob is not None and inode.blob.placement == INLINE:
             await self.inline.recheck(inode.blob)
         for piece in () if inode is None or inode.blob is None else inode.blob.stored_blobs():
@@ -328,9 +367,14 @@ class Scrubber(Service):
                 continue
             try:
                 stat = await context.backends[backend_of(piece.placement)].stat(piece.id)
-            except BlobMissing:
+            except ReadDenied:
+                self._denied_id = piece.id
+                continue
+            except (BlobMissing, DiskReadFailed):
                 continue
             if stat.size != piece.size or self._still_damaged.get(piece.id) == stat:
                 continue
-            if not await self._tasks.run(self._verify(piece)) and len(self._still_damaged) < _MAX_REMEMBERED:
+            if await self._tasks.run(self._verify(piece)) or self._denied_id == piece.id:
+                continue  # new permissions would not change the size or the time
+            if len(self._still_damaged) < _MAX_REMEMBERED:
                 self._still_damaged[piece.id] = stat

@@ -19,7 +19,7 @@ from functools import lru_cache
 
 import msgspec
 
-from callfs.metadata.storage.stored import COPIES, Goal, form_of, recorded, shard_counts
+from callfs.metadata.storage.stored import COPIES, Goal, damaged_ids, form_of, recorded, shard_counts
 from callfs.model import BlobPlacement, BlobRef, Inode, LocalPlacement, S3Placement, Shard
 
 INDEX_PREFIX = "layout/"
@@ -158,3 +158,13 @@ def parse_groups(prefixes: Iterable[str], nodes: Iterable[str]) -> list[Group]:
             intact[names.get(tag, tag)], damaged[names.get(tag, tag)] = int(good), int(bad)
         groups.append(Group(prefix, goal, Layout(form, dict(+intact), dict(+damaged))))
     return groups
+
+
+def is_lost(inode: Inode) -> bool:
+    """Return whether an inode is a file whose marks leave too little to read it."""
+    if inode.blob is None:
+        return False
+    if not (damaged := damaged_ids(inode)) and not inode.blob.shards:
+        return False
+    layout = Layout.of(inode.blob, damaged)
+    return sum(layout.intact.values()) < layout.needed

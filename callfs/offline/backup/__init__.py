@@ -9,5 +9,6 @@ Creation, verification and rotation of backups.
 - ``verify``: checks existing backups
 - ``retention``: selects the backups to keep by count and by calendar
 - ``rotation``: removes old backups
+- ``search``: finds content by its digest
 - ``space``: estimates the room that the next backups need
 """

@@ -16,4 +16,5 @@ from an outage.
 - ``inline``, ``inline_repair``: read inline content, and recover it from other nodes
 - ``copy_blob``: copies a blob to another location and verifies it
 - ``executor``: changes a file's layout
+- ``healing``: gives a lost file its content back
 """

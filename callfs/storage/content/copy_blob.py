@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Collection, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine, Sequence
 from contextlib import closing
 from functools import partial
+from typing import Any
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -112,13 +113,33 @@ async def copy_blob(
             committing = partial(_store, disk, blob_id, target, reader.content)
         else:
             staged = await begin_blob(context, blob_id, target, blob.size, (), shard_targets)
-            try:
-                async for chunk in read_source(reader):
-                    await staged.write(chunk)
-            except Exception:
-                await context.background.shield(staged.abort())
-                raise
+            await _fill(context, staged, read_source(reader))
             committing = partial(_commit, context, blob_id, target, staged)
+    return await _commit_verified(context, blob, committing)
+
+
+async def store_copy(
+    context: StorageContext, blob: BlobRef, target: Placement, chunks: AsyncIterator[bytes]
+) -> BlobRef:
+    """Like :func:`copy_blob`, but take the content from a stream. The caller must set the path for the label."""
+    blob_id = await context.new_blob_id(target)
+    staged = await begin_blob(context, blob_id, target, blob.size)
+    await _fill(context, staged, chunks)
+    return (await _commit_verified(context, blob, partial(_commit, context, blob_id, target, staged))).blob
+
+
+async def _fill(context: StorageContext, staged: IStagedBlob, chunks: AsyncIterator[bytes]) -> None:
+    try:
+        async for chunk in chunks:
+            await staged.write(chunk)
+    except Exception:
+        await context.background.shield(staged.abort())
+        raise
+
+
+async def _commit_verified(
+    context: StorageContext, blob: BlobRef, committing: Callable[[], Coroutine[Any, Any, NewContent]]
+) -> NewContent:
     context.failpoint("copy.complete")
     copy = await release_if_cancelled(
         context.background.run(committing()),

@@ -64,7 +64,7 @@ async def repair(context: StorageContext, blob: BlobRef, content: bytes | None) 
         return
     path = await display_path(context.metadata, inode.path)
     if content is None:
-        text = "{path} is damaged and has no intact copy. Restore it from a backup with 'callfs restore --path'"
+        text = "{path} is damaged and has no intact copy. Restore it from a backup with 'callfs repair'"
         _log.critical(text, event="blob_damaged", path=path, blob_id=blob.id)
     else:
         _log.warn("the inline content of {path} was repaired", event="inline_repaired", path=path, blob_id=blob.id)

@@ -14,6 +14,7 @@ from callfs.backends.interfaces import (
     BlobDamaged,
     BlobMissing,
     ContentReader,
+    DiskReadFailed,
     IBatchingBackend,
     IBlobBackend,
     IBlobReader,
@@ -29,7 +30,7 @@ from callfs.storage.content.inline import decrypt_inline
 from callfs.storage.content.inline_repair import recover
 from callfs.storage.content.verified import CopyReader, local_checksums, read_whole, stored_checksums
 from callfs.storage.context import StorageContext
-from callfs.storage.marks import log_corrupt, report_damaged
+from callfs.storage.marks import log_corrupt, report_damaged, report_read_failure
 from callfs.storage.shards.content import open_coded
 
 _log = Logger()
@@ -81,11 +82,14 @@ async def _open(
             content = await IBatchingBackend(backend).read_batched(copy.id, copy.size)
         opening = (started or backend.open(copy.id)) if content is None else succeed(ContentReader(content))
         reader = await _reporting(on_damaged, opening)
+        _check_size(context, path, copy, reader)
+        whole = reader if isinstance(reader, ContentReader) else await _reporting(on_damaged, read_whole(reader))
     except BlobMissing:
         report_damaged(context, [copy.id])
         raise
-    _check_size(context, path, copy, reader)
-    whole = reader if isinstance(reader, ContentReader) else await _reporting(on_damaged, read_whole(reader))
+    except DiskReadFailed:
+        report_read_failure(context, copy.id)
+        raise
     if not _is_intact(context, whole, copy):
         report_corrupt(context, path, copy)
         raise BlobDamaged
@@ -153,7 +157,7 @@ async def _open_chunked(context: StorageContext, path: str, copy: BlobRef, backe
         if isinstance(error, BlobDamaged):
             on_damaged()
         raise
-    return CopyReader(reader, checksums, is_trusted, on_damaged)
+    return CopyReader(reader, checksums, is_trusted, on_damaged, partial(report_read_failure, context, copy.id))
 
 
 async def _checksums(

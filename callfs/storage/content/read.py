@@ -130,7 +130,7 @@ def report_unreadable(context: StorageContext, path: str, blob: BlobRef, failure
         context.metrics.error("engine", "blob_missing")
         _log.critical(
             "the content of {path} is lost: every copy of blob {blob_id} is missing or damaged. Restore the file "
-            "from a backup, or remove it; 'callfs fsck --remove-lost' finds all such files",
+            "from a backup with 'callfs repair', or remove it with 'callfs repair --remove-lost'",
             event="blob_missing",
             path=path,
             blob_id=blob.id,

@@ -19,6 +19,7 @@ from callfs.backends.interfaces import (
     BlobMissing,
     ContentReader,
     DetachedSocket,
+    DiskReadFailed,
     IBlobBackend,
     IBlobReader,
     ICachedReader,
@@ -53,6 +54,7 @@ class CopyReader:
     :param checksums: the copy's checksums, or ``None`` to pass the data through.
     :param is_trusted: whether the data needs no verification here, for example because a peer verifies it.
     :param on_damaged: called once, when the first damage is found.
+    :param on_read_failure: called when this node's disk reports an error.
     """
 
     def __init__(
@@ -61,6 +63,7 @@ class CopyReader:
         checksums: Checksums | None,
         is_trusted: bool = False,
         on_damaged: Callable[[], None] = do_nothing,
+        on_read_failure: Callable[[], None] = do_nothing,
     ) -> None:
         self.size = reader.size
         self.checksums = checksums
@@ -68,6 +71,7 @@ class CopyReader:
         self._read_cached = reader.read_cached if ICachedReader.providedBy(reader) else None
         self._is_trusted = is_trusted
         self._on_damaged = on_damaged
+        self._on_read_failure = on_read_failure
         # The chunks of the last read. An unaligned read continues in them, so that a stream need not go back.
         self._start, self._data = 0, b""
 
@@ -91,6 +95,9 @@ class CopyReader:
         except BlobDamaged:
             report, self._on_damaged = self._on_damaged, do_nothing
             report()
+            raise
+        except DiskReadFailed:
+            self._on_read_failure()
             raise
         return data
 

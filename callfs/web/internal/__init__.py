@@ -8,6 +8,7 @@ Routes under ``/v1/internal``, which peers and node commands call with the inter
 - ``redundancy``: the redundancy status, and the checks before maintenance
 - ``encryption``: the operations of ``callfs encryption``
 - ``imports``: the operations of ``callfs import``
+- ``repair``: the operations of ``callfs repair``
 - ``cluster``: membership of the metadata cluster
 - ``enrollment``: certificates and settings for a node that has a join token
 """

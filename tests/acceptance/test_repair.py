@@ -1,0 +1,114 @@
+"""``callfs repair`` on a running server that keeps a history."""
+
+import json
+import os
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from callfs.client import Client
+from callfs.offline.generation import generations
+from tests.acceptance.test_backup import command
+from tests.acceptance.test_cluster_recovery import succeeds
+from tests.support.advice import follows_advice
+from tests.support.encryption import enable, encryption, files_with
+from tests.support.waiting import eventually
+
+SETTINGS = {"backend": {"inline_max_size": 100, "garbage_delay": 0}}
+
+
+def rot(*blobs):
+    """Damage blobs, but not their hard links in a backup."""
+    for blob in blobs:
+        content = blob.read_bytes()
+        blob.unlink()
+        blob.write_bytes(bytes([content[0] ^ 1]) + content[1:])
+
+
+def rot_inline(node):
+    with closing(sqlite3.connect(node.database, isolation_level=None)) as database:
+        database.execute("UPDATE contents SET data = zeroblob(length(data))")
+
+
+def advice(admin, text):
+    """Return the next steps of the findings that have a text."""
+    return [each["next_step"] for each in admin.status()["findings"] if text in each["text"]]
+
+
+def repair(node, *options, status=0):
+    done = command(node, "repair", "--json", *options)
+    assert done.returncode == status, done.stderr
+    return json.loads(done.stdout)
+
+
+@pytest.fixture
+def node(start_daemon):
+    return start_daemon(SETTINGS)
+
+
+@pytest.fixture
+def admin(node):
+    with Client(node.origin, node.internal_secret) as client:
+        client.set_policy("/", history={"keep": 30 * 86_400, "overwrites": True})
+        yield client
+
+
+@follows_advice("callfs.jobs.health.redundancy", "run callfs repair")
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_every_kind_of_file_gets_its_content_back_and_keeps_everything_else(node, admin, tmp_path, is_encrypted):
+    if is_encrypted:
+        enable(tmp_path / "saved.keys", node)
+    sizes = {"/d/large": 1_200_000, "/inline": 50, "/edited": 500, "/gone/file": 600}
+    contents = {path: os.urandom(size) for path, size in sizes.items()}
+    for path, content in contents.items():
+        node.client().stored(path, content)
+    for _ in range(2):
+        succeeds(node, "backup", str(tmp_path / "backups"))
+    rot(*generations(tmp_path / "backups")[-1].glob("blobs/*/*"))
+    admin.move("/d", "/renamed")
+    admin.remove("/gone", recursive=True)
+    if is_encrypted:
+        enable(tmp_path / "saved.keys", node)
+        encryption(node, "rewrite")
+        eventually(lambda: len(node.blobs()) == 3)
+    rot(*node.blobs())
+    rot_inline(node)
+    admin.write("/edited", b"newer")
+    before = list(admin.list(recursive=True)), list(admin.history("/", recursive=True))
+
+    assert node.client().get("/inline").status >= 500
+    assert "run callfs repair" in eventually(lambda: advice(admin, " lost:"))[0]
+    assert {"path": "/inline"} in repair(node)["repaired"]
+    assert not advice(admin, " lost:")
+    repair(node, "--deep")
+
+    assert (list(admin.list(recursive=True)), list(admin.history("/", recursive=True))) == before
+    admin.move("/renamed", "/d")
+    for item in before[1]:
+        admin.restore(item.entry.path, item.version, overwrite=True)
+    assert {path: admin.read(path) for path in contents} == contents
+    assert bool(files_with(contents["/edited"], node.root)) != is_encrypted
+
+
+@follows_advice("callfs.jobs.health.backups", "then run the backup again")
+def test_a_file_that_no_backup_has_is_named_and_removed_only_on_request(node, admin, tmp_path):
+    backups = tmp_path / "backups"
+    admin.write("/saved", b"s" * 500)
+    succeeds(node, "backup", str(backups))
+    admin.write("/new", b"n" * 500)
+    rot(*node.blobs())
+    assert command(node, "backup", str(backups)).returncode == 1
+    assert "callfs repair --deep" in advice(admin, "a later one failed")[0]
+
+    backups.rename(tmp_path / "unplugged")
+    assert repair(node, "--deep", "--remove-lost", status=1)["removed"] == []
+    (tmp_path / "unplugged").rename(backups)
+    result = repair(node, status=1)
+    assert (result["repaired"], [each["path"] for each in result["failed"]]) == ([{"path": "/saved"}], ["/new"])
+    assert "--remove-lost" in str(result["errors"])
+    assert repair(node, "--remove-lost")["removed"] == [{"path": "/new"}]
+    succeeds(node, "backup", str(backups))
+    assert advice(admin, " lost:") == advice(admin, "failed") == []
+    for route in ("verify", "lost", "content", "recover"):
+        assert node.client().request("POST", f"/v1/internal/repair/{route}", body=b"{}").status in (401, 403)

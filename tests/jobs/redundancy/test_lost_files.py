@@ -1,0 +1,96 @@
+"""Lost files are healed by the right content, and removed only when their loss is certain."""
+
+import errno
+
+import pytest
+from twisted.internet.defer import fail
+
+from callfs.backends.localfs.disk import translate_read_error
+from callfs.errors import CallFSError, ChecksumMismatch, PeerUnavailable
+from callfs.jobs.redundancy import lost_files
+from callfs.jobs.redundancy.scrubber import RECHECK_SECONDS
+from callfs.metadata.commands import SetDirectory
+from callfs.metadata.history.policy import HistoryPolicy
+from callfs.storage.alarms import Alarms
+from tests.fs.test_coded_content import CODED, CONTENT
+from tests.jobs.redundancy.test_scrubber import ScrubCase
+from tests.support.advice import follows_advice
+from tests.support.engine import ADMIN, NODE
+from tests.support.nodes import SECOND
+
+
+async def chunks(content):
+    yield content
+
+
+class TestLostFiles(ScrubCase):
+    async def lost(self):
+        return (await lost_files.list_lost(self.context_of(), "")).files
+
+    async def lose(self, path):
+        for piece in (await self.blob_of(path)).stored_blobs():
+            await self.damage(self.disks[piece.placement.instance_id], piece.id, b"?" * piece.size)
+        await lost_files.verify_page(self.context_of(), "")
+        (file,) = await self.lost()
+        return file
+
+    async def fail_reads(self, number):
+        await self.put_at(NODE, "/f", CONTENT)
+        error = translate_read_error(OSError(number, "failed"), "open", "blob")
+        patch = self.patch(self.disks[NODE], "open", lambda *_: fail(error))
+        with pytest.raises(CallFSError):
+            await self.read_at(NODE, "/f")
+        await self.advance(1)
+        (file,) = await self.lost()
+        return file, patch
+
+    async def test_a_file_on_another_node_accepts_only_its_own_content(self):
+        await self.put_at(SECOND, "/f", CONTENT)
+        file = await self.lose("/f")
+        for wrong in (CONTENT[:-1], CONTENT + b"!", bytes(len(CONTENT))):
+            with pytest.raises(ChecksumMismatch):
+                await lost_files.supply(self.context_of(), file.id, chunks(wrong))
+        await self.all_named()
+        await lost_files.supply(self.context_of(), file.id, chunks(CONTENT))
+        assert (await self.read_at(NODE, "/f"), await self.places_of("/f")) == (CONTENT, [self.on(SECOND)])
+
+    async def test_shards_are_rebuilt(self):
+        await self.put_at(NODE, "/f", CONTENT, coding=CODED)
+        count = len((await self.blob_of("/f")).shards)
+        await lost_files.supply(self.context_of(), (await self.lose("/f")).id, chunks(CONTENT))
+        await self.reconcile()
+        assert (await self.read_at(NODE, "/f"), len((await self.blob_of("/f")).shards)) == (CONTENT, count)
+
+    async def test_an_upload_of_the_same_content_heals_the_version_that_it_replaces(self):
+        history = HistoryPolicy(86_400, overwrites=True)
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", history=history))
+        await self.put_at(NODE, "/f", CONTENT)
+        await self.lose("/f")
+        self.make_scrubber(NODE).startService()
+        for content, count in ((b"other", 1), (CONTENT, 0)):
+            await self.put_at(NODE, "/f", content)
+            await self.advance(2 * RECHECK_SECONDS)
+            assert len(await self.lost()) == count
+
+    async def test_a_bad_sector_is_a_loss_that_can_be_given_up(self):
+        file, _ = await self.fail_reads(errno.EIO)
+        assert not await lost_files.recover(self.context_of(), file.id, file.sha256, removes=True)
+        assert (await self.store.get("/f"), await self.lost()) == (None, [])
+
+    async def test_a_file_that_is_readable_again_is_not_removed(self):
+        file, patch = await self.fail_reads(errno.EIO)
+        patch.restore()
+        assert await lost_files.recover(self.context_of(), file.id, file.sha256, removes=True)
+        assert (await self.read_at(NODE, "/f"), await self.lost()) == (CONTENT, [])
+
+    @follows_advice("callfs.jobs.redundancy.scrubber", "chown -R")
+    async def test_wrong_permissions_are_an_alarm_and_no_reason_for_removal(self):
+        file, patch = await self.fail_reads(errno.EACCES)
+        self.make_scrubber(NODE, alarms=(alarms := Alarms())).startService()
+        await self.advance(2 * RECHECK_SECONDS)
+        assert "chown" in alarms.active["content_denied"].next_step
+        with pytest.raises(PeerUnavailable, match="chown"):
+            await lost_files.recover(self.context_of(), file.id, file.sha256, removes=True)
+        patch.restore()
+        await self.advance(2 * RECHECK_SECONDS)
+        assert (alarms.active, await self.lost()) == ({}, [])
