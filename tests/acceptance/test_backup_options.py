@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import json
 
+from callfs.offline.generation import generations
 from tests.acceptance.test_backup import command
+from tests.support.advice import follows_advice
+from tests.support.daemon import callfs
 
 
 def test_retention_options(start_daemon, tmp_path):
@@ -47,3 +50,29 @@ def test_a_failure_shows_in_the_status_until_a_backup_succeeds(start_daemon, tmp
     disk.mkdir()
     assert command(daemon, "backup", str(disk / "backups")).returncode == 0
     assert "a later one failed" not in command(daemon, "status").stdout
+
+
+@follows_advice("callfs.jobs.health.backups", "If you no longer schedule backups", "check the job that makes")
+def test_the_failure_of_a_first_scheduled_backup_needs_action(start_daemon, tmp_path):
+    daemon, backups = start_daemon({"integrity": {"max_backup_age": 0}}), tmp_path / "disk" / "backups"
+    for status in (1, 0):
+        done = callfs(
+            "backup", "-c", str(daemon.config_path), str(backups), environment={"BACKUP_DIRECTORY": str(backups)}
+        )
+        assert done.returncode == status
+        assert (f"failed: {backups.parent} does not exist" in command(daemon, "status").stdout) == bool(status)
+        backups.parent.mkdir(exist_ok=True)
+
+
+def test_a_restore_finds_the_newest_backup_that_has_a_path(start_daemon, tmp_path):
+    daemon, backups = start_daemon(), tmp_path / "backups"
+    for content in (b"first", b"second"):
+        daemon.client().put("/f", content)
+        assert command(daemon, "backup", str(backups)).returncode == 0
+    daemon.client().delete("/f")
+    assert command(daemon, "backup", str(backups)).returncode == 0
+    done = command(daemon, "restore", str(backups), "--path", "/f")
+    assert (done.returncode, f"has it is {generations(backups)[1]}; add --search" in done.stderr) == (3, True)
+    assert command(daemon, "restore", str(backups), "--path", "/never", "--search").returncode == 3
+    assert command(daemon, "restore", str(backups), "--path", "/f", "--search").returncode == 0
+    assert daemon.client().content("/f") == b"second"

@@ -59,6 +59,7 @@ _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=Fa
 @config_option
 @click.option("--deep", is_flag=True, help="Also verify existing content and replace it if it is damaged.")
 @path_option
+@click.option("--search", is_flag=True, help="With --path: use the newest backup in DIR that has the path.")
 @click.option(
     "--to",
     metavar="DIRECTORY",
@@ -92,6 +93,7 @@ def restore(
     folder: Path,
     deep: bool,
     path: str | None,
+    search: bool,
     to: Path | None,
     overwrite: bool,
     data_dirs: Sequence[Path],
@@ -121,6 +123,8 @@ def restore(
     the backup of a single node, 2 on a usage or configuration error. With --path or --to, also 3 if the path is not
     in the backup, 4 if access is denied, 5 if files already exist, and 6 if the node is not running.
     """
+    if search and path is None:
+        raise click.UsageError("--search requires --path")
     if overwrite and (path is None or to is not None):
         raise click.UsageError("--overwrite requires --path, and cannot be combined with --to")
     if path is not None or to is not None:
@@ -128,7 +132,7 @@ def restore(
             raise click.UsageError("--deep cannot be combined with --path or --to, which always verify content")
         if nodes is not None or bucket_lost or with_secrets is not None:
             raise click.UsageError("--nodes, --bucket-lost and --secrets cannot be combined with --path or --to")
-        restore_path(folder, path or ROOT, to, overwrite, data_dirs)
+        restore_path(folder, path or ROOT, to, overwrite, data_dirs, search)
         return
     if data_dirs:
         raise click.UsageError("--data-dir requires --path or --to")

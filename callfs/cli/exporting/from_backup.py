@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
@@ -18,6 +19,8 @@ from callfs.cli.json_report import record
 from callfs.cli.keys import command_keys, keys_as_usage
 from callfs.cli.options import config_path, load_configuration
 from callfs.config.schema import Config
+from callfs.encryption.keys import Keyring
+from callfs.errors import KeysUnusable
 from callfs.offline.catalog import open_backup
 from callfs.offline.content import ContentReader
 from callfs.offline.generation import (
@@ -26,6 +29,7 @@ from callfs.offline.generation import (
     NoBackup,
     future_date_warnings,
     generations,
+    history,
     other_store_warnings,
     read_identity,
     read_manifest,
@@ -34,13 +38,16 @@ from callfs.offline.generation import (
 from callfs.offline.keys import confirm_backup, confirm_directory
 
 
-def restore_path(backups: Path, path: str, to: Path | None, overwrite: bool, data_dirs: Sequence[Path]) -> None:
+def restore_path(
+    backups: Path, path: str, to: Path | None, overwrite: bool, data_dirs: Sequence[Path], searches: bool
+) -> None:
     """
     Restore a path, and exit if anything failed.
 
     :param backups: a backup, or a directory of backups.
     :param to: the directory to write to, or ``None`` for the running node.
     :param data_dirs: further directories with content.
+    :param searches: whether to use an older backup if the newest lacks the path.
     """
     config: Config | None = None
     if to is None or config_path() is not None:
@@ -51,7 +58,10 @@ def restore_path(backups: Path, path: str, to: Path | None, overwrite: bool, dat
             refuse_overlap(to, [backups, *data_dirs, *(config.data_paths() if config else ())])
         try:
             generation = _select(backups, config, to is None)
-            backup_keys = confirm_backup(keys := command_keys(config), generation)
+            keys = command_keys(config)
+            if searches:
+                generation = _newest_with(path, [generation, *_older(backups, generation)], keys) or generation
+            backup_keys = confirm_backup(keys, generation)
         except NoBackup as error:
             raise OSError(str(error)) from error
         for each in data_dirs:
@@ -63,7 +73,14 @@ def restore_path(backups: Path, path: str, to: Path | None, overwrite: bool, dat
         except NoBackup as error:
             raise OSError(f"{error}. {OLDER_BACKUP_HINT}") from error
         if catalog.chain[-1].inode.path != path:
-            raise FileNotFoundError(f"{path} is not in {generation}; to use another backup, specify its directory")
+            problem = f"{path} is not in {generation}"
+            if not (older := _older(backups, generation)):
+                raise FileNotFoundError(f"{problem}; to use another backup, specify its directory")
+            if not searches and (found := _newest_with(path, older, keys)):
+                raise FileNotFoundError(
+                    f"{problem}. The newest backup that has it is {found}; add --search to use it"
+                )
+            raise FileNotFoundError(f"{problem}, nor in any older backup that could be read")
         # Other nodes are never asked, because their addresses would come from the backup.
         has_bucket = config is not None and config.backend.s3_bucket_name is not None
         services = stack.enter_context(running_services(config, keys)) if config and has_bucket else None
@@ -73,6 +90,28 @@ def restore_path(backups: Path, path: str, to: Path | None, overwrite: bool, dat
         else:
             assert config is not None
             restore_into_node(config, generation, catalog, reader, overwrite, failures)
+
+
+def _older(backups: Path, selected: Path) -> list[Path]:
+    """Return the other backups of the same store, newest first."""
+    store_id, nodes = read_manifest(selected).store_id, set()
+    for generation in generations(backups):
+        with suppress(NoBackup):
+            nodes.add(read_manifest(generation).instance_id)
+    # Each node numbers its own backups, so only the clock orders those of different nodes.
+    series = [reversed(history(backups, node, store_id).items()) for node in sorted(nodes)]
+    return [each for each, _ in heapq.merge(*series, key=lambda item: -item[1].at) if each != selected]
+
+
+def _newest_with(path: str, candidates: Sequence[Path], keys: Keyring) -> Path | None:
+    for generation in candidates:
+        try:
+            with open_backup(generation, confirm_backup(keys, generation), path) as catalog:
+                if catalog.chain[-1].inode.path == path:
+                    return generation
+        except (NoBackup, KeysUnusable, OSError) as error:
+            click.echo(f"Warning: {generation} was not searched: {error}", err=True)
+    return None
 
 
 def _select(backups: Path, config: Config | None, is_for_node: bool) -> Path:
