@@ -47,6 +47,7 @@ class Entry:
     :ivar tags: a file's tags. Listings include them only with ``details``, but search results always do.
     :ivar metadata: a file's user metadata, with lowercase keys. It is included where ``tags`` is.
     :ivar headers: a file's stored headers, such as ``content-encoding``. They are included where ``sha256`` is.
+    :ivar is_lost: whether the server knows that the file has no intact content.
     """
 
     path: str
@@ -63,6 +64,7 @@ class Entry:
     tags: Mapping[str, str] = field(default_factory=dict, hash=False)
     metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
     headers: Mapping[str, str] = field(default_factory=dict, hash=False)
+    is_lost: bool = False
 
     @property
     def name(self) -> str:
@@ -209,6 +211,7 @@ def from_listing(item: Mapping[str, Any]) -> Entry:
         tags=details.get("tags", {}),
         metadata=details.get("metadata", {}),
         headers=_stored_headers(details["headers"]) if "headers" in details else {},
+        is_lost=item.get("is_lost", False),
     )
 
 
@@ -238,6 +241,7 @@ def _from_headers(path: str, headers: Mapping[str, str]) -> Entry:
         content_type=None if is_directory else headers.get("Content-Type"),
         backend=headers.get("X-CallFS-Backend"),
         instance_id=headers.get("X-CallFS-Instance-ID"),
+        is_lost=headers.get("X-CallFS-Lost") == "true",
         sha256=_sha256(headers.get("Repr-Digest") or ""),
         tags=dict(parse_qsl(tags, keep_blank_values=True)) if tags else {},
         metadata={

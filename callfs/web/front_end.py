@@ -55,6 +55,7 @@ VOCABULARY = Vocabulary(
         "X-CallFS-Backend",
         "X-CallFS-Count",
         "X-CallFS-Erasure-Tolerance",
+        "X-CallFS-Lost",
         "X-CallFS-Readers",
         "X-CallFS-Instance-ID",
         "X-CallFS-MTime",

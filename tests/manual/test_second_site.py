@@ -33,7 +33,7 @@ def test_the_main_server_is_lost_and_work_continues_on_the_copy(new_machine):
         "for name in plan draft/notes; do echo $name | callfs put - /projects/$name; done\n"
         "callfs chmod o-r /projects/draft; callfs tag /projects/plan --set a=b"
     )
-    key, prepare, start, status, undo, copy_back, end, people = blocks("second-site")
+    key, prepare, start, status, undo, preview, copy_back, end, people = blocks("second-site")
     main.run(key)
     offsite.write("main.key", main.read("main.key"))
     offsite.run(prepare + start)
@@ -56,7 +56,9 @@ def test_the_main_server_is_lost_and_work_continues_on_the_copy(new_machine):
         """[ "$(callfs ls /projects) $(callfs cat /projects/final.locked)" = 'final.locked encrypted' ]"""
     )
     offsite.run(undo)
-    offsite.run(copy_back, typed=main.key)
+    offsite.run(preview, typed=main.key)
+    offsite.run(copy_back)
+    assert "final.locked" not in main.run("callfs ls /projects")
     main.run(f"export CALLFS_CLIENT_URL=https://files.example.org CALLFS_CLIENT_KEY={member}")
     main.run("export CALLFS_CLIENT_CA_FILE=/etc/callfs/self-signed.crt")
     assert main.run("callfs cat /projects/final") == "plan\n"

@@ -18,6 +18,7 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``uploads.py``         ``callfs upload list`` and ``delete``
 ``watch.py``           ``callfs watch``
 ``transfer.py``        ``callfs get`` and ``put``
+``local_writes.py``    Makes local changes durable
 ``prompts.py``         Reads keys and passwords
 ``remote_paths.py``    Parses ``NAME:PATH`` and expands ``*`` and ``?``
 ``trees.py``           The interface of directory trees, and the walk that all commands use

@@ -112,6 +112,7 @@ class Downloader:
             if is_new:
                 raise NameCollision from error
             raise
+        self.target.note_change(path)
         return _result(entry, intent)
 
 

@@ -17,6 +17,7 @@ import click
 
 from callfs.cli.files.common import json_option, long_line, print_entry, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, hint, report_failures
+from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.undo import quoted
 from callfs.cli.output import count_text, size_text, table
@@ -270,6 +271,9 @@ def _download(client: Client, remote: RemotePath, version: str, output: str | No
     target = Path(output, remote.name) if Path(output).is_dir() else Path(output)
     # The directory that the version was in may have been private.
     client.download(remote.path, target, version=version, private=True)
+    writes = LocalWrites()
+    writes.add(str(target))
+    writes.flush()
 
 
 def _print_items(items: Iterator[HistoryItem], as_json: bool) -> bool:

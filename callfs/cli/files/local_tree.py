@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 
 from callfs.cli.files.failures import ChangedSinceListing, NameCollision
+from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.files.trees import Item, Kind, Tree, join, parent
 from callfs.cli.interrupt import cleanup_on_signal
 from callfs.client.errors import is_local_error
@@ -37,11 +38,20 @@ class LocalTree(Tree):
     followed, even if one replaces a directory during the walk.
 
     :param is_source: whether the tree is read from. A symlink to a file then counts as that file.
+    :param writes: lets several trees share one flush.
     """
 
-    def __init__(self, root: str, *, is_source: bool = False) -> None:
+    def __init__(self, root: str, *, is_source: bool = False, writes: LocalWrites | None = None) -> None:
         self._root = root
         self._is_source = is_source
+        self._writes = writes or LocalWrites()
+
+    def note_change(self, path: str) -> None:
+        """Record a changed entry for the next :meth:`flush`."""
+        self._writes.add(self.locate(path))
+
+    def flush(self) -> None:
+        self._writes.flush()
 
     def locate(self, path: str) -> str:
         return os.path.join(self._root, path) if path else self._root
@@ -153,12 +163,14 @@ class LocalTree(Tree):
         mode = 0o700 if private else 0o777
         if not path:
             Path(self._root).mkdir(mode, parents=True, exist_ok=True)
+            self.note_change(path)
             return
         try:
             with self.open_parent(path) as (directory, name):
                 os.mkdir(name, mode, dir_fd=directory)
         except FileExistsError as error:
             raise NameCollision from error
+        self.note_change(path)
 
     def restrict(self, item: Item) -> bool:
         if not item.path and not item.is_directory and not stat.S_ISREG(os.lstat(self._root).st_mode):
@@ -172,6 +184,7 @@ class LocalTree(Tree):
                 # Some file systems reject the change and others ignore it, so only the result counts.
                 with suppress(OSError):
                     os.fchmod(descriptor, stat.S_IMODE(mode) & ~0o077)
+                self.note_change(item.path)
                 if os.fstat(descriptor).st_mode & exposing and self._others_may_reach(item.path):
                     raise PermissionError("its mode cannot be changed, so other users can read it")
         return True
@@ -191,6 +204,7 @@ class LocalTree(Tree):
         with self.open_parent(item.path) as (directory, name):
             self._check_unchanged(item, name, directory)
             os.utime(name, ns=(mtime * 1000, mtime * 1000), dir_fd=directory, follow_symlinks=False)
+        self.note_change(item.path)
 
     def rename(self, item: Item, path: str) -> None:
         # A direct rename does nothing on most file systems if both names resolve to the same entry.
@@ -208,6 +222,7 @@ class LocalTree(Tree):
                 except BaseException:
                     roll_back()
                     raise
+        self.note_change(path)
 
     def move(self, item: Item, path: str, replaced: Item | None = None) -> None:
         with self.open_parent(item.path) as (old_directory, old_name), self.open_parent(path) as (directory, name):
@@ -216,6 +231,8 @@ class LocalTree(Tree):
             elif _exists(name, directory):
                 raise NameCollision
             os.rename(old_name, name, src_dir_fd=old_directory, dst_dir_fd=directory)
+        self.note_change(item.path)
+        self.note_change(path)
 
     def _names(self, directory: str) -> list[str]:
         with self._open(directory, os.O_DIRECTORY) as descriptor:
@@ -228,6 +245,7 @@ class LocalTree(Tree):
             else:
                 self._check_unchanged(item, name, directory)
                 os.unlink(name, dir_fd=directory)
+        self.note_change(parent(item.path))
 
     def _check_unchanged(self, item: Item, name: str, directory: int | None) -> None:
         # Do not follow a symlink, because its destination may just have been deleted.

@@ -235,6 +235,9 @@ class RemoteTree(Tree):
     def move(self, item: Item, path: str, replaced: Item | None = None) -> None:
         self.client.move(self.locate(item.path), self.locate(path), overwrite=replaced is not None)
 
+    def flush(self) -> None:
+        """Do nothing, because a server acknowledges only durable changes."""
+
     def remove(self, item: Item) -> None:
         try:
             # The trailing slash spares a file that has replaced the directory.

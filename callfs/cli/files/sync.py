@@ -97,7 +97,8 @@ class Synchronizer:
 
     Files with the same size and modification time are assumed to be identical. If only the time differs, their
     checksums are compared, and the time is corrected if they match. Between servers, checksums and attributes are
-    always compared. Modes are only ever made more restrictive.
+    always compared. A target file whose content is lost is copied again.
+    Modes are only ever made more restrictive.
 
     Entries are deleted last, one by one, and only as they were listed. An error prevents all deletions, because the
     entry that was not copied may be the new location of one that would be deleted. A skipped entry does not. Only
@@ -126,6 +127,7 @@ class Synchronizer:
         """Whether an existing target directory could not be compared, so that it may have entries to delete."""
         self._private_copies = PrivateCopies(self._target.server, pool.note)
         pool.call_at_end(self._private_copies.finish)
+        pool.call_at_end(self._target.flush)
         self._merged: set[str] = set()
         """The existing target directories whose readers get the new entries of a private source directory."""
         self._has_noted_merge = False
@@ -192,6 +194,7 @@ class Synchronizer:
                 "nothing was deleted because the source is empty or has only directories; check that it is "
                 "mounted, or use --allow-empty"
             )
+        self._target.flush()  # a deleted entry may be the old location of a new copy
         remaining = self._remove_all(self._replaced)
         for pair in self._type_conflicts:
             if pair.destination not in remaining:
@@ -248,6 +251,8 @@ class Synchronizer:
             self._plan_replacement(pair, pair.target)
         elif source.is_directory:
             return self._visit_directory(pair, keeps_mode)
+        elif pair.target is not None and pair.target.is_lost:
+            self._copy(pair, is_new=False)
         elif self._options.resumes and self._is_copied(pair):
             self.totals.add("same")
         elif pair.target is None or pair.target.size != source.size or not self._options.skip_unchanged:

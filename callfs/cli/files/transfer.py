@@ -15,6 +15,7 @@ from callfs.cli.files.copiers import Downloader, Uploader
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import STATUS_HELP, NameCollision, UsageFailure, hint, report_failures
 from callfs.cli.files.local_tree import LocalTree, fold
+from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.files.remote_paths import (
     RemotePath,
     Servers,
@@ -105,6 +106,7 @@ def get(sources: tuple[str, ...], excludes: tuple[str, ...], dry_run: bool, defa
             keep_private=not default_modes, dry_run=dry_run, report_root=True, excludes=Excludes(excludes)
         )
         similar: dict[str, list[str]] = {}
+        writes = LocalWrites()
         with TransferPool(jobs, failures) as pool:
             for remote in remotes:
                 with pool.continuing(remote.path):
@@ -113,7 +115,7 @@ def get(sources: tuple[str, ...], excludes: tuple[str, ...], dry_run: bool, defa
                         pool.drain()
                         _check_distinct(destination, remote.name, earlier)
                     earlier.append(remote.name)
-                    _get(servers, remote, destination, target_is_directory, pool, options)
+                    _get(servers, remote, destination, target_is_directory, pool, options, writes)
 
 
 def _check_distinct(directory: str, name: str, earlier: list[str]) -> None:
@@ -129,6 +131,7 @@ def _get(
     target_is_directory: bool,
     pool: TransferPool,
     options: SyncOptions,
+    writes: LocalWrites,
 ) -> None:
     source = RemoteTree(servers.client(remote), remote.path)
     root = source.stat("")
@@ -142,7 +145,7 @@ def _get(
         elif os.path.lexists(directory) and not directory.is_dir():
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(directory))
     synchronizer = Synchronizer(
-        Downloader(source, LocalTree(destination)), pool, options, _reporter(source, options)
+        Downloader(source, LocalTree(destination, writes=writes)), pool, options, _reporter(source, options)
     )
     synchronizer.run(
         root, remote.name if into else "", inherited=servers.copy_intent(remote), merge=into and not remote.name

@@ -78,9 +78,11 @@ class TransferPool:
         self.meter.complete = True
         self._affinity.adapt(0)
         self._executor.shutdown()
-        for callback in self._at_end:
-            callback()
-        self.meter.__exit__(kind, error, trace)
+        try:
+            for callback in self._at_end:
+                callback()
+        finally:
+            self.meter.__exit__(kind, error, trace)
 
     def call_at_end(self, callback: Callable[[], object]) -> None:
         """Call a function after the last transfer, even if the command is aborted."""

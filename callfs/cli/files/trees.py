@@ -59,6 +59,11 @@ class Item:
         return self.kind is Kind.DIRECTORY
 
     @property
+    def is_lost(self) -> bool:
+        """Whether the entry is a file whose server knows that it has no intact content."""
+        return self.entry is not None and self.entry.is_lost
+
+    @property
     def is_copyable(self) -> bool:
         """Whether the entry is a file or a directory, the only types that a server stores."""
         return self.kind in (Kind.FILE, Kind.DIRECTORY)
@@ -218,6 +223,10 @@ class Tree(ABC):
     @abstractmethod
     def remove(self, item: Item) -> None:
         """Remove an empty directory, or any other entry unless it has changed since it was listed."""
+
+    @abstractmethod
+    def flush(self) -> None:
+        """Make the completed changes durable."""
 
     def walk(self, top: Item, on_error: Callable[[Exception, str], object]) -> Iterator[Item]:
         """

@@ -207,6 +207,7 @@ class Changes:
         if existing is not None and aside is not None:
             target.move(existing, aside)
         target.move(item, new, None if aside else existing)
+        target.flush()
 
 
 def _find(tree: Tree, path: str) -> Item | None:

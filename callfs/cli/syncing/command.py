@@ -12,6 +12,7 @@ from callfs.cli.files.copiers import Uploader
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
 from callfs.cli.files.local_tree import LocalTree
+from callfs.cli.files.local_writes import sync_file_system
 from callfs.cli.files.remote_paths import RemotePath, Servers, is_remote, parse
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.sync import Report, Synchronizer, SyncOptions, SyncTotals
@@ -77,7 +78,8 @@ def sync(
 
     Files with the same size and modification time are assumed to be identical. If only the time differs, checksums
     are compared. Between servers, checksums are always compared, and types, tags and metadata are copied too.
-    Deletions happen last, and only if there were no errors.
+    A file that the target knows to be damaged is copied again. Deletions happen last, and only if there were no
+    errors.
 
     With --watch, SOURCE must be on a server. The command waits out outages, and a restart continues where it
     stopped. With --delete, it also repeats moves instead of copying their content again.
@@ -149,6 +151,8 @@ def _run_once(task: Task, failures: Failures) -> SyncTotals:
         if not pool.is_aborted:
             check.confirm()
         synchronizer.delete()
+    if isinstance(task.target, str) and synchronizer.totals.counts["same"] and not task.options.dry_run:
+        sync_file_system(task.target)  # an interrupted run may have written the unchanged files
     return synchronizer.totals
 
 

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 
+from callfs.cli.files.remote_tree import RemoteTree
+from callfs.cli.files.trees import Item, Kind
 from callfs.cli.syncing.feed import Feed
 from callfs.client import Client, CursorExpired
+
+MIN_SCAN_SECONDS = 300.0
+_SCAN_PAUSE_FACTOR = 100
+"""The search for lost files takes at most a hundredth of the time."""
 
 
 class Drift:
     """
-    The changes of a target directory.
+    The changes of a target directory. The loss of a file's content is in no feed, so a periodic scan finds it.
 
     :ivar cursor: the position up to which they were returned, or ``None`` before the first read.
     """
@@ -22,6 +29,7 @@ class Drift:
         self._own_user: str | None = None
         """The sync's user, once the changes from before this process have been read. Anyone may have made those."""
         self.cursor = cursor
+        self._scan_seconds = time.monotonic() + MIN_SCAN_SECONDS
 
     def read(self) -> Iterator[tuple[str, str, bool]]:
         """Yield the kind of each new change, its relative path, and whether that is a directory."""
@@ -40,3 +48,14 @@ class Drift:
             yield "rescan", "", True
             self.cursor = self._feed.present().cursor
         self._own_user = self._own_user or self._client.me().user
+        if time.monotonic() >= self._scan_seconds:
+            yield from self._scan()
+
+    def _scan(self) -> Iterator[tuple[str, str, bool]]:
+        started = time.monotonic()
+        # A batch reports the directories that cannot be listed.
+        for item in RemoteTree(self._client, self._path).walk(Item("", Kind.DIRECTORY), lambda *_: None):
+            if item.is_lost:
+                yield "modified", item.path, False
+        now = time.monotonic()
+        self._scan_seconds = now + max(MIN_SCAN_SECONDS, _SCAN_PAUSE_FACTOR * (now - started))

@@ -221,8 +221,10 @@ class Follower:
         changes.due, changes.touched = Selection(), Selection()
         try:
             with TransferPool(self._task.jobs, collected, _MAX_QUEUED) as pool:
-                synchronizer = self._task.start(self._task.target_tree(), pool, selection, self._lookups)
+                target = self._task.target_tree()
+                synchronizer = self._task.start(target, pool, selection, self._lookups)
                 pool.drain()
+                target.flush()  # the next read can save the position
                 collected.raise_fatal()
                 self._read(0.0)
                 self._has_errors |= self._settle(collected, synchronizer, selection) and pool.has_errors
@@ -303,7 +305,7 @@ class Follower:
 
     def _checkpoint(self) -> tuple[Mapping[str, bool], str | None]:
         """Return the paths that were pending at the saved cursor, and the position in the target's own feed."""
-        # Downloads are not synced to disk, and the directory may have been changed since the state was saved.
+        # A local directory may have been changed since the state was saved.
         if not isinstance(self._task.target, str):
             with suppress(ValueError, TypeError, AttributeError):
                 settings, cursor, paths = json.loads(self._session.state.checkpoint)

@@ -15,7 +15,7 @@ from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.history_items import Item
 from callfs.metadata import user_attributes
-from callfs.metadata.storage.layout import BUCKET, Layout
+from callfs.metadata.storage.layout import BUCKET, Layout, is_lost
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import (
     DEFAULT_CONTENT_TYPE,
@@ -87,6 +87,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     :param details: present only with details=true, for a file that the caller can read.
     :param is_shared: present only in a listing with actions=true, for a readable directory that has a grant of its
         own for others than its owner.
+    :param is_lost: present only for a file that is known to have no intact content.
     """
 
     name: str
@@ -103,6 +104,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     actions: Actions | UnsetType = UNSET
     details: EntryDetails | UnsetType = UNSET
     is_shared: bool | UnsetType = UNSET
+    is_lost: bool | UnsetType = UNSET
 
 
 def entry(inode: Inode, instance_id: str) -> Entry:
@@ -124,6 +126,7 @@ def entry(inode: Inode, instance_id: str) -> Entry:
         content_type=None if inode.is_directory else content_type_of(inode),
         backend=storage and storage[0],
         instance_id=storage and storage[1],
+        is_lost=is_lost(inode) or UNSET,
     )
 
 
@@ -293,6 +296,8 @@ def file_headers(inode: Inode, instance_id: str) -> dict[str, str]:
         headers["Repr-Digest"] = repr_digest(inode.blob.sha256)
         if inode.blob.shards:
             headers |= tolerance_header(inode)
+        if inode.headers and is_lost(inode):
+            headers["X-CallFS-Lost"] = "true"
     return headers
 
 

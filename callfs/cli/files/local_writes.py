@@ -1,0 +1,83 @@
+"""Makes the local changes of a command durable before it reports success or saves a position."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import threading
+from collections.abc import Collection
+from contextlib import suppress
+
+_MAX_SINGLE_SYNCS = 32
+"""Up to this many entries are synced one by one, which does not wait for the writes of other programs."""
+_MAX_PENDING = 50_000
+_UNSUPPORTED = (errno.EINVAL, errno.ENOTSUP, errno.ENOSYS, errno.EROFS)
+
+
+class LocalWrites:
+    """The local entries whose changes may not have reached the disk yet. Several threads may use it."""
+
+    def __init__(self) -> None:
+        self._pending: set[str] = set()
+        self._lock = threading.RLock()
+
+    def add(self, path: str) -> None:
+        """Record that an entry has been written, changed or removed. Its ancestors may be new too."""
+        with self._lock:
+            while path not in self._pending:
+                self._pending.add(path)
+                path = os.path.dirname(path) or "."
+            if len(self._pending) > _MAX_PENDING:
+                self.flush()
+
+    def flush(self) -> None:
+        """Sync the recorded entries, or raise ``OSError``."""
+        with self._lock:
+            by_device: dict[int, list[str]] = {}
+            for path in self._pending:
+                with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
+                    status = os.stat(path)
+                    if stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode):
+                        by_device.setdefault(status.st_dev, []).append(path)
+            self._pending.clear()
+            for paths in by_device.values():
+                _sync_all(paths)
+
+
+def sync_file_system(path: str) -> bool:
+    """Sync the whole file system of a path. Return false if that would not be reliable there."""
+    # ctypes would slow down the start of every file command.
+    from callfs.backends.localfs.syncfs import SyncfsFlusher
+
+    if not (os.access(path, os.R_OK) and (flusher := SyncfsFlusher(path)).is_supported):
+        return False
+    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    try:
+        if not flusher.sync(descriptor):
+            raise OSError(errno.EIO, "The file system reported a write error", path)
+    finally:
+        os.close(descriptor)
+    _sync_entry(path)
+    return True
+
+
+def _sync_all(paths: Collection[str]) -> None:
+    if len(paths) <= _MAX_SINGLE_SYNCS or not sync_file_system(max(paths, key=len)):
+        for path in paths:
+            _sync_entry(path)
+
+
+def _sync_entry(path: str) -> None:
+    try:
+        descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    except (FileNotFoundError, PermissionError):  # such as an ancestor that may only be traversed
+        return
+    try:
+        os.fsync(descriptor)
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            error.filename = path
+            raise
+    finally:
+        os.close(descriptor)
