@@ -2,11 +2,14 @@
 
 import json
 import os
+import time
 
 import pytest
 from playwright.sync_api import expect
 
 from callfs import __version__
+from callfs.config.loader import load
+from callfs.jobs.health.last_backup import LastBackup, record_backup
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import DESKTOP, PHONE, button, dialog, sign_in
 from tests.support.cluster import instance_of
@@ -38,6 +41,7 @@ def test_only_administrators_get_the_console(blank, daemon, carol, is_limited_ad
     sign_in(blank, daemon.origin, key, "admin/users")
     expect(blank.get_by_role("heading", name="Page not found")).to_be_visible()
     expect(blank.get_by_role("link", name="Admin", exact=True)).to_have_count(0)
+    expect(blank.get_by_label("Server status")).to_have_count(0)
     for route in ("status", "nodes", "policies", "accounts", "groups", "webhooks", "user-usage", "links?all=true"):
         response = blank.request.get(f"{daemon.origin}/v1/{route}", headers={"Authorization": f"Bearer {key}"})
         assert response.status == 403, route
@@ -123,3 +127,26 @@ def test_revoking_the_link_of_another_user(blank, daemon, alice, nobody, home):
     button(dialog(blank), "Revoke").click()
     expect(row(blank, path)).to_have_count(0)
     assert nobody.request("HEAD", target).status in (404, 410)
+
+
+def test_the_banner_and_the_verdict_after_a_backup(blank, start_daemon, monkeypatch):
+    node, banner = start_daemon(), blank.get_by_role("complementary", name="Server status")
+    (foreign := node.root / "<img src=x>.jpg").write_bytes(b"foreign")
+    eventually(lambda: node.client("carol").request("GET", "/v1/status").json()["verdict"] == "no_redundancy")
+    sign_in(blank, node.origin, node.keys["carol"])
+    expect(banner).to_contain_text("<img src=x>.jpg")
+    assert_accessible_at_both_widths(blank)
+
+    foreign.unlink()
+    monkeypatch.setattr("callfs.jobs.health.last_backup.is_on_other_disk", lambda *_: True)
+    store_id = json.loads((node.root / "identity.json").read_text())["store_id"]
+    at = int(time.time() - 3.5 * 3600) * 10**6
+    backup = LastBackup(at=at, store_id=store_id, scope="node", destination=str(node.folder))
+    record_backup(load(node.config_path, {}, node.folder).config, backup)
+    banner.get_by_role("link", name="2 problems").click()
+    expect(blank.get_by_role("heading", name="Backed up 3 hours ago")).to_be_visible()
+    expect(blank.get_by_role("list", name="Findings")).not_to_contain_text("callfs backup")
+    with blank.expect_response("**/v1/status?cached=true") as cached:
+        tab(blank, "Nodes").click()
+    assert not cached.value.json()["needs_action"]
+    expect(banner).to_have_count(0)

@@ -203,7 +203,8 @@ def test_a_failure_ends_with_its_cause(ca, monkeypatch, reason):
     with monkeypatch.context() as patch:
         patch.setattr(acme_order, "order", fail)
         ca.start_node()
-    assert (finding := check_acme(ca.config, ca.now, None)).needs_action
+    finding = check_acme(ca.config, ca.now, None)
+    assert finding.needs_action
     if "systemctl reload" in finding.next_step:
         ca.node.retry()
     else:

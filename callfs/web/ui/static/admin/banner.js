@@ -7,7 +7,7 @@ import { html, useEffect } from "../common/preact.js";
 const REFRESH_MS = 60_000;
 
 export function StatusBanner() {
-  const { data, reload } = useLoad((signal) => get("status?cached=true", signal));
+  const { data, reload } = useLoad((/** @type {AbortSignal} */ signal) => get("status?cached=true", signal));
   const refresh = () => document.hidden || reload();
   useEvent("visibilitychange", refresh);
   useEffect(() => {
@@ -15,12 +15,14 @@ export function StatusBanner() {
     return () => clearInterval(timer);
   }, []);
   // The other pages say so themselves if the server does not respond.
-  const [worst, ...others] = data?.findings.filter((each) => each.needs_action) ?? [];
+  /** @type {{needs_action: boolean, severity: string, subject: string, text: string}[]} */
+  const findings = data?.findings ?? [];
+  const [worst, ...others] = findings.filter((each) => each.needs_action);
   if (!worst) return null;
   return html`
-    <aside id="status-banner" class=${worst.severity} aria-label="Server status">
+    <aside id="status-banner" data-severity=${worst.severity} aria-label="Server status">
       <p><strong>The server needs action.</strong> <bdi>${worst.subject}: ${worst.text}</bdi></p>
-      <a href="#admin">${others.length ? `See all ${others.length + 1} problems` : "See the next step"}</a>
+      <a href="#admin">${others.length ? `${others.length + 1} problems` : "Next step"}</a>
     </aside>
   `;
 }
