@@ -151,7 +151,7 @@ class ClockWatch(PeriodicService):
         uptime = clock.uptime()
         own = clock.system() - uptime
         if not _agree(own, self._own):
-            self._is_ordinary &= self._floor < own < self._own
+            self._is_ordinary &= self._floor < own < self._own + MAX_DOUBT_DOWNTIME
             self._own, self._own_since, self._jumped_at = own, uptime, own + uptime
         peers = self._peer_offsets(others, self._anchor or own, uptime)
         accepted, previous = majority(own, self._anchor, peers), self._anchor or self._floor

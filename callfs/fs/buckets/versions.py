@@ -19,10 +19,12 @@ from callfs.fs.types import OpenFile
 from callfs.metadata.buckets.versioning import (
     VERSIONS,
     DefaultRetention,
+    Mode,
     Period,
     Version,
     access_as_live,
     access_to_noncurrent,
+    lock_in,
     version_id_of,
 )
 from callfs.metadata.buckets.versions import Deleted, DeleteObject, SetVersionAttributes, SetVersioning
@@ -32,6 +34,7 @@ from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.system_attributes import RETAINED, VERSION, with_attribute
 from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
 from callfs.permissions import check_scope, may_read_entry
+from callfs.runtime.clock import TOLERANCE
 from callfs.storage.placement.rules import METADATA_ONLY, backend_type
 
 
@@ -148,10 +151,13 @@ class Versions:
         """Apply :class:`DeleteObject`. The caller prunes the directories that this empties."""
         context = self._context
         current = await context.metadata.get(path)
+        period = None if version_id is None else await self._period_in_doubt(path, version_id)
+        may_be_locked = period is not None and not (bypass_governance and period.mode is Mode.GOVERNANCE)
 
         def command(at: int) -> DeleteObject:
             return DeleteObject(
-                at=at if version_id is None else context.earliest(),  # a retention period may still apply
+                # The earliest time makes the decision refuse. Otherwise it would shorten the time in the trash.
+                at=context.earliest() if may_be_locked else at,
                 principal=principal,
                 path=path,
                 parent_ids=() if version_id is None else context.parent_ids(path),
@@ -165,6 +171,18 @@ class Versions:
         deleted = await context.background.shield(apply_locked(context, path, command))
         context.metrics.file_operation("delete", METADATA_ONLY if current is None else backend_type(current))
         return deleted
+
+    async def _period_in_doubt(self, path: str, version_id: str) -> Period | None:
+        """Return a version's retention period, if the time is in doubt and the period may not have ended."""
+        context = self._context
+        if context.now() - context.earliest() < TOLERANCE:
+            return None
+        for _ in range(2):  # a version can be promoted between the lookups
+            found = await self._look_up(await context.metadata.get_chain(path), path, version_id)
+            if isinstance(found, Inode):
+                period = lock_in(found.headers).period
+                return period if period is not None and period.until > context.earliest() else None
+        return None
 
     async def change(
         self,

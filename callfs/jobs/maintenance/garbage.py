@@ -79,13 +79,14 @@ class GarbageQueue:
         self._retries: dict[int, _Retry] = {}
         self._backups = BackupLeaseWatch(metadata, clock)
 
-    async def drain(self) -> None:
+    async def drain(self, time: Callable[[], int] | None = None) -> None:
         """
         Delete all blobs that are due, unless a cluster backup is running.
 
+        :param time: the clock by which they are due, if not the usual one.
         :raises callfs.errors.MetadataUnavailable: the queue cannot be read or written. Completed deletions stand.
         """
-        while not self._stopping() and await self.delete_batch(self._now()):
+        while not self._stopping() and await self.delete_batch((time or self._now)()):
             pass
 
     async def delete_batch(self, due_at: int) -> bool:

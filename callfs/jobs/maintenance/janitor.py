@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any, TypeVar
 
 from twisted.application.service import Service
@@ -188,7 +189,9 @@ class Janitor(Service):
             metrics=self._metrics,
             stopping=lambda: job.should_stop(),
         )
-        job = self._job(f"garbage_{name}", queue.drain, self._settings.garbage_interval_seconds)
+        # A bucket can hold garbage for weeks, because backups refer to it. A disk needs its space back.
+        drain = partial(queue.drain, self._now if name == LOCAL_BACKEND else self._earliest)
+        job = self._job(f"garbage_{name}", drain, self._settings.garbage_interval_seconds)
         return job
 
     def _staging_job(self, name: str, backend: IBlobBackend) -> PeriodicJob:

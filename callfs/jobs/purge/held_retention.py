@@ -33,7 +33,10 @@ def guarded_apply(store: IMetadataStore, clock: NodeClock) -> Callable[[Command[
         for top in {paths.ROOT + each.split("/")[1] for each in command.locks() if each.startswith(paths.ROOT)}:
             directory = await store.get(top)
             if directory is not None and clock.earliest() < own_history(directory).held_until <= command.at:
-                text = "firm retention may still apply here, because the time is in doubt; check the node's clock"
+                text = (
+                    "firm retention may still apply here, because the time is in doubt; wait for up to an hour "
+                    "after a start, or check the node's clock"
+                )
                 raise ServiceUnavailable(text, _RETRY_AFTER_SECONDS)
         return await apply(command)
 

@@ -2,10 +2,12 @@
 
 from dataclasses import replace
 
-from callfs.errors import ServiceUnavailable
+from callfs.errors import PermissionDenied, ServiceUnavailable
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.purge.held_retention import guarded_apply
+from callfs.metadata.buckets.versioning import Mode, Period
 from callfs.metadata.commands import RegisterInstance, Remove, SetDirectory
+from callfs.metadata.history.items import retained_of
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.runtime.clock import NodeClock
 from callfs.storage.alarms import Alarms
@@ -95,10 +97,12 @@ class TestClock(EngineCase):
         assert await self.start() == await self.start() == (-30 * DAY, 0, False)
         assert await self.after(3600) == (0, 0, False)
 
-    async def test_a_step_after_a_start_is_not_taken_for_downtime(self):
+    async def test_a_large_step_after_a_start_is_not_taken_for_downtime(self):
         await self.start()
         self.seconds += 600
         await self.start()
+        self.error = 120
+        assert await self.after() == (-600, 120, False)
         self.error = 4 * DAY
         assert await self.after() == await self.after(7200) == (-600, 4 * DAY, True)
 
@@ -166,6 +170,19 @@ class TestClock(EngineCase):
         await self.refused(ServiceUnavailable, apply(removal))
         await self.after(DAY)
         await apply(removal)
+
+    async def test_a_version_that_is_deleted_in_doubt_keeps_its_lock_and_its_time_in_the_trash(self):
+        await self.put("/firm/free")
+        await self.put("/firm/locked")
+        policy = HistoryPolicy(3 * DAY, firm=True)
+        await self.store.apply(SetDirectory(at=self.time(), principal=ADMIN, path="/firm", history=policy))
+        versions = self.make_filesystem(now=lambda: self.time(4 * DAY), lower_bound=self.time).buckets.versions
+        await versions.configure(ADMIN, "/firm", is_suspended=False, has_lock=True)
+        await versions.change(ADMIN, "/firm/locked", None, period=Period(Mode.COMPLIANCE, self.time(DAY)))
+        await self.refused(PermissionDenied, versions.delete(ADMIN, "/firm/locked", "null"))
+        file = await self.store.get("/firm/free")
+        await versions.delete(ADMIN, "/firm/free", "null")
+        assert retained_of(await self.store.get_by_id(file.id)).expires_at >= self.time(7 * DAY)
 
     async def test_a_correction_of_most_clocks_is_accepted(self):
         self.peers, self.error = (DAY, DAY), DAY

@@ -82,6 +82,16 @@ class TestGarbage(SharedCase):
         assert await self.ids_at(self.s3) == []
         assert [len(await self.ids_at(self.disks[name])) for name in NODES] == [1, 0, 1]
 
+    async def test_on_s3_only_by_a_certain_time(self):
+        for name in ("old", "new"):
+            await self.put_at(NODE, f"/{name}", backend="s3")
+            await self.filesystem.session(ALICE).remove(f"/{name}")
+            certain = self.now()
+            await self.advance(3601)
+        self.make_janitor(NODE, earliest=lambda: certain).startService()
+        await settled(lambda: self.counted("garbage_deleted", "s3"))
+        assert len(await self.ids_at(self.s3)) == 1
+
     async def test_by_all_at_once(self) -> None:
         """Janitors that delete the same garbage at once don't stand in each other's way."""
         for number in range(BATCH_SIZE + 1):
