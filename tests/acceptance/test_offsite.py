@@ -156,6 +156,18 @@ def test_an_incomplete_backup_and_an_append_only_repository_remove_nothing(site,
 
 
 @pytest.mark.full
+def test_the_rules_outlive_the_backup_disk_until_a_prune(site, tmp_path):
+    (restic := site.use(tmp_path / "repository")).run("init")
+    assert site.back_up("--keep-monthly=12")["ok"]
+    shutil.rmtree(site.backups)
+    assert site.back_up()["ok"]
+    first, second = transfer.list_snapshots(restic)
+    assert first.about.periods.monthly == second.about.periods.monthly == 12
+    assert site.back_up("--prune", "--keep=1")["removed_snapshots"] == 1
+    assert transfer.list_snapshots(restic) == [second]
+
+
+@pytest.mark.full
 def test_a_damaged_snapshot_is_not_fetched(site, tmp_path):
     (restic := site.use(tmp_path / "repository")).run("init")
     assert site.back_up("--cluster")["ok"]

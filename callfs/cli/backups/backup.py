@@ -88,7 +88,7 @@ def _calendar_option(name: str, periods: str) -> Callable[[F], F]:
     "--offsite",
     metavar="FILE",
     help="Also send the backup to the restic repository whose variables are in FILE, and apply the --keep options "
-    "there.",
+    "there. With --prune, only the repository is pruned.",
 )
 @key_file_option
 @json_report()
@@ -148,8 +148,8 @@ def backup(
     )
     if not (verify or prune) or not folder.exists():
         refuse_remote(directory)
-    if offsite and (verify or prune):
-        raise click.UsageError("--offsite applies only when a backup is created")
+    if offsite and verify:
+        raise click.UsageError("--offsite cannot be combined with --verify; each backup checks the repository")
     if prune and not given:
         raise click.UsageError("--prune requires a --keep option")
     if prune and (verify or has_verify_every or include_s3 or include_secrets or include_settings):

@@ -94,7 +94,13 @@ async def create_backup(
         click.echo(omitted_secrets_note(config))
     if order.offsite is not None:
         omits_s3 = order.include_s3 is None and bool(created.builder.inventory.in_s3)
-        send = partial(order.offsite.run, keep=order.keep, is_complete=failure is None, omits_s3=omits_s3)
+        send = partial(
+            order.offsite.run,
+            keep=order.keep,
+            has_own_rules=order.periods is not None,
+            is_complete=failure is None,
+            omits_s3=omits_s3,
+        )
         try:
             await jobs.run(send, created.generation)
         except CommandFailed as error:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import re
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import click
@@ -16,16 +17,18 @@ from callfs.cli.store_job import TERMINAL, format_error
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.jobs.health.offsite import OffsiteRecord, read_record, record_path, write_record
-from callfs.offline.generation import NoBackup, read_manifest
+from callfs.offline.generation import NoBackup, Periods, read_manifest
 from callfs.offline.offsite import transfer
-from callfs.offline.offsite.repository import Repository
+from callfs.offline.offsite.repository import KEEP_ALL, Repository
 from callfs.offline.offsite.restic import Restic
-from callfs.offline.offsite.snapshots import select_expired
+from callfs.offline.offsite.snapshots import select_expired, series_of
 from callfs.offline.reporting import CommandFailed
+from callfs.runtime.disk_check import require_disk
 from callfs.runtime.file_owner import preserve_ownership
 from callfs.runtime.quantities import count_text, size_text
 
 CACHE = ".offsite-cache"
+_FULL = re.compile(r"quota|no space|\bfull\b|insufficient|cap.exceeded", re.IGNORECASE)
 _TIME_LIMIT_SECONDS = 20 * 3600
 """A slow or stuck upload must not prevent the next night's local backup. Restic later reuses what has arrived."""
 
@@ -65,23 +68,22 @@ class OffsiteBackup:
         """Whether restic will read all content, which the local backup must therefore verify."""
         return self._record_path is not None and self._record.at is None
 
-    def run(self, generation: Path, *, keep: int, is_complete: bool, omits_s3: bool) -> None:
+    def run(self, generation: Path, *, keep: int, has_own_rules: bool, is_complete: bool, omits_s3: bool) -> None:
         """
         Send a backup, check the repository, and apply the backup's rules to its series.
 
+        :param has_own_rules: whether a --keep option was given. Otherwise the earlier calendar rules continue.
         :param is_complete: whether no content is missing. Otherwise the backup is sent, but displaces no other.
         :param omits_s3: see :func:`select_expired`.
         :raises CommandFailed: one of the steps has failed, which has been recorded.
         """
         with suppress(OSError):  # a full data disk is no reason not to send
             self._save()
-        cache = generation.with_name(CACHE)
         try:
-            about, repository = read_manifest(generation), Repository.read(self._file)
-            restic = Restic(repository, cache=cache, seconds=_TIME_LIMIT_SECONDS, report=TERMINAL)
-            written = filter(None, (cache, repository.directory))
-            with preserve_ownership(written), cleanup_on_signal(restic.interrupt):
-                sent = transfer.send(restic, generation)
+            about = read_manifest(generation)
+            with self._open(generation.parent) as restic:
+                repository = restic.repository
+                sent = transfer.send(restic, generation, is_complete, has_own_rules)
                 _report(repository, sent)
                 if is_complete:
                     self._record = replace(self._record, at=about.at)
@@ -89,23 +91,54 @@ class OffsiteBackup:
                 transfer.check(restic, checks, self._verify_every)
                 self._record = replace(self._record, checks=checks + 1, failure="", is_damaged=False)
                 if is_complete and not repository.keeps_all:
-                    expired = select_expired(sent.series, keep, about.periods, omits_s3)
+                    expired = select_expired(sent.series, keep, sent.series[-1].about.periods, omits_s3)
                     transfer.remove(restic, expired)
-                    record(removed_snapshots=len(expired))
-                    if expired:
-                        TERMINAL.say(f"Removed {count_text(len(expired), 'older snapshot')}.")
+                    _report_removed(len(expired))
             self._save()
         except (CommandFailed, NoBackup, OSError) as error:
             cause = os.fsencode(format_error(error)).decode(errors="replace")
-            is_damaged = isinstance(error, transfer.RepositoryDamaged)
+            if _FULL.search(cause):
+                command = f"callfs backup --prune --keep N --offsite {self._file} {generation.parent}"
+                cause += f". If the repository is full, enlarge it, or keep fewer snapshots with '{command}'"
+            is_damaged = self._record.is_damaged or isinstance(error, transfer.RepositoryDamaged)
             self._record = replace(self._record, failure=cause, is_damaged=is_damaged)
             with suppress(OSError):
                 self._save()
             raise CommandFailed(f"the off-site backup failed: {cause}") from error
 
+    def prune(self, newest: Path, keep: int, periods: Periods, omits_s3: bool) -> None:
+        """Apply rules to the series of a local backup, without sending anything."""
+        with self._open(newest.parent) as restic:
+            if restic.repository.keeps_all:
+                raise CommandFailed(f"{self._file} sets {KEEP_ALL}, so no snapshot was removed")
+            if self._record.is_damaged:
+                raise CommandFailed(
+                    f"{restic.repository} is damaged, so no snapshot was removed; see 'callfs status'"
+                )
+            series = series_of(read_manifest(newest), transfer.list_snapshots(restic))
+            expired = select_expired(series, keep, periods, omits_s3)
+            transfer.make_room(restic, expired)
+        _report_removed(len(expired))
+
+    @contextmanager
+    def _open(self, backups: Path) -> Iterator[Restic]:
+        repository, written = Repository.read(self._file), [backups / CACHE]
+        if repository.directory is not None:
+            require_disk(repository.directory)
+            written.append(repository.directory)
+        restic = Restic(repository, cache=backups / CACHE, seconds=_TIME_LIMIT_SECONDS, report=TERMINAL)
+        with preserve_ownership(written), cleanup_on_signal(restic.interrupt):
+            yield restic
+
     def _save(self) -> None:
         if self._record_path is not None:
             write_record(self._record_path, self._record)
+
+
+def _report_removed(count: int) -> None:
+    record(removed_snapshots=count)
+    if count:
+        TERMINAL.say(f"Removed {count_text(count, 'older snapshot')}.")
 
 
 def _report(repository: Repository, sent: transfer.Sent) -> None:

@@ -38,7 +38,7 @@ def rotate(config: Config, order: Order, created: Path) -> int:
 
 def prune(config: Config, order: Order) -> int:
     """Apply the rules without a new backup, and return the number of removed ones. This needs no free space."""
-    UnfinishedBackup(order.directory, None, order.instance_id).discard()
+    UnfinishedBackup(order.directory, config.backend.localfs_root_path, order.instance_id).discard()
     store_id = None
     if (root := config.backend.localfs_root_path) is not None:
         store_id = read_identity(root).store_id
@@ -50,8 +50,11 @@ def run_prune(config: Config, order: Order) -> int:
     """Run ``--prune``, and return the exit status."""
     exit_on_signals("backup")
     try:
-        if not space.series_of(order.directory, order.instance_id):
+        if not (series := space.series_of(order.directory, order.instance_id)):
             raise NoBackup(f"{order.directory} has no backups to prune; use --cluster for those of a cluster only")
+        if order.offsite is not None and order.periods is not None:
+            order.offsite.prune(list(series)[-1], order.keep, order.periods, order.include_s3 is None)
+            return 0
         record(removed_backups=(removed := prune(config, order)))
         if not removed:
             click.echo("No backup was removed.")

@@ -42,6 +42,7 @@ from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import BLOBS
 from callfs.offline.keys import confirm_directory, confirm_store
 from callfs.offline.store_files import has_not_joined
+from callfs.runtime.disk_check import require_disk
 from callfs.runtime.file_owner import preserve_ownership
 from callfs.runtime.threads import ResilientThreadPool
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
@@ -366,6 +367,8 @@ async def _run(reactor: Any, config: Config, options: Options, keys: Keyring) ->
     store = tool_store(config, reactor, pool, read_only=not options.modifies)
     try:
         pool.start()
+        for path in config.data_paths() if options.modifies else ():
+            require_disk(path)
         if options.modifies and storage.disk is not None:
             storage.disk.root.lock()
         if options.adopt_root and storage.disk is not None and has_not_joined(config):

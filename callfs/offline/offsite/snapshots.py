@@ -14,31 +14,42 @@ from contextlib import suppress
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
+from msgspec.structs import asdict
+
 from callfs.offline.backup.retention import select_kept
 from callfs.offline.generation import CLUSTER, About, Periods
 from callfs.offline.reporting import CommandFailed
 from callfs.storage.findings import time_text
 
 TAG = "callfs"
-_S3_TAG = "includes-s3"
+_S3_TAG, _INCOMPLETE_TAG = "includes-s3", "incomplete"
 
 
 class Snapshot(NamedTuple):
-    """A snapshot, with the fields of the manifest that its tags have."""
+    """
+    A snapshot.
+
+    :param about: the fields of the manifest that its tags have.
+    :param is_complete: whether the backup lacked nothing.
+    """
 
     id: str
     about: About
+    is_complete: bool = True
 
     def __str__(self) -> str:
-        return f"{self.id[:8]} ({time_text(self.about.at)})"
+        return f"{self.id[:8]} ({time_text(self.about.at)}{'' if self.is_complete else ', incomplete'})"
 
 
-def tags_for(about: About) -> list[str]:
+def tags_for(about: About, is_complete: bool = True) -> list[str]:
     """Return the tags of a backup's snapshot."""
     fields = {"store": about.store_id, "node": about.instance_id, "sequence": about.sequence, "at": about.at}
+    fields |= {name: count for name, count in asdict(about.periods).items() if count}
     tags = [TAG, *(f"{name}={quote(str(value), safe='*')}" for name, value in fields.items())]
     if about.includes_s3:
         tags.append(_S3_TAG)
+    if not is_complete:
+        tags.append(_INCOMPLETE_TAG)
     return tags
 
 
@@ -56,8 +67,9 @@ def parse_snapshots(listing: str) -> list[Snapshot]:
                 at=int(tags["at"]),
                 sequence=int(tags["sequence"]),
                 includes_s3=_S3_TAG in tags,
+                periods=Periods(*(int(tags.get(name, 0)) for name in Periods.__struct_fields__)),
             )
-            found.append(Snapshot(each["id"], about))
+            found.append(Snapshot(each["id"], about, _INCOMPLETE_TAG not in tags))
     return sorted(found, key=lambda each: (each.about.sequence, each.about.at))
 
 
@@ -70,9 +82,13 @@ def select_expired(series: Sequence[Snapshot], keep: int, periods: Periods, omit
     """
     Return the snapshots that the rules of the local backups do not select.
 
+    An incomplete snapshot that stays also keeps the last complete one before it, which may have what it lacks.
+
     :param omits_s3: whether the newest one lacks content in S3 that is wanted. The last one with it then stays.
     """
     kept = select_kept([each.about for each in series], keep, periods)
+    for index in sorted(kept):
+        kept.update([earlier for earlier in range(index + 1) if series[earlier].is_complete][-1:])
     if omits_s3:
         kept.update([index for index, each in enumerate(series) if each.about.includes_s3][-1:])
     return [each for index, each in enumerate(series) if index not in kept]

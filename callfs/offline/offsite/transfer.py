@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
@@ -23,6 +24,9 @@ from callfs.runtime.quantities import size_text
 _MAX_SHARES = 256
 """The largest number of parts into which restic divides a check."""
 _FETCHING = "fetching"
+_DAMAGE = re.compile("repository contains errors|LoadIndex returned errors")
+_OUTAGE = re.compile("dial tcp|connection (reset|refused|lost|closed)|timeout|timed out|unavailable", re.IGNORECASE)
+"""Restic's verdict is the same for a failed download as for damage."""
 
 
 class RepositoryDamaged(CommandFailed):
@@ -48,22 +52,25 @@ def list_snapshots(restic: Restic) -> list[Snapshot]:
     return parse_snapshots(restic.run("snapshots", "--json", "--no-lock"))
 
 
-def send(restic: Restic, generation: Path) -> Sent:
+def send(restic: Restic, generation: Path, is_complete: bool = True, has_own_rules: bool = True) -> Sent:
     """
     Make a snapshot of a backup.
 
+    :param has_own_rules: whether the backup's calendar rules replace those of the previous snapshot.
     :raises CommandFailed: no complete snapshot was made.
     """
     about = read_manifest(generation)
     series = series_of(about, list_snapshots(restic))
     about = replace(about, sequence=1 + max((each.about.sequence for each in series), default=0))
+    if series and not has_own_rules:
+        about = replace(about, periods=series[-1].about.periods)
     # Each new hard link changes a blob's ctime. Its inode must count, because a repaired blob differs only in that.
     options = [
         "--json",
         "--quiet",
         "--ignore-ctime",
         f"--exclude={DAMAGE_MARK}",
-        f"--tag={','.join(tags_for(about))}",
+        f"--tag={','.join(tags_for(about, is_complete))}",
     ]
     # With "." as the source, the paths in all snapshots are equal, although each backup has its own directory.
     options.append(f"--parent={series[-1].id}" if series else "--force")
@@ -77,7 +84,7 @@ def send(restic: Restic, generation: Path) -> Sent:
         raise CommandFailed(f"{generation} was removed while it was being sent")
     if not summary.get("snapshot_id"):
         raise CommandFailed("'restic backup' did not report a snapshot")
-    new = Snapshot(summary["snapshot_id"], about)
+    new = Snapshot(summary["snapshot_id"], about, is_complete)
     return Sent([*series, new], summary["files_new"] + summary["files_changed"], summary["data_added"])
 
 
@@ -109,7 +116,7 @@ def check(restic: Restic, number: int, shares: int) -> None:
     try:
         restic.run("check", *options)
     except ResticFailed as error:
-        if "repository contains errors" in error.errors:
+        if _DAMAGE.search(error.errors) and not _OUTAGE.search(error.errors):
             raise RepositoryDamaged(str(error)) from None
         raise
 
@@ -118,6 +125,14 @@ def remove(restic: Restic, snapshots: Sequence[Snapshot]) -> None:
     """Remove snapshots, and the data that no other snapshot needs."""
     if snapshots:
         restic.run("forget", "--quiet", "--prune", *(each.id for each in snapshots))
+
+
+def make_room(restic: Restic, snapshots: Sequence[Snapshot]) -> None:
+    """Like :func:`remove`, but also remove the remains of failed uploads, and start with what needs no space."""
+    if snapshots:
+        restic.run("forget", "--quiet", *(each.id for each in snapshots))
+    restic.run("prune", "--quiet", "--max-repack-size=0")
+    restic.run("prune", "--quiet")
 
 
 def fetch(restic: Restic, snapshot: Snapshot, directory: Path) -> Path:

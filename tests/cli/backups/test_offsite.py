@@ -76,6 +76,12 @@ def test_only_the_own_series_expires():
             select_snapshot(found, wanted)
 
 
+def test_an_incomplete_snapshot_keeps_the_last_complete_one():
+    tags = [tags_for(replace(OWN, sequence=number), number not in (2, 3)) for number in range(5)]
+    found = parse_snapshots(json.dumps([{"id": str(number), "tags": each} for number, each in enumerate(tags)]))
+    assert [each.id for each in select_expired(found, 2, Periods(), False)] == ["0", "2"]
+
+
 def test_a_wrong_clock_does_not_change_which_snapshot_is_the_newest():
     found = snapshots(replace(OWN, at=9000 * DAY), OWN)
     assert select_snapshot(found, None).id == "id2"
