@@ -21,6 +21,7 @@ from cryptography import x509
 from callfs.cli.tls import self_signed_pair
 from tests.acceptance.test_systemd import LISTENING, UNITS
 from tests.cli.servers import played
+from tests.support.advice import follows_advice
 from tests.support.daemon import callfs, callfs_begun
 from tests.support.http import Client, Trust
 from tests.support.http3 import HTTP3Wire
@@ -213,6 +214,7 @@ def test_name_does_not_resolve(node, pebble):
     assert node.health()[HSTS]
 
 
+@follows_advice("callfs.jobs.health.acme", "free the port")
 def test_challenge_port(node, pebble):
     """The port is taken, then the CA's requests reach nobody, and then the settings are correct."""
     pebble.start()

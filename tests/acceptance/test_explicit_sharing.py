@@ -8,6 +8,7 @@ import pytest
 
 from callfs.client import BadRequest, Client, PermissionDenied
 from tests.acceptance.conftest import DaemonShare, shown_on_failure
+from tests.support.advice import follows_advice
 from tests.support.caller import Caller, open_file, write_file
 from tests.support.daemon import callfs
 from tests.support.sftp import sftp_settings
@@ -65,6 +66,7 @@ def test_the_policy_is_inherited_and_only_for_administrators(node, admin, team):
         alice.set_sharing(team, "modes")
 
 
+@follows_advice("callfs.cli.doctor", "--sharing explicit")
 def test_doctor_recommends_the_policy_for_sftp(node):
     def run(*arguments):
         done = callfs(*arguments, "-c", str(node.config_path))

@@ -20,6 +20,7 @@ from callfs.backends.localfs.backup_hold import hold_deleted_blobs
 from callfs.client import Client
 from callfs.fs.thumbnails.cache import FILE_NAME
 from tests.support import tus
+from tests.support.advice import follows_advice
 from tests.support.daemon import callfs, merged
 from tests.support.images import plain
 from tests.support.mounts import SmallDisk
@@ -260,6 +261,7 @@ def test_the_job_keeps_a_margin_free(start, disk):
     assert trash(node.client()) == paths[event["files"] :]
 
 
+@follows_advice("callfs.jobs.purge.purge_pause", "a backup is running")
 def test_a_backup_pauses_the_purge(start, disk):
     node = start(blobs_on(disk))
     alice = node.client()
@@ -527,3 +529,20 @@ def test_thumbnails_are_discarded_before_history(start, disk, purge_below):
         node.client().stored("/large", bytes(14 * MIB))
     eventually(lambda: subprocess.run([*disk.wrapper, "test", "-e", cache]).returncode, within_seconds=60)
     assert trash(node.client()) == [deleted]
+
+
+@follows_advice("callfs.daemon.health", "free up space")
+@follows_advice("callfs.jobs.health.machine", "callfs trash empty")
+def test_freeing_space_ends_the_findings_of_a_full_disk(start, disk):
+    def findings():
+        return str(node.client("carol").request("GET", "/v1/status").json())
+
+    node = start(blobs_on(disk))
+    node.client().stored("/large", bytes(4 * MIB))
+    disk.fill(leave_bytes=0)
+    eventually(lambda: "free up space, or check" in findings() and "callfs trash empty" in findings())
+    remote = {"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys["carol"]}
+    for arguments in (("rm", "/large"), ("trash", "empty", "--yes", "/")):
+        done = callfs(*arguments, environment=remote)
+        assert done.returncode == 0, done.stderr
+    eventually(lambda: "free up space" not in findings(), within_seconds=40)

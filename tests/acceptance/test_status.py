@@ -146,6 +146,7 @@ def test_missing_checksums(start_daemon):
 
 
 @pytest.mark.moto
+@follows_advice("callfs.jobs.health.store", "download each file")
 def test_a_bucket(start_daemon, request):
     request.addfinalizer(end_shared_servers)
     bucket = Bucket("mine/")
@@ -156,13 +157,25 @@ def test_a_bucket(start_daemon, request):
     assert finding(findings, "holiday.jpg")["severity"] == "warning"
     assert [each["severity"] for each in findings if each["subject"] == "S3"] == ["ok"]
 
+    s3, name = bucket.server.client(), bucket.server.bucket
+    objects = s3.list_objects_v2(Bucket=name, Prefix="mine/")["Contents"]
+    (sidecar,) = (each["Key"] for each in objects if "sums" in each["Key"])
+    s3.delete_object(Bucket=name, Key=sidecar)
+    assert "download each file" in str(get(node, "/v1/status"))
+    node.client().content("/file")
+    eventually(lambda: "download each file" not in str(get(node, "/v1/status")))
 
+
+@follows_advice("callfs.jobs.redundancy.status", "mount the disk")
+@follows_advice("callfs.daemon.health", "check that it is running")
 def test_a_missing_disk(start_daemon):
     node = start_daemon()
     node.root.rename(node.folder / "unmounted")
     findings = wait_for(node, "unavailable")
     assert "the only disk, on node-1, is unavailable" in findings[0]["text"]
     assert finding(findings, "data directory: ")["severity"] == "unknown"
+    (node.folder / "unmounted").rename(node.root)
+    wait_for(node, "no_redundancy")
 
 
 @pytest.mark.slow
@@ -305,6 +318,7 @@ def test_the_command(start_daemon, monkeypatch):
 
 
 @pytest.mark.moto
+@follows_advice("callfs.jobs.redundancy.inventory", "restore its objects")
 def test_most_objects_are_lost(start_daemon, request):
     request.addfinalizer(end_shared_servers)
     bucket, contents = Bucket("lost/"), [os.urandom(100) for _ in range(4)]

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from tests.support.advice import follows_advice
 from tests.support.forking import child_environment
 from tests.support.images import plain
 from tests.support.waiting import eventually
@@ -77,6 +78,7 @@ def test_a_codec_can_abort(tmp_path):
 
 
 @pytest.mark.slow
+@follows_advice("callfs.cli.doctor", "set thumbnails.enabled to false")
 def test_doctor_reports_a_kernel_without_seccomp(start_daemon, tmp_path):
     daemon = start_daemon(wrapper=(sys.executable, "-c", WITHOUT_SECCOMP))
     assert daemon.client().get(daemon.client().stored("/picture", plain()), "thumbnail=320").status == 200

@@ -31,6 +31,7 @@ from callfs.storage.findings import SUMMARIES, Finding, Verdict, verdict_of
 from callfs.storage.placement.assessment import FINDINGS
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
+from tests.support.advice import follows_advice
 from tests.support.engine import NODE
 from tests.support.full_quota import full_quota
 from tests.support.nodes import SECOND, THIRD
@@ -225,6 +226,7 @@ class TestWatch(CodedCase):
             context = self.context_of(now=lambda age=age: self.now() + age * 10**6)
             assert len(await read_alarm(context, CORRUPTION, CORRUPTION_SECONDS)) == count
 
+    @follows_advice("callfs.jobs.health.store", "restore the policy")
     async def test_the_end_of_firm_retention_in_a_large_root(self):
         self.patch(store_checks, "PAGE_SIZE", 2)
         for path in ("/a", "/b", "/z/file"):

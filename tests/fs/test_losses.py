@@ -5,6 +5,7 @@ from dataclasses import replace
 from callfs.errors import Conflict
 from callfs.fs.history_items import ItemReader
 from callfs.fs.types import MoveRequest
+from callfs.jobs.health.acknowledgments import acknowledge
 from callfs.jobs.health.early_purges import check_early_purges
 from callfs.jobs.purge.collector import purge_expired
 from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason
@@ -12,6 +13,7 @@ from callfs.metadata.history.periods import end_of_period
 from callfs.metadata.history.traces import TRACE_ENDS, TRACES
 from tests.fs.test_history_allowance import DAY, AllowanceCase
 from tests.fs.test_quotas import DAVE
+from tests.support.advice import follows_advice
 from tests.support.engine import ADMIN, ALICE, BOB
 
 
@@ -60,6 +62,24 @@ class TestLosses(AllowanceCase):
             in (await self.refused(Conflict, self.filesystem.history.restore(DAVE, "/dave/f"))).message
         )
         await self.filesystem.history.restore(DAVE, "/dave/f", older.version)
+
+    @follows_advice(
+        "callfs.jobs.health.early_purges",
+        "--acknowledge",
+        "list the losses",
+        "add space",
+        "raise the quota",
+        "check the disks",
+    )
+    async def test_an_acknowledged_purge_is_no_alarm_until_the_next(self):
+        for name in ("disk", "metadata", "quota", "lost") * 2:
+            await self.advance(1)
+            await self.write("/d/f", 3)
+            cause = {"shortage": None, "reason": PurgeReason.LOST} if name == "lost" else {"shortage": name}
+            await self.destroy((await self.remove("/d/f")).hidden_path, **cause)
+            (found,) = (each for each in await check_early_purges(self.store, self.now()) if each.needs_action)
+            await acknowledge(self.filesystem.context, found.next_step.partition("--acknowledge ")[2])
+            assert set(await self.alarms()) == {("", False)}
 
     async def test_lost_content_is_reported(self):
         await self.write("/firm/f", 3)

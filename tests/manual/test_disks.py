@@ -15,6 +15,7 @@ from callfs.runtime.copy_on_write import has_no_cow
 from tests.acceptance.importing.conftest import importing
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_status import alarms, get, wait_for
+from tests.support.advice import follows_advice
 from tests.support.daemon import Daemon
 from tests.support.disk_calls import DiskCalls
 from tests.support.loop_disks import loop_disks
@@ -95,12 +96,16 @@ def test_one_device_and_its_conversion_to_a_mirror(disks, daemon):
     assert daemon.client("carol").content("/d/video") == content
 
 
+@follows_advice("callfs.jobs.health.machine", "chattr +C", "--reflink=never")
 def test_a_data_directory_that_inherited_the_attribute(disks):
     disks.create("mkfs.btrfs", "a")
     data = disks.inside / "data"
     backend = SimpleNamespace(localfs_root_path=data)
     config = SimpleNamespace(metadata_path=disks.inside, raft_metadata=True, backend=backend)
     assert ["chattr +C" in each.next_step for each in check_copy_on_write(config)] == [True]
+    disks.run(f"chattr +C {disks.point}")
+    assert not list(check_copy_on_write(config))
+    disks.run(f"chattr -C {disks.point}")
     disks.run(f"cd {disks.point}; mkdir data; chattr +C data; mkdir -p data/blobs/00; touch data/blobs/00/old")
     root = DataDirectory(data, secrets.token_bytes)
     with DiskCalls(disks.point) as calls:
@@ -110,6 +115,8 @@ def test_a_data_directory_that_inherited_the_attribute(disks):
     assert not any(has_no_cow(data / name) for name in ("blobs", "blobs/00", "staging", "uploads", "sums"))
     disks.run(f"btrfs device add {disks.attach('b')} {disks.point}; chattr -C {disks.point}/data")
     assert [each.alarm for each in check_copy_on_write(config)] == ["no_cow"]
+    disks.run(f"cd {disks.point}; cp -a --reflink=never data copy; rm -r data; mv copy data")
+    assert not list(check_copy_on_write(config))
 
 
 @pytest.mark.parametrize("section", ["backend", "metadata_store"])

@@ -8,7 +8,7 @@ import shutil
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import islice
 from pathlib import Path
 
@@ -25,6 +25,7 @@ from callfs.storage.findings import Finding, Verdict, warning
 
 _MIN_OPEN_FILES = 4096
 _EXPIRY_WARNING_DAYS = 30
+_FREE_SPACE = "free up space; after deleting files in CallFS, run callfs trash empty PATH"
 _SAMPLED_DIRECTORIES = 64
 _PROBE_BYTES = 4096
 """The size of the test write, which every node repeats all day."""
@@ -69,12 +70,13 @@ def check_directories(config: Config) -> Iterator[Finding]:
         elif not os.access(directory, os.R_OK | os.W_OK | os.X_OK):
             yield warning(subject, "the current user cannot write to it", "it must be owned by the daemon's user")
         elif (state := disk_state(directory, _PROBE_BYTES)) is DiskState.FULL:
-            yield warning(subject, f"a test write failed with {describe_free_space(directory)}", "free up space")
+            yield warning(subject, f"a test write failed with {describe_free_space(directory)}", _FREE_SPACE)
         elif state is not DiskState.WRITABLE:
-            yield warning(subject, f"a test write failed because the disk is {state.value}", "check the kernel log")
+            step = "check the kernel log, repair or replace the disk, and mount it again"
+            yield warning(subject, f"a test write failed because the disk is {state.value}", step)
         elif (free := shutil.disk_usage(directory).free) < 2 * (needed := config.server.min_free_bytes):
             text = f"{size_text(free)} free, and uploads are rejected below {size_text(needed)}"
-            yield warning(subject, text, "free up space")
+            yield warning(subject, text, _FREE_SPACE)
         else:
             yield Finding(subject)
 
@@ -132,8 +134,11 @@ def check_certificates(config: Config) -> Iterator[Finding]:
             text = f"it is not valid before {starts_at:%Y-%m-%d %H:%M} UTC, so the clock is probably behind"
             yield warning(key, text, "correct this machine's clock")
             continue
-        expires_at = min(each.not_valid_after_utc for each in certificates)
-        is_expiring = (expires_at - datetime.now(UTC)).days < _EXPIRY_WARNING_DAYS
+        first = min(certificates, key=lambda each: each.not_valid_after_utc)
+        expires_at = first.not_valid_after_utc
+        # A short-lived certificate is no problem until its usual renewal, with a third left, has been missed.
+        notice = min(timedelta(days=_EXPIRY_WARNING_DAYS), (expires_at - first.not_valid_before_utc) / 4)
+        is_expiring = expires_at - datetime.now(UTC) < notice
         yield warning(key, f"it expires on {expires_at.date()}", step) if is_expiring else Finding(key)
 
 
@@ -145,5 +150,5 @@ def _open_files(pid: int | None) -> Finding:
         return Finding("open files")
     if 0 <= limit < _MIN_OPEN_FILES:
         text = f"the daemon's limit is {limit}, including connections"
-        return warning("open files", text, "set LimitNOFILE=65536 in its systemd unit")
+        return warning("open files", text, "set LimitNOFILE=65536 in its systemd unit, and restart it")
     return Finding("open files")

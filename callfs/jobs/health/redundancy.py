@@ -39,7 +39,7 @@ FILE_PROBLEMS = {
         "unreadable",
         "start the nodes that are down",
         Verdict.UNAVAILABLE,
-        "run callfs redundancy list --condition unreadable for the paths and the nodes that hold them",
+        "run callfs redundancy list --condition unreadable for the paths and their nodes, and start those",
     ),
     "at_risk": FileProblem("at risk", "one more failure can destroy data", Verdict.AT_RISK, _REPAIR),
     "below_target": FileProblem(

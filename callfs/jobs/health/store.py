@@ -84,7 +84,11 @@ async def check_checksums(
     subject = f"blobs without checksums {'on this disk' if is_local else 'in S3'}: {census.count}"
     if not census.is_complete:
         subject += f" found in {_CENSUS_SECONDS} s, not all were examined"
-    step = "run callfs redundancy scrub to add them" if is_local else "download each file once in full to add them"
+    step = (
+        "run callfs redundancy scrub to add them"
+        if is_local
+        else "download each file and old version once in full to add them"
+    )
     if census.count and config.integrity.strict:
         return [warning(subject, "integrity.strict refuses ranges that cannot be verified", step)]
     return [Finding(subject)] if census.count or not census.is_complete else []
@@ -120,7 +124,10 @@ def check_heartbeat(node: Instance, now: int) -> Finding | None:
 
 def unreachable(node: Instance, text: str) -> Finding:
     """Return the finding for a node that could not be checked."""
-    step = f"start it or, if it is permanently gone, run callfs node drain {node.id}"
+    step = (
+        f"start it or, if it is permanently gone, run callfs node drain {node.id} --forget; with Raft, run "
+        "callfs cluster remove first"
+    )
     return Finding(node_subject(node), text, step, Verdict.UNKNOWN)
 
 

@@ -237,7 +237,12 @@ class Sweep:
         verdict = check_orphan_ratio(found.examined, found.orphaned_upload_count)
         self._metrics.sweep_alarm(verdict is Verdict.ALARM, self._backend.name)
         text = f"it is suspended, because {found.orphaned_upload_count} of {found.examined} blobs are unreferenced"
-        finding = warning(f"orphan sweep of {self._backend.name}", text, "run callfs fsck for details")
+        step = (
+            "run callfs fsck for details, and connect the right store if this one is wrong or outdated. Only if it "
+            "is right, stop the daemon and run callfs fsck --repair --force; in S3, move the listed orphans away. "
+            "Then restart the daemon"
+        )
+        finding = warning(f"orphan sweep of {self._backend.name}", text, step)
         self._alarms.set(f"sweep_{self._backend.name}", finding if verdict is Verdict.ALARM else None)
         if verdict is not Verdict.OK:
             self._seen = {}

@@ -43,7 +43,7 @@ class LostNodes:
         context.alarms.set("most_nodes_lost", None)
         if 2 * len(lost) > len(ages) + 1:
             text = f"it is suspended, because {len(lost)} of {len(ages) + 1} nodes appear to be lost"
-            step = "check this node's network, and start or drain the other nodes"
+            step = "check this node's network, and start the other nodes or run callfs node drain ID --forget"
             context.alarms.set("most_nodes_lost", warning("repair", text, step))
             context.metrics.error("repair", "most_nodes_lost")
             _log.critical(

@@ -17,6 +17,7 @@ from callfs.fs import sync_targets
 from callfs.jobs.health.sync_targets import describe
 from callfs.metadata.sync_targets import SyncTarget
 from tests.acceptance.conftest import start_daemon
+from tests.support.advice import follows_advice
 from tests.support.daemon import callfs
 from tests.support.following import local_snapshot, log_in, remote_snapshot, without_attributes
 from tests.support.forking import begin, child_environment
@@ -165,6 +166,7 @@ def test_an_expired_cursor_causes_a_rescan(sites):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", ["watch", "local watch", "single run"])
+@follows_advice("callfs.jobs.health.sync_targets", "see the log", "--forget")
 def test_a_different_store_never_changes_the_target(sites, first):
     pair = (PAIR[0], str(sites.folder / "copy")) if first == "local watch" else PAIR
     snapshot = (lambda: local_snapshot(pair[1])) if first == "local watch" else sites.copy

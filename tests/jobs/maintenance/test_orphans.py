@@ -16,10 +16,18 @@ from callfs.errors import Conflict, MetadataUnavailable, OutcomeUnknown
 from callfs.ids import new_blob_id, new_shard_ids
 from callfs.jobs.maintenance import orphans
 from callfs.jobs.maintenance.fsck_hold import hold_record, release_hold
-from callfs.jobs.maintenance.orphans import MAX_ORPHANS_WITHOUT_ALARM, Sweep, Verdict, check_orphan_ratio, is_old
+from callfs.jobs.maintenance.orphans import (
+    MAX_ORPHANS_WITHOUT_ALARM,
+    Sweep,
+    Verdict,
+    check_orphan_ratio,
+    condemn_and_quarantine,
+    is_old,
+)
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.records import SetRecord
 from callfs.storage.settings import JanitorSettings
+from tests.support.advice import follows_advice
 from tests.support.engine import ALICE, DAY_SECONDS, HOUR_SECONDS, NODE, START_AT, EngineCase, Feed, started, upload
 
 
@@ -267,6 +275,15 @@ class TestWrongStore(SweepCase):
             assert self.metrics.alarm is True
         assert self.metrics.of["error", "janitor", "sweep_alarm"] == 9
 
+    @follows_advice("callfs.jobs.maintenance.orphans", "--repair --force")
+    async def test_the_alarm_ends_once_real_orphans_are_quarantined(self) -> None:
+        orphans = await self.abandoned(MAX_ORPHANS_WITHOUT_ALARM + 1)
+        await self.passes(2)
+        assert self.metrics.alarm is True
+        await condemn_and_quarantine(sorted(orphans), self.backend, self.store, self.now(), self.metrics)
+        await self.passes(0)
+        assert self.metrics.alarm is False
+
     async def test_foreign(self) -> None:
         """A store of other files costs no byte."""
         await self.swap("foreign.sqlite3")
@@ -276,6 +293,7 @@ class TestWrongStore(SweepCase):
         await self.untouched(self.kept)
         assert self.metrics.alarm is True
 
+    @follows_advice("callfs.jobs.maintenance.orphans", "connect the right store")
     async def test_restored(self) -> None:
         """An old copy of the store costs no byte of what was written after it: the newer copy finds all of it."""
         old = await self.snapshot("old.sqlite3")

@@ -14,6 +14,7 @@ from callfs.jobs.redundancy import scrubber
 from callfs.jobs.redundancy.scrubber import INVENTORY_SECONDS, RECHECK_SECONDS, ScrubSettings
 from callfs.storage.marks import mark
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
+from tests.support.advice import follows_advice
 from tests.support.commands import Commands
 from tests.support.engine import ALICE, NODE
 from tests.support.nodes import NODES, S3, SECOND
@@ -237,6 +238,7 @@ class TestSchedule(ScrubCase):
             "the scrub pass has finished",
         ]
 
+    @follows_advice("callfs.jobs.redundancy.scrub_schedule", "look for scrub_failed")
     async def test_an_overdue_pass_raises_an_alarm_until_it_finishes(self):
         error = translate_read_error(OSError(errno.EMFILE, "too many"), "read", "blob")
         self.disks[NODE].steps.fail("read", *[error] * 8)

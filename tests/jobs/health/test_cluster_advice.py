@@ -1,0 +1,251 @@
+"""
+Following the advice about files and nodes ends each finding.
+
+The nodes run in one process. They keep history as ``callfs setup`` does, and there is an old version.
+"""
+
+from types import SimpleNamespace
+
+from callfs.errors import MetadataUnavailable, PeerUnavailable
+from callfs.fs.policies import Policies, PolicyChange
+from callfs.jobs.health.inspector import Inspector, SelfReport
+from callfs.jobs.health.last_backup import LastBackup
+from callfs.jobs.purge.purge_pause import PurgePause
+from callfs.jobs.redundancy.drain import drain_batch, forget_instance, mark_draining
+from callfs.jobs.redundancy.lost_nodes import LostNodes
+from callfs.jobs.redundancy.walker import Walker
+from callfs.metadata.history.policy import HistoryPolicy
+from callfs.metadata.storage.topology import NodeReport
+from callfs.telemetry.metrics import Metrics
+from tests.support.advice import follows_advice
+from tests.support.engine import ADMIN, NODE
+from tests.support.nodes import NODES, SECOND, THIRD, NodesCase
+
+
+class AdviceCase(NodesCase):
+    is_new_store = True
+
+    async def setUp(self):
+        await super().setUp()
+        self.reported = {name: {"machine": name, "backups": []} for name in NODES}
+        self.voters = ()
+        await Policies(self.context_of()).change(ADMIN, "/", PolicyChange(history=HistoryPolicy(keep=7 * 86400)))
+        await self.write_twice("/docs/file")
+
+    async def write_twice(self, path):
+        for content in (b"old", b"new"):
+            await self.put_at(SECOND, path, content)
+
+    def raft_status(self):
+        if not self.voters:
+            return None
+        up = set(self.voters) - self.network.down
+        members = [SimpleNamespace(node_id=each, voter=True, api_endpoint="") for each in self.voters]
+        leader = NODE if 2 * len(up) > len(members) else None
+        raft = SimpleNamespace(node_id=NODE, leader=leader, peers=(), membership=SimpleNamespace(members=members))
+        return SimpleNamespace(raft=raft, connected=up)
+
+    async def assess(self):
+        async def report(node):
+            self.network.check(node)
+            return SelfReport(node, "", **{"at": self.now()} | self.reported[node])
+
+        reports = SimpleNamespace(own=lambda *_: report(NODE), of_peer=lambda node, *_: report(node.id))
+        return await Inspector(
+            self.context_of(metrics=Metrics()), reports, self.raft_status, "sqlite", 3600
+        ).assess()
+
+    async def advises(self, *pieces):
+        steps = "\n".join(each.next_step for each in (await self.assess()).findings)
+        assert [each for each in pieces if each not in steps] == [], steps
+        self.advised = pieces
+
+    async def has_ended(self):
+        for each in (await self.assess()).findings:
+            assert not any(piece in each.next_step for piece in self.advised), each
+            assert not each.needs_action or each.subject == "backup", each
+
+    def back_up(self, **fields):
+        backup = {"at": self.now(), "store_id": "", "scope": "cluster", "destination": "/b", "is_external": True}
+        self.reported[NODE]["backups"] = [LastBackup(**backup | fields)]
+
+
+class TestAdvice(AdviceCase):
+    @follows_advice(
+        "callfs.jobs.health.redundancy", "start any nodes", "start or reconnect", "--condition unreadable"
+    )
+    @follows_advice("callfs.jobs.redundancy.status", "start the voters")
+    async def test_starting_nodes(self):
+        self.voters = NODES
+        self.network.down = {SECOND}
+        await self.advises("start any nodes", "start the voters")
+        await self.set_policy("/docs", survive=0)
+        await self.write_twice("/docs/single")
+        self.network.down = {SECOND, THIRD}
+        await self.advises("start or reconnect", "--condition unreadable")
+        self.network.down = set()
+        await self.reconcile()
+        await self.has_ended()
+
+    async def drain(self, node):
+        await mark_draining(self.context_of(), node, True)
+        await drain_batch(self.filesystem.context, node, None)
+
+    @follows_advice("callfs.jobs.health.store", "if it is permanently gone")
+    async def test_a_node_that_is_gone(self):
+        self.network.down = {SECOND}
+        await self.advance(600)
+        await self.heartbeat(NODE, THIRD)
+        await self.drain(SECOND)
+        await self.advises(f"callfs node drain {SECOND} --forget")
+        await forget_instance(self.filesystem.context, SECOND)
+        await self.reconcile()
+        await self.has_ended()
+
+    @follows_advice("callfs.jobs.redundancy.lost_nodes", "check this node's network")
+    async def test_most_nodes_are_lost(self):
+        watch = LostNodes(context := self.context_of(), 0)
+        for self.network.down, alarms in (({SECOND, THIRD}, ["most_nodes_lost"]), (set(), [])):
+            await watch.check()
+            assert list(context.alarms.active) == alarms
+
+    @follows_advice("callfs.jobs.health.redundancy", "check again when", "which needs free space in another zone")
+    async def test_a_policy_that_asks_for_more_copies(self):
+        await self.set_policy("/docs", survive=3)
+        await self.advises("check again when")
+        for name in NODES:
+            await Walker(self.context_of(name), lambda: False).run()
+        await self.advises("which needs free space")
+        await self.reconcile()
+        await self.has_ended()
+
+    @follows_advice("callfs.jobs.health.inspector", "--condition single_copy")
+    async def test_single_copies(self):
+        await self.set_policy("/docs", survive=0)
+        await self.write_twice("/docs/single")
+        await self.reconcile()
+        await self.advises("set survive to 1")
+        await self.set_policy("/docs", survive=1)
+        await self.reconcile()
+        await self.has_ended()
+
+    @follows_advice("callfs.jobs.health.redundancy", "free up space")
+    async def test_full_disks(self):
+        await self.set_policy(survive=2)
+        await self.heartbeat(report=NodeReport(free_bytes=0))
+        await self.advises("free up space")
+        await self.heartbeat(report=NodeReport(free_bytes=1 << 40))
+        await self.reconcile()
+        await self.has_ended()
+
+    @follows_advice(
+        "callfs.jobs.health.redundancy", "different values of", "spread the voters", "keep three or more"
+    )
+    async def test_too_few_zones(self):
+        self.voters = NODES
+        for together, pieces in (
+            (NODES, ["different values of"]),
+            (NODES[:2], ["spread the voters", "keep three"]),
+        ):
+            self.zones = dict.fromkeys(together, "rack")
+            await self.reconcile()
+            await self.advises(*pieces)
+            self.zones = {}
+            await self.reconcile()
+            await self.has_ended()
+
+    @follows_advice("callfs.jobs.health.redundancy", "give them the same")
+    async def test_a_shared_machine(self):
+        self.reported[THIRD]["machine"] = SECOND
+        await self.advises("give them the same")
+        self.zones = {THIRD: SECOND}
+        await self.reconcile()
+        await self.has_ended()
+
+    @follows_advice("callfs.jobs.health.redundancy", "run callfs backup regularly, with")
+    @follows_advice("callfs.jobs.health.backups", "with a destination on another disk", "if another tool protects")
+    async def test_only_a_recent_whole_backup_on_another_disk_counts(self):
+        await self.advises("callfs backup --cluster", "if another tool protects")
+        day = 86400 * 10**6
+        flaws = [{"is_external": False}, {"omits_s3": True}, {"scope": "node"}]
+        for fields in (*flaws, {"at": self.now() - day}, {"at": self.now() + day}):
+            self.back_up(**fields)
+            await self.advises("run callfs backup")
+            assert not (await self.assess()).as_json()["backed_up"]
+        self.back_up()
+        await self.has_ended()
+        status = (await self.assess()).as_json()
+        assert (status["verdict"], status["backed_up"], status["needs_action"]) == ("no_redundancy", True, False)
+        self.network.down = {SECOND}
+        assert "Backed up" not in (await self.assess()).as_json()["summary"]
+
+    @follows_advice("callfs.jobs.health.store", "synchronize both", "check that the metadata store is available")
+    @follows_advice("callfs.jobs.health.inspector", "upgrade that node")
+    async def test_peers_that_respond(self):
+        await self.advance(600)
+        await self.heartbeat(NODE, SECOND)
+        self.reported[SECOND] = {"at": 0}
+        await self.advises("synchronize both", "upgrade that node", "check that the metadata store")
+        self.reported[SECOND] = {"machine": SECOND}
+        await self.heartbeat()
+        await self.has_ended()
+
+    @follows_advice("callfs.jobs.redundancy.status", "check the S3 service")
+    @follows_advice("callfs.jobs.health.inspector", "fix the cause and check again")
+    async def test_outages(self):
+        def fail():
+            raise MetadataUnavailable("no response")
+
+        self.s3.steps.fail("stat", PeerUnavailable("no response"))
+        await self.advises("check the S3 service")
+        outage = self.patch(self.store, "instances", fail)
+        await self.advises("fix the cause")
+        outage.restore()
+        await self.has_ended()
+
+    @follows_advice("callfs.jobs.purge.purge_pause", "a backup is running", "hard links hold", "freed nothing")
+    async def test_a_paused_purge(self):
+        """With enough space, no further purge renews the pause."""
+        pause = PurgePause(context := self.context_of(metrics=Metrics()), "disk")
+        await pause.check(is_backup_running=True)
+        for begin, seconds in ((list, 0), (pause.begin, 60), (pause.report_futile, 1800)):
+            begin()
+            assert "add space" in context.alarms.active["disk_purge_paused"].next_step
+            await self.advance(seconds + 1)
+            await pause.check()
+            assert not context.alarms.active
+
+    @follows_advice("callfs.jobs.health.redundancy", "and check the kernel log")
+    async def test_a_damaged_copy(self):
+        blob = await self.blob_of("/docs/file")
+        await self.damage(self.disks[SECOND], blob.id, b"rot")
+        assert await self.read_at(SECOND, "/docs/file") == b"new"
+        await self.idle()
+        await self.advises("check the kernel log")
+        await self.reconcile()
+        await self.has_ended()
+
+
+class TestUpgradedStore(AdviceCase):
+    is_new_store = False
+
+    @follows_advice("callfs.jobs.health.redundancy", "set survive in the policy of /")
+    async def test_no_policy(self):
+        await self.reconcile()
+        await self.advises("set survive in the policy of /")
+        await self.set_policy(survive=1)
+        await self.reconcile()
+        await self.has_ended()
+
+
+class TestReplicas(AdviceCase):
+    options = {"replica_backend": "s3"}
+
+    @follows_advice("callfs.jobs.health.redundancy", "to follow the replication")
+    async def test_a_missing_replica(self):
+        for step in ("stage", "store"):
+            self.s3.steps.fail(step, PeerUnavailable("no response"))
+        await self.write_twice("/docs/other")
+        await self.advises("to follow the replication")
+        await self.reconcile()
+        await self.has_ended()
