@@ -62,7 +62,7 @@ def prune_as_advised(node, disk):
 
 
 @follows_advice("callfs.jobs.health.backups", "The next backup measures the room again")
-@pytest.mark.parametrize("scope", [(), ("--cluster",)])
+@pytest.mark.parametrize("scope", [(), pytest.param(("--cluster",), marks=pytest.mark.full)])
 def test_a_full_disk_is_announced_and_is_no_dead_end(node, disk, scope):
     assert ["filling up" in night(node, disk, *scope).stderr for _ in range(3)] == [False, True, True]
     assert f"{disk.folder} is filling up" in finding(node)["text"]

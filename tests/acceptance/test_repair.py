@@ -13,6 +13,7 @@ from tests.acceptance.test_backup import command
 from tests.acceptance.test_cluster_recovery import succeeds
 from tests.support.advice import follows_advice
 from tests.support.encryption import enable, encryption, files_with
+from tests.support.raftcluster import RaftCluster
 from tests.support.waiting import eventually
 
 SETTINGS = {"backend": {"inline_max_size": 100, "garbage_delay": 0}}
@@ -112,3 +113,30 @@ def test_a_file_that_no_backup_has_is_named_and_removed_only_on_request(node, ad
     assert advice(admin, " lost:") == advice(admin, "failed") == []
     for route in ("verify", "lost", "content", "recover"):
         assert node.client().request("POST", f"/v1/internal/repair/{route}", body=b"{}").status in (401, 403)
+
+
+def test_an_upload_heals_the_version_of_an_inline_file(node, admin):
+    admin.write("/f", b"small")
+    rot_inline(node)
+    repair(node, "--deep", status=1)
+    admin.write("/f", b"small")
+    repair(node)  # the scrubber would do the same within seconds
+    assert [admin.read("/f", version=each.version) for each in admin.history("/f")] == [b"small"]
+
+
+@pytest.mark.slow
+@follows_advice("callfs.jobs.health.redundancy", "follow the automatic repair, and check the kernel log")
+def test_a_cluster_gets_all_its_copies_back(tmp_path):
+    with closing(RaftCluster(tmp_path)) as cluster:
+        first, content = cluster.nodes[0], os.urandom(1_200_000)
+        first.write_config({"server": {"workers": 2}})
+        cluster.start()
+        succeeds(first, "policy", "set", "/", "--survive", "1")
+        first.client().stored("/f", content)
+        eventually(lambda: sum(len(each.blobs()) for each in cluster.nodes) == 2)
+        succeeds(first, "backup", "--cluster", str(tmp_path / "backups"))
+        rot(*(blob for each in cluster.nodes for blob in each.blobs()))
+        assert repair(first, "--deep")["repaired"] == [{"path": "/f"}]
+        assert cluster.nodes[-1].client().content("/f") == content
+        with Client(first.origin, first.internal_secret) as admin:
+            eventually(lambda: not advice(admin, "1 file "), within_seconds=60)

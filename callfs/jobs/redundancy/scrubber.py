@@ -68,7 +68,7 @@ _ROW_BYTES = 8192
 _MAX_REMEMBERED = 100_000
 _DENIED = Finding(
     "data directory",
-    "the daemon's user may not read some content, which counts as lost until it may",
+    "the daemon's user may not read some content",
     "give backend.localfs_root_path to that user with chown -R, and make it readable with chmod -R u+rwX",
     Verdict.UNAVAILABLE,
 )
@@ -127,6 +127,7 @@ class Scrubber(Service):
         self._tasks = TaskGroup()
         self._still_damaged: dict[str, BlobStat] = {}
         self._denied_id: str | None = None
+        self._is_listing_denied = False
         self._recheck_cursors: dict[str, str] = {}
         self._recheck = self._new_job("marks", "scrub_failed", self.recheck_marks, RECHECK_SECONDS)
         self._inventory = self._new_job("shard_census", "shard_watch_failed", self.check_disk, INVENTORY_SECONDS)
@@ -172,7 +173,12 @@ class Scrubber(Service):
         context = self._context
         if not context.metadata.supports(Feature.FORMAT_3):
             return
-        count = await take_inventory(context, LocalPlacement(self._own_id), self._inventory.should_stop)
+        try:
+            count = await take_inventory(context, LocalPlacement(self._own_id), self._inventory.should_stop)
+        except ReadDenied:
+            self._is_listing_denied = True
+            raise
+        self._is_listing_denied = False
         if count:
             context.metrics.error("repair", "shards_missing")
             _log.error(
@@ -318,7 +324,7 @@ class Scrubber(Service):
         if not context.metadata.supports(Feature.FORMAT_3):
             return
         await self.inline.retry(self._recheck.should_stop)
-        if not self.is_checked and not self._inventory.is_busy:
+        if (not self.is_checked or self._is_listing_denied) and not self._inventory.is_busy:
             self._inventory.trigger()
         cluster, cursors = await read_cluster(context.recent), {}
         # A marked inline file has no pieces at all.
@@ -351,7 +357,7 @@ class Scrubber(Service):
                 is_denied = isinstance(error, ReadDenied)
         if not is_denied:
             self._denied_id = None
-        context.alarms.set("content_denied", _DENIED if is_denied else None)
+        context.alarms.set("content_denied", _DENIED if is_denied or self._is_listing_denied else None)
 
     async def _recheck_file(self, inode_id: str, own: set[str]) -> None:
         context = self._context

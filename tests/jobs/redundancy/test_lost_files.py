@@ -94,3 +94,15 @@ class TestLostFiles(ScrubCase):
         patch.restore()
         await self.advance(2 * RECHECK_SECONDS)
         assert (alarms.active, await self.lost()) == ({}, [])
+
+    async def test_a_directory_that_may_not_be_listed_is_an_alarm_without_a_reader(self):
+        await self.put_at(NODE, "/f", CONTENT)
+        error = translate_read_error(OSError(errno.EACCES, "failed"), "list", "blobs")
+        patch = self.patch(self.disks[NODE], "list_blobs", lambda *_, **__: fail(error))
+        self.make_scrubber(NODE, alarms=(alarms := Alarms())).startService()
+        await self.advance(2 * RECHECK_SECONDS)
+        assert "content_denied" in alarms.active
+        patch.restore()
+        for _ in range(3):
+            await self.advance(RECHECK_SECONDS)
+        assert "content_denied" not in alarms.active
