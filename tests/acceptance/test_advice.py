@@ -8,18 +8,22 @@ from contextlib import closing, contextmanager
 
 import pytest
 
+from callfs.client import Client
 from tests.acceptance.test_backup import command
-from tests.support.advice import follows_advice
+from tests.support.advice import SETUP_HISTORY, follows_advice
 from tests.support.daemon import callfs
 from tests.support.damage import flip, sidecar_path
 from tests.support.waiting import eventually
 
-SETTINGS = {"metadata_store": {"initial_keep": "7d"}, "integrity": {"strict": True, "max_backup_age": 0}}
+SETTINGS = {"integrity": {"strict": True, "max_backup_age": 0}}
 
 
 @pytest.fixture
 def node(start_daemon):
-    return start_daemon(SETTINGS)
+    node = start_daemon(SETTINGS)
+    with Client(node.origin, node.keys["carol"]) as admin:
+        admin.set_policy("/", history=SETUP_HISTORY)
+    return node
 
 
 def steps(node):

@@ -10,6 +10,7 @@ import pytest
 
 from tests.acceptance.conftest import shown_on_failure
 from tests.acceptance.test_history_space import discard, set_history, trash
+from tests.support.advice import follows_advice
 from tests.support.daemon import SERVER, callfs
 from tests.support.raftcluster import RaftCluster
 from tests.support.waiting import eventually
@@ -29,6 +30,7 @@ def status(node):
     return node.client("carol").request("GET", "/v1/status").body.decode()
 
 
+@follows_advice("callfs.jobs.redundancy.inline_scrub", "start or upgrade any other nodes")
 def test_inline_content_is_repaired_once_all_nodes_are_upgraded(cluster):
     def sql(node, statement, *values):
         (path,) = cluster.raft_folder(node).glob("state/*.sqlite3")
@@ -61,6 +63,7 @@ def test_inline_content_is_repaired_once_all_nodes_are_upgraded(cluster):
         within_seconds=40,
         what="the repair",
     )
+    eventually(lambda: "not repaired yet" not in status(second), within_seconds=40, what="the end of the alarm")
     damage("lost", *cluster.nodes)
     scrub()
     eventually(lambda: "1 file lost" in status(second), what="the finding")

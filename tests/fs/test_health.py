@@ -11,7 +11,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from callfs.cli.tls import self_signed_pair
-from callfs.config.schema import Config, ServerConfig
+from callfs.config.schema import Config, NotificationsConfig, ServerConfig
+from callfs.config.secret import Secret
 from callfs.daemon.health import NodeReports
 from callfs.errors import MetadataUnavailable
 from callfs.fs.policies import Policies, PolicyChange
@@ -23,6 +24,7 @@ from callfs.jobs.health.last_backup import LastBackup
 from callfs.jobs.health.machine import check_certificates, check_directories
 from callfs.jobs.health.redundancy import FILE_PROBLEMS, check_gaps, check_machines, explain_files
 from callfs.jobs.health.store import check_clock, check_heartbeat, check_responding
+from callfs.jobs.notifications.rules import ROUND_SECONDS
 from callfs.jobs.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm, store_alarm
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import Instance, Principal
@@ -196,6 +198,11 @@ class TestWatch(CodedCase):
         for expected in (["unknown"], ["unknown"], ["warning"], ["warning"], [], [], []):
             assert [each.severity for each in (await reports.own(True, True)).findings] == expected
             clock.advance(150)
+
+    def test_each_round_of_the_notifier_gets_fresh_checks(self):
+        config = Config(notifications=NotificationsConfig(urls=(Secret("json://127.0.0.1"),)))
+        reports = NodeReports(config, self.context_of(), None, None, None, SynchronousRunner(), None)
+        assert max(age for _, _, age in reports._checks()) < ROUND_SECONDS
 
     async def test_the_alarm_of_any_job_reaches_the_metrics_without_a_request(self):
         context = self.context_of(metrics=Metrics())

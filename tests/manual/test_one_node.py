@@ -8,7 +8,8 @@ import pytest
 import yaml
 
 from tests.support.archives import unpack
-from tests.support.manual import ROOT, block, blocks, fill
+from tests.support.manual import ROOT, block, blocks, fill, shown
+from tests.support.receivers import HttpReceiver, MailReceiver
 
 RELEASED = ROOT / "tests" / "data" / "format-1"
 
@@ -101,7 +102,8 @@ def test_configuration_and_monitoring(machine):
 def test_troubleshooting(node):
     node.client().stored("/file")
     assert "FINDING" not in node.run(block("troubleshooting", "callfs doctor"))
-    assert "no verified backup" in node.run(f"! {block('monitoring', 'callfs status').strip()}")
+    status = block("monitoring", "callfs status\n")
+    assert "no verified backup" in node.run(f"! {status.strip()}")
     assert "/file" in node.run(fill(block("troubleshooting", "metadata find"), blob=blob_id(node, "/file")))
     node.run("systemctl stop callfs")
     for each in blocks("troubleshooting", "callfs fsck"):
@@ -164,3 +166,23 @@ def test_upgrade_and_rollback(machine):
     assert sizes() == upgraded
     largest = max(upgraded, key=upgraded.get)
     assert len(machine.client().content(largest)) == upgraded[largest]
+
+
+def test_notifications(node):
+    """The receivers are on loopback and have no TLS. The backup unit fails because it has no directory."""
+
+    def without_tls(text):
+        return re.sub(r"\b(mailto|ntfy|json|http)s\b", r"\1", text)
+
+    with node.network.entered():
+        mail, http = MailReceiver(), HttpReceiver()
+    with mail, http:
+        settings = without_tls(block("monitoring", "heartbeat_url: https")).replace(
+            "smtp.example.org", mail.address
+        )
+        node.configure(re.sub(r"(?<=://)\w+\.example\.org", http.address, settings))
+        mail.to_login, commands = b"535 no", block("monitoring", "--test-notification")
+        assert node.attempt(commands) == ["callfs status --test-notification"]
+        assert node.output == without_tls(shown("monitoring", commands))
+        assert node.attempt("systemctl start callfs-backup")
+        assert sum("the scheduled backup failed" in each["message"] for each in http.messages) == 2

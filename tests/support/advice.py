@@ -1,5 +1,10 @@
 """The registration of tests which show that a finding ends when the owner follows its advice."""
 
+from callfs.cli.setup.settings import changed_history
+
+SETUP_HISTORY = changed_history({}, 3653 * 86400)
+"""The history policy of a new server after ``callfs setup``."""
+
 
 def follows_advice(module, *pieces):
     """

@@ -327,7 +327,8 @@ def _check_single_copies(status: Status) -> list[Finding]:
     text = "some files have one copy because their policy sets survive to 0; a disk failure loses them"
     step = (
         "run callfs redundancy list --condition single_copy for the paths; set survive to 1, or run callfs backup "
-        "regularly"
+        "regularly. Deleted files and old versions keep one copy until they expire or you run "
+        "callfs trash empty PATH"
     )
     return [limitation(redundancy.SUBJECT, text, step)]
 

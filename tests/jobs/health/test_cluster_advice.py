@@ -17,7 +17,7 @@ from callfs.jobs.redundancy.walker import Walker
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.storage.topology import NodeReport
 from callfs.telemetry.metrics import Metrics
-from tests.support.advice import follows_advice
+from tests.support.advice import SETUP_HISTORY, follows_advice
 from tests.support.engine import ADMIN, NODE
 from tests.support.nodes import NODES, SECOND, THIRD, NodesCase
 
@@ -29,8 +29,9 @@ class AdviceCase(NodesCase):
         await super().setUp()
         self.reported = {name: {"machine": name, "backups": []} for name in NODES}
         self.voters = ()
-        await Policies(self.context_of()).change(ADMIN, "/", PolicyChange(history=HistoryPolicy(keep=7 * 86400)))
+        await Policies(self.context_of()).change(ADMIN, "/", PolicyChange(history=HistoryPolicy(**SETUP_HISTORY)))
         await self.write_twice("/docs/file")
+        assert (await self.filesystem.history.list(ADMIN, "/docs/file")).items
 
     async def write_twice(self, path):
         for content in (b"old", b"new"):
@@ -127,6 +128,8 @@ class TestAdvice(AdviceCase):
         await self.advises("set survive to 1")
         await self.set_policy("/docs", survive=1)
         await self.reconcile()
+        await self.advises("callfs trash empty")
+        await self.filesystem.history.purge(ADMIN, "/docs/single")
         await self.has_ended()
 
     @follows_advice("callfs.jobs.health.redundancy", "free up space")

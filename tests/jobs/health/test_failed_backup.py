@@ -1,0 +1,31 @@
+"""The backup unit's failure hook keeps the cause that the run has recorded, and otherwise records one."""
+
+import os
+import time
+
+import pytest
+
+from callfs.config.schema import BackendConfig, Config
+from callfs.jobs.health import offsite
+from callfs.jobs.health.backups import check_scheduled_backup
+from callfs.jobs.health.failed_backup import find_or_record_failure
+from callfs.jobs.health.last_backup import LastBackup, record_backup, record_failure
+
+
+@pytest.mark.parametrize("subject", ["backup", offsite.SUBJECT])
+def test_only_a_recent_cause_is_that_of_this_run(tmp_path, subject):
+    config, now = Config(backend=BackendConfig(localfs_root_path=tmp_path)), time.time()
+    record_backup(config, LastBackup(at=int(now * 1e6), store_id="", scope="node", destination=f"{tmp_path}/b/1"))
+    if subject == "backup":
+        record_failure(config, tmp_path / "b", "no room")
+    else:
+        record = offsite.OffsiteRecord(repository="/r", since=0, failure="no room")
+        offsite.write_record(offsite.record_path(config, tmp_path / "env"), record)
+    finding, is_in_status = find_or_record_failure(config, now)
+    assert (finding.subject, "no room" in finding.text, is_in_status) == (subject, True, True)
+    assert check_scheduled_backup(config) == []
+
+    for path in tmp_path.iterdir():
+        os.utime(path, (now - 86400, now - 86400))
+    assert "was killed" in find_or_record_failure(config, now)[0].text
+    assert len(check_scheduled_backup(config)) == 1
