@@ -59,8 +59,9 @@ def advice_in(source, has_table=False):
     for node in ast.walk(tree):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             parameters = [each for each in node.args.args if each.arg != "self"]
-            names = [each.arg if name_of(each.annotation) == "str" else "" for each in parameters]
-            positions |= {node.name: index for index, name in enumerate(names) if name in STEP_NAMES}
+            for index, each in enumerate(parameters):
+                if each.arg in STEP_NAMES and name_of(each.annotation) == "str":
+                    positions[node.name] = index
     for node in ast.walk(tree):
         match node:
             case ast.Call(ast.Attribute(ast.Name("steps"), "append"), [value]):
