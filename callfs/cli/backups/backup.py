@@ -92,9 +92,9 @@ def _calendar_option(name: str, periods: str) -> Callable[[F], F]:
 )
 @key_file_option
 @json_report()
-@click.argument("directory", metavar="DIR", type=click.Path(file_okay=False))
+@click.argument("folder", metavar="DIR", type=click.Path(file_okay=False))
 def backup(
-    directory: str,
+    folder: str,
     keep: int | None,
     keep_daily: int | None,
     keep_weekly: int | None,
@@ -135,7 +135,7 @@ def backup(
     Exit status: 0 on success, 1 on failure or if the content of some files is missing or damaged, 2 on a usage or
     configuration error.
     """
-    folder = Path(directory)
+    directory = Path(folder)
     rules = {
         "--keep": keep,
         "--keep-daily": keep_daily,
@@ -146,8 +146,8 @@ def backup(
     has_verify_every = (
         click.get_current_context().get_parameter_source("verify_every") is not ParameterSource.DEFAULT
     )
-    if not (verify or prune) or not folder.exists():
-        refuse_remote(directory)
+    if not (verify or prune) or not directory.exists():
+        refuse_remote(folder)
     if offsite and verify:
         raise click.UsageError("--offsite cannot be combined with --verify; each backup checks the repository")
     if prune and not given:
@@ -163,18 +163,18 @@ def backup(
             raise click.UsageError("--cluster cannot be combined with --verify, which detects the kind of backup")
         if include_s3 is not None or include_secrets or include_settings:
             raise click.UsageError("--verify cannot be combined with options that select what is saved")
-        sys.exit(run_verify(folder))
+        sys.exit(run_verify(directory))
     loaded = load_configuration(config_path(), warn=False)
     config, keep, settings = loaded.config, keep or (1 if given else DEFAULT_KEEP), None
     if include_settings:
         if cluster or has_peers(config):
             raise click.UsageError("--include-settings is for a single node; use --include-secrets")
-        settings = SettingsOrder(loaded, folder.absolute(), keep, is_offsite=bool(offsite))
+        settings = SettingsOrder(loaded, directory.absolute(), keep, is_offsite=bool(offsite))
     remote = OffsiteBackup(config, Path(offsite), verify_every) if offsite else None
     if remote is not None and remote.is_first:
         verify_every = 1
     order = Order(
-        directory=folder,
+        directory=directory,
         instance_id=CLUSTER if cluster else config.instance_discovery.instance_id,
         keep=keep,
         # Otherwise one backup by hand would remove the monthly backups of the timer.

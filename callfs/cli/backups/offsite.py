@@ -15,7 +15,6 @@ from callfs.cli.interrupt import cleanup_on_signal
 from callfs.cli.json_report import record
 from callfs.cli.store_job import TERMINAL, format_error
 from callfs.config.schema import Config
-from callfs.daemon.process import wall_clock
 from callfs.jobs.health.offsite import OffsiteRecord, read_record, record_path, write_record
 from callfs.offline.generation import NoBackup, Periods, read_manifest
 from callfs.offline.offsite import transfer
@@ -23,6 +22,7 @@ from callfs.offline.offsite.repository import KEEP_ALL, Repository
 from callfs.offline.offsite.restic import Restic
 from callfs.offline.offsite.snapshots import select_expired, series_of
 from callfs.offline.reporting import CommandFailed
+from callfs.runtime.clock import system_clock
 from callfs.runtime.disk_check import require_disk
 from callfs.runtime.file_owner import preserve_ownership
 from callfs.runtime.quantities import count_text, size_text
@@ -60,7 +60,7 @@ class OffsiteBackup:
         with suppress(CommandFailed):
             name = str(Repository.read(repository_file))
         if known is None or name not in (None, known.repository):
-            known = OffsiteRecord(repository=name or "the repository", since=wall_clock())
+            known = OffsiteRecord(repository=name or "the repository", since=system_clock())
         self._record = known
 
     @property

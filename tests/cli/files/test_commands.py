@@ -320,7 +320,8 @@ def test_commands_start_fast() -> None:
     assert not {"twisted", "msgspec", "yaml", "klein"} & set(libraries.split())
     others = {name for name in own.split() if name.split(".")[1] not in ("cli", "client")}
     assert others <= {
-        f"callfs.runtime{name}" for name in ("", ".quantities", ".durable_files", ".imports", ".mounts")
+        f"callfs.runtime{name}"
+        for name in ("", ".quantities", ".durable_files", ".imports", ".mounts", ".disk_check", ".file_owner")
     }
 
 
