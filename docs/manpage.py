@@ -41,6 +41,9 @@ The configuration.
 .I /etc/callfs/encryption.keys
 The encryption keys, if callfs setup has created them.
 .TP
+.I /etc/callfs/recovery.key
+The key of the settings in the backups, if callfs setup has written a recovery file.
+.TP
 .I /var/lib/callfs
 The data directory.
 .SH SEE ALSO

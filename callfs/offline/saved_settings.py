@@ -78,7 +78,8 @@ def collect_settings(
         for key, value in config.items()
         if key in loaded.sources or value != defaults[key]
     }
-    saved = SavedSettings(values=values, backup_directory=backup_directory and str(backup_directory), keep=keep)
+    directory = None if backup_directory is None else str(backup_directory)
+    saved = SavedSettings(values=values, backup_directory=directory, keep=keep)
     for key in FILE_SETTINGS:
         saved.files.update(_read_existing(Path("/"), saved.listed(key)))
     if config.acme_path is not None:

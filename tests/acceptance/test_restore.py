@@ -162,6 +162,28 @@ def test_secrets(start_daemon, backups, has_secrets):
     assert new.start().client(None).request("GET", f"/download/{token}").status == (200 if has_secrets else 404)
 
 
+def test_root_restores_for_the_owner_of_the_data_directory(start_daemon, backups, needs_root):
+    node = start_daemon({"backend": {"inline_max_size": 0}})
+    for path in ("/one", "/two"):
+        node.client().stored(path)
+    succeeds(node, "backup", backups)
+    saved = list(Path(newest(backups)).glob("blobs/*/*"))
+    for blob in saved:
+        os.chown(blob, 741, 741)
+    new = start_daemon(start=False)
+    root = load_configuration(new.config_path, warn=False).config.backend.localfs_root_path
+    root.mkdir(exist_ok=True)
+    os.chown(root, 742, 742)
+    succeeds(new, "restore", backups)
+    assert [{each.stat().st_uid for each in paths} for paths in (saved, root.rglob("*"))] == [{741}, {742}]
+
+    lost, foreign = new.blobs()
+    lost.unlink()
+    os.chown(foreign, 741, 741)
+    done = command(new, "restore", backups)
+    assert (done.returncode, "cannot read 1 file" in done.stderr, "Clean" in done.stdout) == (1, True, False)
+
+
 def test_a_used_link_needs_no_secret(start_daemon, backups):
     node = start_daemon()
     token = node.client().link(node.client().stored("/file"), 3600).json()["token"]

@@ -71,6 +71,7 @@ def test_one_node(node):
     node.run(f"cmp {KEYS} {COPY}; getent group callfs")
 
 
+@pytest.mark.full  # test_disasters.py covers most of it
 def test_setup_encrypts_before_its_first_backup(node, new_machine):
     node.run(f"{SELF_SIGNED} --no-backup")
     assert not node.path(KEYS).exists()

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+
+import pyotp
 import pytest
 import yaml
 
@@ -57,6 +60,9 @@ def test_refusals_change_nothing_and_an_interrupted_restore_finishes(old):
     fail(node, f"{SELF_SIGNED} --backup-dir /backup", 2, "run 'callfs setup --restore /backup'")
     fail(node, RESTORE, 2, "Specify --recovery-file")
     fail(node, f"{RESTORE} --recovery-file /run/password", 2, "is not a recovery file")
+    node.run("""call -d '{"name": "ann"}' $BASE/v1/users""")
+    fail(node, restore, 1, "has files or users")
+    node.run("call -X DELETE $BASE/v1/users/ann")
     for name, option, message in (
         ("blobs/*/*", "", "--allow-damage"),
         ("metadata.jsonl", "--allow-damage", "the backup is damaged"),
@@ -64,6 +70,7 @@ def test_refusals_change_nothing_and_an_interrupted_restore_finishes(old):
     ):
         command = f"truncate -s -9 /opt/copy/{name}; {restore} --restore /opt/copy {option}"
         fail(node, command, 1, message)
+    fail(node, f"{restore} --restore /opt/copy --allow-damage", 1, "the settings come from /mnt/recovery")
     assert "is intact" in node.run(f"{restore} --dry-run")
     assert node.run(ALL_STATE) == before
 
@@ -79,7 +86,20 @@ def test_refusals_change_nothing_and_an_interrupted_restore_finishes(old):
     fail(node, restore, 1, "has files or users")
 
 
-@pytest.mark.parametrize("has_secrets", [True, pytest.param(False, marks=pytest.mark.full)])
+def test_a_backup_of_release_0_4(machine):
+    machine.run("mkdir /opt/old; tar -C /opt/old -xf $SOURCE/tests/data/format-4/encrypted/sqlite.tar.xz")
+    machine.run("mv /opt/old/backups/node-1 /backup; chown -R 742 /backup")
+    saved = json.loads(machine.read("/opt/old/clients.json"))
+    machine.run(f"{RESTORE} --saved-copy /opt/old/encryption.keys --host localhost --certificate self-signed")
+    path = "/keys/converted/blob.bin"
+    assert saved["files"][path] in machine.run(f"callfs cat {path} | sha256sum")
+    code = pyotp.TOTP(saved["second_factor"]["secret"]).now()
+    login = json.dumps({"user": "grace", "password": saved["password"], "code": code})
+    machine.run(f"curl -fsSk -d '{login}' https://localhost/v1/login")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("has_secrets", [True, False])
 def test_a_backup_without_settings_replaces_only_an_unused_store(old, has_secrets):
     node = old
     node.configure({"server": {"external_url": "https://files.example.org"}})
@@ -115,3 +135,8 @@ def test_a_damaged_backup_of_a_store_that_stopped_encrypting(old):
     node.run(f"{read_link}; callfs repair --remove-lost; systemctl start callfs-backup")
     assert "sent to /srv/repository" in node.run("callfs setup --yes")
     assert "repository" not in node.run("callfs setup --yes --no-offsite")
+
+    reinstall(node)
+    command = "callfs setup --yes --restore /srv/repository --saved-copy /mnt/keys --no-backup"
+    fail(node, f"RESTIC_PASSWORD=wrong {command}", 2, "wrong password")
+    node.run(f"RESTIC_PASSWORD=password {command}; {read_link}; test ! -e /var/lib/callfs/.download")

@@ -73,7 +73,9 @@ class RestorePlan:
         if self._options.no_offsite or answers.backup_directory is None:
             repository = None
         has_key = bool(source.recovery_key or source.about.fingerprints)
-        return replace(answers, repository=repository, saves_settings=has_key and source.settings is not None)
+        had_secrets = source.settings is not None or bool(source.secrets.single_use_link_secret)
+        saves_settings = has_key and had_secrets and not self._options.no_secrets
+        return replace(answers, repository=repository, saves_settings=saves_settings)
 
     @property
     def steps(self) -> list[Step]:

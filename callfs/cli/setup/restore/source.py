@@ -133,7 +133,14 @@ class Source:
         if self.recovery_key is not None:
             keys.append(self.recovery_key)
         for generation in self._series():
-            if (settings := read_settings(generation, keys)) is not None:
+            try:
+                settings = read_settings(generation, keys)
+            except NoBackup as error:
+                if self._options.allow_damage:
+                    continue
+                error.add_note("With --allow-damage, they come from another backup or from the recovery file.")
+                raise
+            if settings is not None:
                 if generation != self.generation:
                     self._report.warn(f"Warning: the settings come from another backup, {generation}.")
                 return settings
