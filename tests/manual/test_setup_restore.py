@@ -60,7 +60,8 @@ def test_refusals_change_nothing_and_an_interrupted_restore_finishes(old):
     fail(node, f"{SELF_SIGNED} --backup-dir /backup", 2, "run 'callfs setup --restore /backup'")
     fail(node, RESTORE, 2, "Specify --recovery-file")
     fail(node, f"{RESTORE} --recovery-file /run/password", 2, "is not a recovery file")
-    node.run("""call -d '{"name": "ann"}' $BASE/v1/users""")
+    node.run("""call -X PATCH -d '{"history": {"keep": 0}}' $BASE/v1/policy/""")
+    node.run("""call -d '{"user": "ann"}' $BASE/v1/users; call -X DELETE "$BASE/v1/files/home?recursive=true" """)
     fail(node, restore, 1, "has files or users")
     node.run("call -X DELETE $BASE/v1/users/ann")
     for name, option, message in (
@@ -132,11 +133,14 @@ def test_a_damaged_backup_of_a_store_that_stopped_encrypting(old):
     node.run("find /backup/*/blobs -type f -size -100k -delete")
     reinstall(node)
     fail(node, f"{RESTORE} --saved-copy /mnt/keys --allow-damage", 1, "the server is running, but the restore")
-    node.run(f"{read_link}; callfs repair --remove-lost; systemctl start callfs-backup")
+    node.run(f"{read_link}; callfs repair --remove-lost /backup; systemctl start callfs-backup")
     assert "sent to /srv/repository" in node.run("callfs setup --yes")
     assert "repository" not in node.run("callfs setup --yes --no-offsite")
 
     reinstall(node)
     command = "callfs setup --yes --restore /srv/repository --saved-copy /mnt/keys --no-backup"
     fail(node, f"RESTIC_PASSWORD=wrong {command}", 2, "wrong password")
-    node.run(f"RESTIC_PASSWORD=password {command}; {read_link}; test ! -e /var/lib/callfs/.download")
+    node.run("export RESTIC_PASSWORD=password")
+    incomplete = json.loads(node.run("restic -r /srv/repository snapshots --json --no-lock"))[2]["short_id"]
+    fail(node, f"{command} --snapshot {incomplete}", 1, "with --snapshot, such as")
+    node.run(f"{command}; {read_link}; test ! -e /var/lib/callfs/.download")

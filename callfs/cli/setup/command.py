@@ -8,6 +8,7 @@ import signal
 import sys
 import tempfile
 from collections.abc import Iterable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -183,7 +184,7 @@ def _restore(options: Options, installation: Installation, prompter: Prompter) -
             return
         _confirm(None, options.yes)
         restore.apply()
-    installation, answers = inspect(config_path()), restore.answers
+    installation, answers = inspect(config_path()), replace(restore.answers, expects_damage=not restore.is_complete)
     plan = Plan(installation, answers, TERMINAL)
     _show([step.text for step in plan.steps], plan.warnings(), False)
     if answers.host and plan.needs_certificate:
@@ -191,7 +192,10 @@ def _restore(options: Options, installation: Installation, prompter: Prompter) -
     plan.apply()
     _finish(installation, answers, plan, prompter)
     if not restore.is_complete:
-        raise CommandFailed("the server is running, but the restore found the problems that are listed above")
+        raise CommandFailed(
+            "the server is running, but the restore found the problems that are listed above. To take lost content "
+            "from other backups, run 'callfs repair DIR'"
+        )
 
 
 def _show(steps: list[str], warnings: Iterable[str], is_dry_run: bool) -> None:

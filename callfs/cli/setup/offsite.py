@@ -32,7 +32,7 @@ from callfs.offline.offsite.repository import (
     read_variables,
 )
 from callfs.offline.offsite.restic import Restic
-from callfs.offline.offsite.snapshots import Snapshot, select_snapshot
+from callfs.offline.offsite.snapshots import Snapshot, select_snapshot, series_of
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.runtime.durable_files import replace_durably
 
@@ -243,6 +243,13 @@ def find_snapshot(repository: Repository, wanted: str | None) -> Snapshot:
     """
     with _wrong_answer(f"cannot restore from {repository}: "):
         return select_snapshot(transfer.list_snapshots(Restic(repository, seconds=_PROBE_SECONDS)), wanted)
+
+
+def earlier_snapshot(repository: Repository, snapshot: Snapshot) -> Snapshot | None:
+    """Return the same server's latest snapshot before another that lacked no content when it was sent."""
+    series = series_of(snapshot.about, transfer.list_snapshots(Restic(repository, seconds=_PROBE_SECONDS)))
+    earlier = [each for each in series if each.is_complete and each.about.sequence < snapshot.about.sequence]
+    return earlier[-1] if earlier else None
 
 
 def download_description(repository: Repository, snapshot: Snapshot, directory: Path) -> None:

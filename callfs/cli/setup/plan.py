@@ -471,7 +471,9 @@ class Plan:
         except systemd.StillRunning:
             self._report.say("The backup continues in the background; see 'journalctl -u callfs-backup'.")
         except CommandFailed as error:
-            raise self._failure(f"the backup failed: {error}", BACKUP) from None
+            if not self._answers.expects_damage:
+                raise self._failure(f"the backup failed: {error}", BACKUP) from None
+            self._report.warn("Warning: the backup has reported problems too; see 'journalctl -u callfs-backup'.")
 
     def _failure(self, text: str, unit: str) -> CommandFailed:
         error = CommandFailed(text)

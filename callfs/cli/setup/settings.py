@@ -39,6 +39,7 @@ class Answers:
     :param repository: the off-site repository, or ``None`` for none.
     :param repository_exists: whether it has been created, or ``None`` if it is saved already and was not examined.
     :param is_restore: whether the store has just been restored, and keeps its policies.
+    :param expects_damage: whether that restore was incomplete. Backups fail while some content is lost.
     """
 
     host: str = ""
@@ -57,6 +58,7 @@ class Answers:
     repository: Repository | None = field(default=None, repr=False)
     repository_exists: bool | None = None
     is_restore: bool = False
+    expects_damage: bool = False
 
 
 def present_host(config: Config) -> str | None:

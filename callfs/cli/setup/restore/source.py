@@ -170,7 +170,11 @@ class Source:
         self._report.say(f"Verifying {self.generation}...")
         if verify_backups(self.generation, wall_clock(), self._report, keys=self.keyring):
             return
-        older = "with --snapshot" if self.remote else "by its directory"
+        older = "by its directory"
+        if self.remote is not None:
+            older = "with --snapshot"
+            if earlier := offsite.earlier_snapshot(*self.remote):
+                older += f", such as {earlier}"
         inventory = Inventory(self.generation, self.about.instance_id, self._keys)
         try:
             deque(inventory.blob_files(), 0)
