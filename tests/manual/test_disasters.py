@@ -110,7 +110,7 @@ def repair_a_rotten_file(machine, read_link):
     machine.run("echo rot | dd of=$(find /var/lib/callfs/blobs -type f) bs=1 seek=5000 conv=notrunc")
     assert machine.attempt(read_link)
     machine.wait_for("(callfs status || true) | grep 'callfs repair'")
-    machine.run(block("backup", "callfs repair"))
+    machine.run("callfs repair")
     machine.run(read_link)
 
 

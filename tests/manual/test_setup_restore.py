@@ -139,7 +139,7 @@ def test_a_damaged_backup_of_a_store_that_stopped_encrypting(old):
 
     reinstall(node)
     command = "callfs setup --yes --restore /srv/repository --saved-copy /mnt/keys --no-backup"
-    fail(node, f"RESTIC_PASSWORD=wrong {command}", 2, "wrong password")
+    fail(node, f"RESTIC_PASSWORD=mistyped {command}", 2, "wrong password")
     node.run("export RESTIC_PASSWORD=password")
     incomplete = json.loads(node.run("restic -r /srv/repository snapshots --json --no-lock"))[2]["short_id"]
     fail(node, f"{command} --snapshot {incomplete}", 1, "with --snapshot, such as")

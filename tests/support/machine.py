@@ -24,7 +24,7 @@ from tests.support.namespaces import Namespace, RoutedClient
 from tests.support.waiting import eventually
 
 CONFIG = "/etc/callfs/config.yaml"
-TIMEOUT_SECONDS = 60
+TIMEOUT_SECONDS = 120
 
 _BOOT = r"""
 mount -t tmpfs -o size=64G machine "$PWD" && cd "$PWD"

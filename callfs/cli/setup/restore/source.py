@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections import deque
 from contextlib import suppress
 from pathlib import Path
@@ -13,7 +14,6 @@ from callfs.cli.setup.checks import WrongAnswer
 from callfs.cli.setup.installation import Installation
 from callfs.cli.setup.options import Options
 from callfs.cli.setup.prompts import Prompter
-from callfs.daemon.process import wall_clock
 from callfs.encryption.key_file import load_keyring
 from callfs.encryption.keys import Keyring
 from callfs.errors import KeysUnusable
@@ -74,7 +74,7 @@ class Source:
             raise UsageFailure(f"{text!r} is neither a directory nor the address of a restic repository")
         if options.snapshot is not None or options.offsite_credentials is not None:
             raise UsageFailure(f"{text} is not a restic repository; omit --snapshot and --offsite-credentials")
-        return select_backup(directory, installation.config.instance_discovery.instance_id, wall_clock())
+        return select_backup(directory, installation.config.instance_discovery.instance_id, time.time_ns() // 1000)
 
     def _ask_keys(self) -> Keyring:
         def check(text: str) -> Keyring:
@@ -168,7 +168,7 @@ class Source:
         :raises NoBackup: the metadata is damaged.
         """
         self._report.say(f"Verifying {self.generation}...")
-        if verify_backups(self.generation, wall_clock(), self._report, keys=self.keyring):
+        if verify_backups(self.generation, time.time_ns() // 1000, self._report, keys=self.keyring):
             return
         older = "by its directory"
         if self.remote is not None:
