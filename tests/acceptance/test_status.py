@@ -102,7 +102,7 @@ def test_a_single_node_is_never_safe(start_daemon):
     flip(node.blob_of(CONTENT), 5)
     command(node, "redundancy", "scrub")
     worst = wait_for(node, "unavailable")[0]
-    assert (worst["severity"], "from a backup" in worst["next_step"]) == ("critical", True)
+    assert (worst["severity"], "callfs repair" in worst["next_step"]) == ("critical", True)
     assert f"FINDING redundancy: {worst['text']}\n" in command(node, "doctor").stdout
 
 
