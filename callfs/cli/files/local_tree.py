@@ -50,6 +50,9 @@ class LocalTree(Tree):
         """Record a changed entry for the next :meth:`flush`."""
         self._writes.add(self.locate(path))
 
+    def note_unchanged(self, path: str) -> None:
+        self._writes.add_if_recent(self.locate(path))
+
     def flush(self) -> None:
         self._writes.flush()
 

@@ -6,11 +6,14 @@ import errno
 import os
 import stat
 import threading
+import time
 from collections.abc import Collection
 from contextlib import suppress
 
 _MAX_SINGLE_SYNCS = 32
 """Up to this many entries are synced one by one, which does not wait for the writes of other programs."""
+_WRITEBACK_SECONDS = 600
+"""The age of a change after which the kernel has written it by itself. Linux starts after 30 seconds."""
 _MAX_PENDING = 50_000
 _UNSUPPORTED = (errno.EINVAL, errno.ENOTSUP, errno.ENOSYS, errno.EROFS)
 
@@ -21,6 +24,7 @@ class LocalWrites:
     def __init__(self) -> None:
         self._pending: set[str] = set()
         self._lock = threading.RLock()
+        self._failure: OSError | None = None
 
     def add(self, path: str) -> None:
         """Record that an entry has been written, changed or removed. Its ancestors may be new too."""
@@ -31,8 +35,17 @@ class LocalWrites:
             if len(self._pending) > _MAX_PENDING:
                 self.flush()
 
+    def add_if_recent(self, path: str) -> None:
+        """Record an unchanged file, if an interrupted run may have left it unsynced."""
+        try:
+            age = time.time() - os.lstat(path).st_ctime
+        except OSError:
+            return
+        if age < _WRITEBACK_SECONDS:
+            self.add(path)
+
     def flush(self) -> None:
-        """Sync the recorded entries, or raise ``OSError``."""
+        """Sync the recorded entries, or raise ``OSError``. After one failure, every call fails."""
         with self._lock:
             by_device: dict[int, list[str]] = {}
             for path in self._pending:
@@ -42,10 +55,29 @@ class LocalWrites:
                         by_device.setdefault(status.st_dev, []).append(path)
             self._pending.clear()
             for paths in by_device.values():
-                _sync_all(paths)
+                try:
+                    _sync_all(paths)
+                except OSError as error:
+                    self._failure = error
+                    _distrust(paths)
+            if self._failure is not None:
+                raise self._failure
 
 
-def sync_file_system(path: str) -> bool:
+def _distrust(paths: Collection[str]) -> None:
+    """Make the next run compare the content of files as the disk has it. The kernel reports an error only once."""
+    for path in paths:
+        with suppress(OSError):
+            descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
+            try:
+                if stat.S_ISREG(os.fstat(descriptor).st_mode):
+                    os.utime(descriptor, (0, 0))
+                    os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+            finally:
+                os.close(descriptor)
+
+
+def _sync_file_system(path: str) -> bool:
     """Sync the whole file system of a path. Return false if that would not be reliable there."""
     # ctypes would slow down the start of every file command.
     from callfs.backends.localfs.syncfs import SyncfsFlusher
@@ -63,7 +95,7 @@ def sync_file_system(path: str) -> bool:
 
 
 def _sync_all(paths: Collection[str]) -> None:
-    if len(paths) <= _MAX_SINGLE_SYNCS or not sync_file_system(max(paths, key=len)):
+    if len(paths) <= _MAX_SINGLE_SYNCS or not _sync_file_system(max(paths, key=len)):
         for path in paths:
             _sync_entry(path)
 

@@ -254,13 +254,13 @@ class Synchronizer:
         elif pair.target is not None and pair.target.is_lost:
             self._copy(pair, is_new=False)
         elif self._options.resumes and self._is_copied(pair):
-            self.totals.add("same")
+            self._keep(pair)
         elif pair.target is None or pair.target.size != source.size or not self._options.skip_unchanged:
             self._copy(pair, is_new=target is None)
         elif self._may_differ(source, pair.target) or (not pair.target.private and self._is_private(pair)):
             self._submit(source, partial(self._reconcile, pair, pair.target))
         else:
-            self.totals.add("same")
+            self._keep(pair)
         return []
 
     def _visit_directory(self, pair: Pair, keeps_mode: bool) -> Sequence[Pair]:
@@ -433,6 +433,11 @@ class Synchronizer:
                 return self._target.stat(pair.destination).private
         return False
 
+    def _keep(self, pair: Pair) -> None:
+        self.totals.add("same")
+        if not self._options.dry_run:
+            self._target.note_unchanged(pair.destination)
+
     def _is_copied(self, pair: Pair) -> bool:
         return pair.target is not None and self._source.sha256(pair.source) == self._target.sha256(pair.target)
 
@@ -458,7 +463,7 @@ class Synchronizer:
         if self._is_private(pair) and not target.private and self._restrict(target):
             self._report_chmod(target)
         progress(source.size)
-        self.totals.add("same")
+        self._keep(pair)
 
     def _intent(self, pair: Pair) -> str | None:
         """Return the intent of a copy whose source other users cannot read, and otherwise ``None``."""

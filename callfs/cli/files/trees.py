@@ -224,6 +224,9 @@ class Tree(ABC):
     def remove(self, item: Item) -> None:
         """Remove an empty directory, or any other entry unless it has changed since it was listed."""
 
+    def note_unchanged(self, path: str) -> None:  # noqa: B027 - a server's files are always durable
+        """Make :meth:`flush` also cover a file that needed no copy."""
+
     @abstractmethod
     def flush(self) -> None:
         """Make the completed changes durable."""

@@ -12,7 +12,6 @@ from callfs.cli.files.copiers import Uploader
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
 from callfs.cli.files.local_tree import LocalTree
-from callfs.cli.files.local_writes import sync_file_system
 from callfs.cli.files.remote_paths import RemotePath, Servers, is_remote, parse
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.sync import Report, Synchronizer, SyncOptions, SyncTotals
@@ -151,8 +150,6 @@ def _run_once(task: Task, failures: Failures) -> SyncTotals:
         if not pool.is_aborted:
             check.confirm()
         synchronizer.delete()
-    if isinstance(task.target, str) and synchronizer.totals.counts["same"] and not task.options.dry_run:
-        sync_file_system(task.target)  # an interrupted run may have written the unchanged files
     return synchronizer.totals
 
 

@@ -11,6 +11,7 @@ from callfs.cli.syncing.feed import Feed
 from callfs.client import Client, CursorExpired
 
 MIN_SCAN_SECONDS = 300.0
+_SCAN_STEP_SECONDS = 1.0
 _SCAN_PAUSE_FACTOR = 100
 """The search for lost files takes at most a hundredth of the time."""
 
@@ -29,6 +30,7 @@ class Drift:
         self._own_user: str | None = None
         """The sync's user, once the changes from before this process have been read. Anyone may have made those."""
         self.cursor = cursor
+        self._walk: Iterator[Item] | None = None
         self._scan_seconds = time.monotonic() + MIN_SCAN_SECONDS
 
     def read(self) -> Iterator[tuple[str, str, bool]]:
@@ -52,10 +54,18 @@ class Drift:
             yield from self._scan()
 
     def _scan(self) -> Iterator[tuple[str, str, bool]]:
+        """Continue the scan for a short time, so that it does not delay the changes."""
         started = time.monotonic()
         # A batch reports the directories that cannot be listed.
-        for item in RemoteTree(self._client, self._path).walk(Item("", Kind.DIRECTORY), lambda *_: None):
+        self._walk = self._walk or RemoteTree(self._client, self._path).walk(
+            Item("", Kind.DIRECTORY), lambda *_: None
+        )
+        for item in self._walk:
             if item.is_lost:
                 yield "modified", item.path, False
+            if time.monotonic() - started > _SCAN_STEP_SECONDS:
+                break
+        else:
+            self._walk = None
         now = time.monotonic()
-        self._scan_seconds = now + max(MIN_SCAN_SECONDS, _SCAN_PAUSE_FACTOR * (now - started))
+        self._scan_seconds = now + max(0 if self._walk else MIN_SCAN_SECONDS, _SCAN_PAUSE_FACTOR * (now - started))

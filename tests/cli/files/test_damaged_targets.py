@@ -1,10 +1,13 @@
 """A sync replaces content that its target has lost, and its local copies survive a power cut."""
 
+import errno
 import os
 import sys
+from unittest import mock
 
 import pytest
 
+from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.syncing import drift
 from tests.support.damage import flip
 from tests.support.following import Following
@@ -44,8 +47,18 @@ def test_known_damage_is_a_difference(run, files, daemon, folder, monkeypatch, w
     assert files.read(f"{base}/copy/d/f") == content
 
 
+def test_a_failed_flush_is_not_forgotten(tmp_path, monkeypatch):
+    (file := tmp_path / "f").write_bytes(b"left by an interrupted run")
+    (writes := LocalWrites()).add_if_recent(str(file))
+    monkeypatch.setattr(os, "fsync", mock.Mock(side_effect=[OSError(errno.EIO, "only once")]))
+    for _ in range(2):
+        with pytest.raises(OSError, match="only once"):
+            writes.flush()
+    assert file.stat().st_mtime == 0
+
+
 @pytest.mark.root
-@pytest.mark.parametrize(("command", "count"), [("sync", 3), ("get", 3), ("get", 40), ("watch", 3)])
+@pytest.mark.parametrize(("command", "count"), [("sync", 3), ("sync", 4), ("get", 3), ("get", 40), ("watch", 3)])
 def test_a_power_cut_after_success_loses_nothing(run, files, tmp_path, command, count):
     base, contents = f"/{os.urandom(6).hex()}", {f"d/{number}": os.urandom(5000) for number in range(count)}
     for name, content in contents.items():
@@ -58,6 +71,11 @@ def test_a_power_cut_after_success_loses_nothing(run, files, tmp_path, command, 
             following.close()
         else:
             words = [*disk.forking_wrapper, sys.executable, "-m", "callfs", command, f":{base}"]
+            if count == 4:  # an interrupted run has written all files
+                (target / "d").mkdir(parents=True)
+                for name, content in contents.items():
+                    (target / name).write_bytes(content)
+                    os.utime(target / name, (files.stat(f"{base}/{name}").mtime.timestamp(),) * 2)
             done = run_program([*words, str(disk.point / "new" / "copy")], environment=os.environ)
             assert done.returncode == 0, done.stderr
         (control := disk.inside / "unsynced").write_bytes(b"x")
