@@ -146,7 +146,10 @@ async def _making_room(
         except OSError as error:
             if not space.is_full_error(error, directory):
                 raise
-        count = await jobs.run(prune, config, order)
+        try:
+            count = await jobs.run(prune, config, order)
+        except BackupInProgress as error:
+            raise CommandFailed(str(error)) from error
         if not (count or has_leftovers):
             break
         removed, has_leftovers = removed + count, False

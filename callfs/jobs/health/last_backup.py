@@ -52,6 +52,7 @@ class ScheduledFailure(msgspec.Struct, frozen=True):
 
     reason: str
     remedy: str = ""
+    directory: str | None = None
 
 
 def record_directory(config: Config) -> Path | None:
@@ -62,7 +63,7 @@ def record_directory(config: Config) -> Path | None:
     return path if path is None or config.raft_metadata else path.parent
 
 
-def record_backup(config: Config, backup: LastBackup) -> None:
+def record_backup(config: Config, backup: LastBackup, *, is_scheduled: bool = False) -> None:
     """
     Record a backup that has just been made. Each scope has one record for external backups and one for others.
 
@@ -73,7 +74,7 @@ def record_backup(config: Config, backup: LastBackup) -> None:
     destination = Path(backup.destination)
     is_external = destination.exists() and is_on_other_disk(destination, config.data_paths())
     _write_record(directory, replace(backup, destination=_printable(backup.destination), is_external=is_external))
-    (directory / FAILURE_FILE).unlink(missing_ok=True)
+    _supersede_failure(config, directory, destination.parent, is_scheduled)
 
 
 def record_failure(
@@ -93,9 +94,17 @@ def record_failure(
     if backups is not None and (affected := _backups_in(config, backups)):
         for each in affected:
             _write_record(directory, replace(each, failure=reason, remedy=remedy))
-        (directory / FAILURE_FILE).unlink(missing_ok=True)
+        _supersede_failure(config, directory, backups, is_scheduled)
     elif backups is None or is_scheduled:
-        _write(directory / FAILURE_FILE, ScheduledFailure(reason, remedy))
+        name = None if backups is None else _printable(str(backups.absolute()))
+        _write(directory / FAILURE_FILE, ScheduledFailure(reason, remedy, name))
+
+
+def _supersede_failure(config: Config, records: Path, backups: Path, is_scheduled: bool) -> None:
+    """Forget the scheduled failure, unless the newer result is that of a backup by hand to another directory."""
+    failure = read_scheduled_failure(config)
+    if failure is None or is_scheduled or failure.directory in (None, _printable(str(backups.absolute()))):
+        (records / FAILURE_FILE).unlink(missing_ok=True)
 
 
 def read_scheduled_failure(config: Config) -> ScheduledFailure | None:
