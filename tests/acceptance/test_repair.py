@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import sqlite3
 from contextlib import closing
 
@@ -98,6 +99,7 @@ def test_a_file_that_no_backup_has_is_named_and_removed_only_on_request(node, ad
     admin.write("/saved", b"s" * 500)
     succeeds(node, "backup", str(backups))
     admin.write("/new", b"n" * 500)
+    damaged = node.blob_of(b"n" * 500)
     rot(*node.blobs())
     assert command(node, "backup", str(backups)).returncode == 1
     assert "callfs repair --deep" in advice(admin, "a later one failed")[0]
@@ -108,6 +110,17 @@ def test_a_file_that_no_backup_has_is_named_and_removed_only_on_request(node, ad
     result = repair(node, status=1)
     assert (result["repaired"], [each["path"] for each in result["failed"]]) == ([{"path": "/saved"}], ["/new"])
     assert "--remove-lost" in str(result["errors"])
+    (node.root / ".offsite-backup-00000000").touch()
+    assert repair(node, "--remove-lost", status=1)["removed"] == []
+    (node.root / ".offsite-backup-00000000").unlink()
+    (unreadable := generations(backups)[-1] / damaged.relative_to(node.root)).mkdir()
+    assert repair(node, "--remove-lost", status=1)["removed"] == []
+    unreadable.rmdir()
+    other = shutil.copytree(generations(backups)[0], tmp_path / "other")
+    manifest = json.loads((other / "backup.json").read_text())
+    for field in ("instance_id", "store_id"):
+        (other / "backup.json").write_text(json.dumps(manifest | {field: "other"}))
+        assert repair(node, "--remove-lost", str(other), status=1)["removed"] == []
     assert repair(node, "--remove-lost")["removed"] == [{"path": "/new"}]
     succeeds(node, "backup", str(backups))
     assert advice(admin, " lost:") == advice(admin, "failed") == []

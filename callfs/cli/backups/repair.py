@@ -18,6 +18,7 @@ from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.client.bodies import Body
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.jobs.health.last_backup import read_backups
+from callfs.jobs.health.offsite import record_paths
 from callfs.jobs.redundancy.lost_files import LostFile, Page
 from callfs.offline.backup.search import BackupSearch
 from callfs.offline.content import ContentUnreadable
@@ -56,13 +57,20 @@ def repair(folders: Sequence[Path], deep: bool, remove_lost: bool, no_backup: bo
     if no_backup and folders:
         raise click.UsageError("--no-backup cannot be combined with DIR")
     config = load_configuration(config_path(), warn=False).config
-    if not (folders or no_backup):
+    is_default = not (folders or no_backup)
+    if is_default:
         folders = sorted({Path(each.destination).parent for each in read_backups(config)})
     search = BackupSearch(folders, command_keys(config))
-    if not (folders or no_backup):
+    if is_default and not folders:
         search.gaps.append("no backup is recorded on this node")
+    if is_default and record_paths(config):
+        search.gaps.append("the off-site backups were not searched; 'restic restore' fetches one for use as DIR")
     exit_on_signals("repair")
-    run_or_exit("repair", lambda: _Repair(connect(config, None, _TIMEOUT_SECONDS), search).run(deep, remove_lost))
+
+    def job() -> None:
+        _Repair(connect(config, None, _TIMEOUT_SECONDS), search).run(deep, remove_lost, bool(folders))
+
+    run_or_exit("repair", job)
 
 
 class _Repair:
@@ -75,7 +83,7 @@ class _Repair:
         self._failed = 0
         self._not_found = 0
 
-    def run(self, is_deep: bool, removes: bool) -> None:
+    def run(self, is_deep: bool, removes: bool, has_backups: bool) -> None:
         if is_deep:
             self._verify()
         lost: dict[bytes, list[LostFile]] = {}
@@ -88,11 +96,13 @@ class _Repair:
         for found in self._search.find(list(lost)):
             for file in lost.pop(found.sha256):
                 self._send(file, Body(found.read, found.size))
-        for gap in self._search.gaps:
+        remaining = [file for files in lost.values() for file in files]
+        if remaining and has_backups:
+            self._search.expect(remaining[0].store_id, {node for file in remaining for node in file.nodes})
+        for gap in self._search.gaps if remaining else ():
             click.echo(printable(f"Warning: {gap}"), err=True)
-        for files in lost.values():
-            for file in files:
-                self._recover(file, removes and not self._search.gaps)
+        for file in remaining:
+            self._recover(file, removes and not self._search.gaps)
         click.echo(f"Repaired {count_text(self._repaired, 'file')}.")
         if self._failed:
             raise DaemonFailure(

@@ -23,7 +23,7 @@ from callfs.model import INLINE, BlobRef, Inode, LocalPlacement
 from callfs.storage.cluster_state import read_cluster, read_groups
 from callfs.storage.content import inline_repair
 from callfs.storage.content.healing import find_successor, heal, heal_from
-from callfs.storage.content.read import Unreadable, require_blob
+from callfs.storage.content.read import AllCopiesMissing, Unreadable, require_blob
 from callfs.storage.content.verified import verify_blob
 from callfs.storage.context import StorageContext
 from callfs.storage.display import display_path
@@ -33,11 +33,18 @@ _PAGE_SIZE = 200
 
 
 class LostFile(msgspec.Struct, frozen=True):
-    """A file without intact content. ``path`` is only for messages."""
+    """
+    A file without intact content.
+
+    :param path: its name in messages.
+    :param nodes: the nodes that held its copies or shards, and whose backups may therefore have it.
+    """
 
     id: str
     path: str
     sha256: bytes
+    store_id: str
+    nodes: frozenset[str]
 
 
 class Page(msgspec.Struct, frozen=True):
@@ -65,7 +72,10 @@ async def list_lost(context: StorageContext, after: str) -> Page:
             for key, _ in rows:
                 if (inode := await _lost(context, key.removeprefix(group.prefix))) is not None:
                     path = await display_path(context.metadata, inode.path)
-                    files.append(LostFile(inode.id, path, require_blob(inode).sha256))
+                    blob = require_blob(inode)
+                    places = [each.placement for each in blob.stored_blobs()]
+                    nodes = frozenset(each.instance_id for each in places if isinstance(each, LocalPlacement))
+                    files.append(LostFile(inode.id, path, blob.sha256, context.metadata.store_id, nodes))
             return Page(rows[-1][0], files)
     return Page()
 
@@ -109,14 +119,21 @@ async def recover(context: StorageContext, inode_id: str, sha256: bytes, removes
         return True
     if inode.blob != blob or blob.sha256 != sha256:
         raise Conflict("the file has changed meanwhile; run the command again")
-    # Several damaged pieces may have each chunk intact between them.
-    sources = [await find_successor(context, inode), inode if len(blob.stored_blobs()) > 1 else None]
-    for source in filter(None, sources):
+    if (successor := await find_successor(context, inode)) is not None:
+        try:
+            with suppress(AllCopiesMissing, ChecksumMismatch):
+                await heal_from(context, inode, successor)
+                return True
+        except (Unreadable, InsufficientShards) as error:
+            raise PeerUnavailable(f"the current file has the same content, but cannot be read: {error}") from None
+    if len(blob.stored_blobs()) > 1:  # several damaged pieces may have each chunk intact between them
         with suppress(Unreadable, ChecksumMismatch, InsufficientShards):
-            await heal_from(context, inode, source)
+            await heal_from(context, inode, inode)
             return True
     if removes:
         path = await display_path(context.metadata, inode.path)
+        if await _lost(context, inode_id) is None:  # those reads can take minutes, and healing keeps the ETag
+            return True
         await context.background.run(remove_lost_file(context.metadata, inode, path, context.now()))
     return False
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from pathlib import Path
 from typing import NamedTuple
 
@@ -14,8 +14,11 @@ from callfs.errors import KeysUnusable
 from callfs.model import INLINE
 from callfs.offline.catalog import Inventory
 from callfs.offline.content import Chunks, ContentReader, ContentUnreadable
-from callfs.offline.generation import MANIFEST, NoBackup, generations, read_manifest
+from callfs.offline.generation import CLUSTER, MANIFEST, NoBackup, generations, read_manifest
 from callfs.offline.keys import confirm_backup
+
+_READ_ERRORS = [os.strerror(number) for number in errno.errorcode if number != errno.ENOENT]
+"""The system's messages for a failed read, which says nothing about the content."""
 
 
 class Found(NamedTuple):
@@ -42,6 +45,7 @@ class BackupSearch:
         self.gaps: list[str] = []
         self._directories = directories
         self._keys = keys
+        self._searched: dict[str, set[str]] = {}
 
     def find(self, digests: Iterable[bytes]) -> Iterator[Found]:
         """Yield each wanted content that a backup has intact."""
@@ -59,8 +63,8 @@ class BackupSearch:
                     try:
                         read = reader.read(file.record, lambda chunks: deque(chunks, 0))
                     except ContentUnreadable as error:
-                        if os.strerror(errno.EACCES) in str(error):
-                            self.gaps.append(f"the current user may not read the backup of {file.path}")
+                        if cause := next((each for each in _READ_ERRORS if f": {each}" in str(error)), None):
+                            self.gaps.append(f"the backup of {file.path} cannot be read: {cause}")
                         if blob.placement != INLINE:
                             tried.add(blob.ids())
                         continue
@@ -71,11 +75,20 @@ class BackupSearch:
             except NoBackup as error:
                 self.gaps.append(str(error))
 
+    def expect(self, store_id: str, nodes: Set[str]) -> None:
+        """After :meth:`find`, note a gap unless the backups were of this store, and covered these nodes."""
+        if (searched := self._searched.get(store_id)) is None:
+            self.gaps.append("no backup of this store was searched")
+        elif CLUSTER not in searched:
+            self.gaps += [f"no backup of node {each} was searched" for each in sorted(nodes - searched)]
+
     def _inventories(self) -> Iterator[tuple[Path, Inventory]]:
         for generation in sorted(self._backups(), key=lambda each: each.name, reverse=True):
             try:
                 keys = confirm_backup(self._keys, generation)
-                yield generation, Inventory(generation, read_manifest(generation).instance_id, keys)
+                about = read_manifest(generation)
+                self._searched.setdefault(about.store_id, set()).add(about.instance_id)
+                yield generation, Inventory(generation, about.instance_id, keys)
             except (NoBackup, KeysUnusable) as error:
                 self.gaps.append(str(error))
 

@@ -12,6 +12,7 @@ from callfs.jobs.redundancy.scrubber import RECHECK_SECONDS
 from callfs.metadata.commands import SetDirectory
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.storage.alarms import Alarms
+from callfs.storage.content.read import Unreadable
 from tests.fs.test_coded_content import CODED, CONTENT
 from tests.jobs.redundancy.test_scrubber import ScrubCase
 from tests.support.advice import follows_advice
@@ -71,6 +72,27 @@ class TestLostFiles(ScrubCase):
             await self.put_at(NODE, "/f", content)
             await self.advance(2 * RECHECK_SECONDS)
             assert len(await self.lost()) == count
+
+    async def test_a_version_stays_while_its_intact_successor_is_unreachable(self):
+        history = HistoryPolicy(86_400, overwrites=True)
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", history=history))
+        await self.put_at(NODE, "/f", CONTENT)
+        await self.lose("/f")
+        await self.put_at(NODE, "/f", CONTENT)
+        (file,) = await self.lost()
+        self.patch(lost_files, "heal_from", lambda *_: fail(Unreadable()))
+        with pytest.raises(PeerUnavailable):
+            await lost_files.recover(self.context_of(), file.id, file.sha256, removes=True)
+        assert await self.lost() == [file]
+
+    async def test_a_file_that_is_healed_during_the_check_is_not_removed(self):
+        await self.put_at(NODE, "/f", CONTENT)
+        file = await self.lose("/f")
+        self.patch(
+            lost_files, "find_successor", lambda context, _: lost_files.supply(context, file.id, chunks(CONTENT))
+        )
+        assert await lost_files.recover(self.context_of(), file.id, file.sha256, removes=True)
+        assert await self.read_at(NODE, "/f") == CONTENT
 
     async def test_a_bad_sector_is_a_loss_that_can_be_given_up(self):
         file, _ = await self.fail_reads(errno.EIO)
