@@ -83,9 +83,7 @@ def collect_settings(
     for key in FILE_SETTINGS:
         saved.files.update(_read_existing(Path("/"), saved.listed(key)))
     if config.acme_path is not None:
-        # The service controls this directory, and root may be the reader.
-        names = [name for name in ACME_FILES if not (config.acme_path / name).is_symlink()]
-        saved.acme.update(_read_existing(config.acme_path, names))
+        saved.acme.update(_read_existing(config.acme_path, ACME_FILES))
     if is_offsite and loaded.path is not None:
         saved.offsite.update(_read_existing(loaded.path.parent, OFFSITE_FILES))
     return saved
@@ -94,7 +92,16 @@ def collect_settings(
 def _read_existing(directory: Path, names: Iterable[str]) -> Iterator[tuple[str, bytes]]:
     for name in names:
         if (directory / name).exists():
-            yield name, (directory / name).read_bytes()
+            yield name, _read(directory / name)
+
+
+def _read(path: Path) -> bytes:
+    """Read a file. Below a user's directory, root reads only that user's files, because it may be led anywhere."""
+    with path.open("rb") as file:
+        users = {each.lstat().st_uid for each in path.parents} - {0}
+        if os.geteuid() == 0 and users and os.fstat(file.fileno()).st_uid not in users:
+            raise CommandFailed(f"{path} does not belong to the owner of its directory; move it to /etc/callfs")
+        return file.read()
 
 
 def recovery_key_file(config_file: Path) -> Path:

@@ -127,6 +127,7 @@ def test_a_server_calls_for_help_and_comes_back(new_server, offsite, stack):
     old.run(
         "systemctl stop callfs; export SSL_CERT_FILE=/root/offsite.crt\n" + block("offsite", "restic snapshots")
     )
+    old.run(block("offsite", "--prune"))
     old.run("callfs backup --verify /mnt/backup/fetched")
 
     new = new_server("10.0.0.2", 742)

@@ -64,6 +64,11 @@ def test_refusals_change_nothing_and_an_interrupted_restore_finishes(old):
     node.run("""call -d '{"user": "ann"}' $BASE/v1/users; call -X DELETE "$BASE/v1/files/home?recursive=true" """)
     fail(node, restore, 1, "has files or users")
     node.run("call -X DELETE $BASE/v1/users/ann")
+    forged = json.loads(node.read("/mnt/recovery"))
+    forged["settings"]["values"]["auth.key_secret"] = [{"file": "/run/password"}]
+    node.write("/run/forged", json.dumps(forged))
+    node.run("cp -a /opt/copy /opt/bare; rm /opt/bare/settings-*")
+    fail(node, f"{RESTORE} --restore /opt/bare --recovery-file /run/forged", 1, "refers to a file")
     for name, option, message in (
         ("blobs/*/*", "", "--allow-damage"),
         ("metadata.jsonl", "--allow-damage", "the backup is damaged"),
@@ -78,6 +83,7 @@ def test_refusals_change_nothing_and_an_interrupted_restore_finishes(old):
     node.run("install -d -o callfs /var/lib/callfs/blobs; mount -t tmpfs -o size=4k full /var/lib/callfs/blobs")
     fail(node, restore, 1, "The restore is unfinished")
     node.run("umount /var/lib/callfs/blobs")
+    fail(node, "callfs setup", 1, "a restore is unfinished")
     fail(node, f"{on_first(node, 'restart', 'kill -KILL $PPID; exit')} {restore}", 137, "Clean")
     assert "(keep the 9 newest, 24 monthly)" in node.run(restore)
     node.run(read_link)
@@ -87,11 +93,23 @@ def test_refusals_change_nothing_and_an_interrupted_restore_finishes(old):
     fail(node, restore, 1, "has files or users")
 
 
+@pytest.mark.full
+def test_a_data_disk_that_has_survived_is_kept(old):
+    old.run(f"{SELF_SIGNED} --backup-dir /backup --recovery-file /mnt/recovery")
+    read_link = add_file(old)
+    old.run("systemctl stop callfs; mv /var/lib/callfs /opt/disk")
+    reinstall(old)
+    old.run("systemctl stop callfs; mount --bind /opt/disk /var/lib/callfs")
+    old.run(f"{RESTORE} --recovery-file /mnt/recovery; {read_link}")
+
+
 def test_a_backup_of_release_0_4(machine):
     machine.run("mkdir /opt/old; tar -C /opt/old -xf $SOURCE/tests/data/format-4/encrypted/sqlite.tar.xz")
     machine.run("mv /opt/old/backups/node-1 /backup; chown -R 742 /backup")
+    machine.run("for n in {1..9}; do cp -al $(ls -d /backup/2026* | head -n 1) /backup/2020-01-0${n}T000000Z; done")
     saved = json.loads(machine.read("/opt/old/clients.json"))
     machine.run(f"{RESTORE} --saved-copy /opt/old/encryption.keys --host localhost --certificate self-signed")
+    assert machine.run("ls -d /backup/2* | wc -l") == "12\n", "the old rules are unknown, so nothing may expire"
     path = "/keys/converted/blob.bin"
     assert saved["files"][path] in machine.run(f"callfs cat {path} | sha256sum")
     code = pyotp.TOTP(saved["second_factor"]["secret"]).now()

@@ -6,9 +6,10 @@ import errno
 import os
 import pwd
 import re
+import shutil
 import stat
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -22,6 +23,7 @@ from callfs.offline.backup.retention import DEFAULT_KEEP, select_kept
 from callfs.offline.generation import NoBackup, Periods, history, read_identity
 from callfs.offline.reporting import CommandFailed
 
+_INCOMING = ".offsite-incoming"
 _RULE = re.compile(r"--keep(?:-(daily|weekly|monthly))?[ =]+(\d+)")
 
 
@@ -78,6 +80,31 @@ def adopt(directory: Path, names: Iterable[str], account: pwd.struct_passwd) -> 
             give(name, top)
         if not may_access(account, "-w", directory):
             give(".", top)
+
+
+@contextmanager
+def receiving(directory: Path, name: str) -> Iterator[Path]:
+    """
+    Provide a place in which root creates the entry ``name``, and then move that into another user's directory.
+
+    That user can neither enter the place nor redirect its path, which also works in child processes.
+    """
+    with ExitStack() as fds:
+        parent = _open_exactly(directory, fds)
+        with suppress(FileExistsError):
+            os.mkdir(_INCOMING, 0o700, dir_fd=parent)
+        fd = _open_exactly(directory / _INCOMING, fds)
+        was_private = os.fstat(fd).st_uid == 0
+        with suppress(PermissionError):  # some file systems have no owners
+            os.fchown(fd, 0, 0)
+            os.fchmod(fd, 0o700)
+        for each in os.listdir(fd):
+            if each == name or not was_private:
+                shutil.rmtree(each, dir_fd=fd)
+        yield Path(f"/proc/{os.getpid()}/fd/{fd}")
+        os.rename(name, name, src_dir_fd=fd, dst_dir_fd=parent)
+        os.fsync(parent)
+        shutil.rmtree(_INCOMING, dir_fd=parent)
 
 
 def _open_exactly(path: Path, fds: ExitStack) -> int:
@@ -145,9 +172,9 @@ class Retention:
         counts = asdict(self.periods or Periods())
         return " ".join([f"--keep {self.newest}", *(f"--keep-{name} {n}" for name, n in counts.items() if n)])
 
-    def preview(self, config: Config, directory: Path, now: float) -> tuple[int, int]:
+    def preview(self, config: Config, directory: Path, now: float, store_id: str | None = None) -> tuple[int, int]:
         """Return how many of the node's backups in a directory a new one would remove, and how many there are."""
-        store_id = present_store(config)
+        store_id = store_id or present_store(config)
         if not (series := list(history(directory, config.instance_discovery.instance_id, store_id).values())):
             return 0, 0
         new = replace(series[-1], at=int(now * 1_000_000), sequence=series[-1].sequence + 1)

@@ -165,6 +165,11 @@ def _set_up(options: Options) -> None:
     if options.restore is not None:
         _restore(options, installation, prompter)
         return
+    if installation.restore_record.exists():
+        raise CommandFailed(
+            "a restore is unfinished; run it again with --restore, and add any other options there. To give it up, "
+            f"delete {installation.restore_record}"
+        )
     answers = Interview(options, installation, prompter).answers()
     plan = Plan(installation, answers, TERMINAL)
     _show([step.text for step in plan.steps], plan.warnings(), options.dry_run)
@@ -188,7 +193,7 @@ def _restore(options: Options, installation: Installation, prompter: Prompter) -
     plan = Plan(installation, answers, TERMINAL)
     _show([step.text for step in plan.steps], plan.warnings(), False)
     if answers.host and plan.needs_certificate:
-        _confirm(plan.config.server, options.yes, "the data is restored; to start the server, run 'callfs setup'")
+        _confirm(plan.config.server, options.yes, "the data is restored; to start the server, run this again")
     plan.apply()
     _finish(installation, answers, plan, prompter)
     if not restore.is_complete:

@@ -15,12 +15,13 @@ from pathlib import Path
 import click
 
 from callfs.cli.setup import checks
+from callfs.cli.setup.backups import receiving
 from callfs.cli.setup.checks import WrongAnswer
 from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.config.schema import Config
 from callfs.jobs.health.offsite import read_record, record_path
 from callfs.offline import saved_settings
-from callfs.offline.generation import MANIFEST, SECRETS
+from callfs.offline.generation import MANIFEST, SECRETS, name_for
 from callfs.offline.offsite import transfer
 from callfs.offline.offsite.repository import (
     ADDRESS,
@@ -233,6 +234,9 @@ def summary(repository: Repository, config: Config, config_file: Path) -> Iterat
     for name, copy in _COPIED.items():
         if repository.variables.get(name):
             yield f"Keep {config_file.with_name(copy)} beside that copy."
+    if repository.variables[ADDRESS].startswith(("sftp:", "rclone:")):
+        yield "Also keep .ssh or .config/rclone from the home of the service's user. No backup has them."
+        yield "Before a restore, install them for both root and that user."
 
 
 def find_snapshot(repository: Repository, wanted: str | None) -> Snapshot:
@@ -245,9 +249,14 @@ def find_snapshot(repository: Repository, wanted: str | None) -> Snapshot:
         return select_snapshot(transfer.list_snapshots(Restic(repository, seconds=_PROBE_SECONDS)), wanted)
 
 
+def snapshots_like(repository: Repository, snapshot: Snapshot) -> list[Snapshot]:
+    """Return all snapshots of the server that made one, oldest first."""
+    return series_of(snapshot.about, transfer.list_snapshots(Restic(repository, seconds=_PROBE_SECONDS)))
+
+
 def earlier_snapshot(repository: Repository, snapshot: Snapshot) -> Snapshot | None:
     """Return the same server's latest snapshot before another that lacked no content when it was sent."""
-    series = series_of(snapshot.about, transfer.list_snapshots(Restic(repository, seconds=_PROBE_SECONDS)))
+    series = snapshots_like(repository, snapshot)
     earlier = [each for each in series if each.is_complete and each.about.sequence < snapshot.about.sequence]
     return earlier[-1] if earlier else None
 
@@ -261,5 +270,9 @@ def download_description(repository: Repository, snapshot: Snapshot, directory: 
 def download(repository: Repository, snapshot: Snapshot, directory: Path, report: Reporter) -> Path:
     """See :func:`callfs.offline.offsite.transfer.fetch`. The files keep the user ID that they had."""
     report.say(f"Downloading the snapshot {snapshot} to {directory}...")
-    with tempfile.TemporaryDirectory(prefix="callfs-restic-") as cache:
-        return transfer.fetch(Restic(repository, cache=Path(cache)), snapshot, directory)
+    name = name_for(snapshot.about.at)
+    if (directory / name).exists():
+        raise CommandFailed(f"{directory / name} already exists; restore that backup, or move it away")
+    with tempfile.TemporaryDirectory(prefix="callfs-restic-") as cache, receiving(directory, name) as place:
+        transfer.fetch(Restic(repository, cache=Path(cache)), snapshot, place)
+    return directory / name

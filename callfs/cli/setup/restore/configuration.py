@@ -14,6 +14,7 @@ from typing import Any
 
 from callfs.cli.cluster.data_owner import acting_as_owner
 from callfs.cli.setup import checks, offsite
+from callfs.cli.setup.backups import present_store
 from callfs.cli.setup.installation import Installation
 from callfs.cli.setup.plan import write_file
 from callfs.cli.setup.restore.source import Source
@@ -21,10 +22,12 @@ from callfs.cli.setup.settings import present_host
 from callfs.config.addresses import tcp_address
 from callfs.config.display import revealed_value
 from callfs.config.files import read_file
+from callfs.config.types import is_file_reference
 from callfs.encryption.key_file import load_keyring
 from callfs.errors import KeysUnusable
-from callfs.offline.generation import CLUSTER
+from callfs.offline.generation import CLUSTER, NoBackup, read_identity
 from callfs.offline.offsite.repository import Repository
+from callfs.offline.reporting import CommandFailed
 from callfs.offline.saved_settings import (
     ACME_FILES,
     FILE_SETTINGS,
@@ -36,7 +39,8 @@ from callfs.offline.saved_settings import (
 )
 from callfs.runtime.durable_files import replace_durably
 
-_PLACES = ("backend.localfs_root_path", "metadata_store.type", "metadata_store.sqlite_path")
+_LOGS = Path("/var/log/callfs")
+_PLACES = ("log.audit_path", "backend.localfs_root_path", "metadata_store.type", "metadata_store.sqlite_path")
 
 
 class RestoredConfiguration:
@@ -62,6 +66,7 @@ class RestoredConfiguration:
         config, path = installation.config, installation.config_file
         settings: dict[str, Any] = {}
         if saved is not None and not (source.is_configured and present_host(config)):
+            _refuse_other_place(saved, installation, source.about.store_id)
             settings, self._acme = self._replace_settings(saved), saved.acme
         if saved is not None and saved.offsite and source.remote is None:
             self._add_repository(saved, scratch, source.is_configured)
@@ -86,7 +91,11 @@ class RestoredConfiguration:
         settings: dict[str, Any] = {f"{section}.{name}": None for section in tree for name in tree[section] or ()}
         for key, value in saved.values.items():
             group, _, name = key.rpartition(".")
-            if "." in group:  # a map in a section, such as auth.oidc
+            if _refers_to_file(value):  # no backup has this form, and root would read the file
+                raise CommandFailed(f"the saved {key} refers to a file, so the backup has been tampered with")
+            if key == "log.audit_path" and value and not Path(value).parent.is_dir():
+                settings[key] = _LOGS / Path(value).name
+            elif "." in group:  # a map in a section, such as auth.oidc
                 settings[group] = {**(settings.get(group) or {}), name: value}
             elif key in FILE_SETTINGS and value:
                 paths = [self._place(each, saved) for each in saved.listed(key)]
@@ -100,7 +109,8 @@ class RestoredConfiguration:
         path, directory = Path(name), self._installation.config_file.parent
         if name not in saved.files:
             return path
-        if path.parent != directory:
+        own = self._installation.config_file.name, self._installation.key_file.name, "recovery.", "offsite", "."
+        if path.parent != directory or path.name.startswith(own):
             if checks.may_access(self._installation.account, "-r", path):
                 return path
             path = self._moved.setdefault(name, directory / f"restored-{len(self._moved) + 1}-{path.name}")
@@ -116,6 +126,9 @@ class RestoredConfiguration:
                 self.files[path.with_name(name)] = saved.offsite[name]
                 (scratch / name).write_bytes(saved.offsite[name])
             self.repository = offsite.present_repository(scratch / path.name)
+            if self.repository is None:
+                raise CommandFailed("the saved off-site repository is invalid; name another backup")
+            self.files[offsite.repository_file(path)] = self.repository.as_file()
 
     def warnings(self) -> Iterator[str]:
         """Yield the ways in which this machine differs from the old one."""
@@ -147,6 +160,24 @@ class RestoredConfiguration:
                 names = (path.with_name(f"{path.name}.old-{number}") for number in count(1))
                 replace_durably(next(each for each in names if not each.exists()), path.read_bytes())
             write_file(path, content, 0o640, (0, self._installation.account.pw_gid))
+
+
+def _refers_to_file(value: object) -> bool:
+    if isinstance(value, dict):
+        entries = list(value.values())
+        return is_file_reference(value) or _refers_to_file(entries)
+    return isinstance(value, list) and any(map(_refers_to_file, value))
+
+
+def _refuse_other_place(saved: SavedSettings, installation: Installation, store_id: str) -> None:
+    """Refuse to restore a backup beside the old data directory, which has survived and is newer."""
+    for root in saved.listed("backend.localfs_root_path"):
+        with suppress(NoBackup):
+            if read_identity(Path(root)).store_id == store_id != present_store(installation.config):
+                raise CommandFailed(
+                    f"{root} still has this server's data. To keep it, set backend.localfs_root_path and "
+                    "metadata_store as they were, and run the command again. Otherwise move it away"
+                )
 
 
 def _has_keys(key_file: Path, source: Source) -> bool:

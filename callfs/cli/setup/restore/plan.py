@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import replace
@@ -26,8 +27,9 @@ from callfs.cli.setup.restore.configuration import RestoredConfiguration
 from callfs.cli.setup.restore.source import Source
 from callfs.cli.setup.restore.target import Target
 from callfs.cli.setup.settings import Answers
-from callfs.offline.generation import generations
+from callfs.offline.generation import generations, history
 from callfs.offline.reporting import CommandFailed, Reporter
+from callfs.offline.saved_secrets import add_secrets
 from callfs.runtime.file_owner import preserve_ownership
 
 
@@ -44,16 +46,17 @@ class RestorePlan:
     def __init__(
         self, options: Options, installation: Installation, prompter: Prompter, scratch: Path, report: Reporter
     ) -> None:
-        self._options, self._installation = options, installation
+        self._options, self._installation, self._report = options, installation, report
         self._source = source = Source(options, installation, prompter, scratch, report)
         named = os.path.realpath(options.restore or "")
         if source.remote is not None:
             named = f"{source.remote[0]} {options.snapshot or ''}".strip()
-        self._target = Target(installation, source.about, named)
+        self._target = Target(installation, source.about, named, source.is_configured)
         self._configuration = RestoredConfiguration(installation, source, scratch)
-        self._download = self._target.root / ".download"
+        self._download = self._target.root.resolve() / ".download"
         self.config = self._configuration.config
         self.answers = self._ask(prompter)
+        self._retention = self._choose_retention()
         self.is_complete = True
         if source.remote is None and not self._target.is_restored:
             source.verify()
@@ -86,7 +89,11 @@ class RestorePlan:
         """Yield what the ordinary plan does afterwards."""
         yield f"Start the service at {self.answers.host or self.config.external_url}"
         if self.answers.backup_directory is not None:
-            yield f"Back up to {self.answers.backup_directory} now and every night (keep {self._retention()})"
+            yield f"Back up to {self.answers.backup_directory} now and every night (keep {self._retention})"
+            directory, store_id = self.answers.backup_directory, self._source.about.store_id
+            removed, total = self._retention.preview(self.config, directory, time.time(), store_id)
+            if removed:
+                yield f"Remove {removed} of the {total} backups in {directory} after that backup"
         if self.answers.repository is not None:
             yield f"Send each backup to {self.answers.repository}, and expire the old server's snapshots there"
 
@@ -113,7 +120,7 @@ class RestorePlan:
 
     def _preparation_steps(self) -> Iterator[Step]:
         account, backups = self._installation.account, self.answers.backup_directory
-        directories = self._installation.data_directories
+        directories = [] if self._target.is_restored else self._installation.data_directories
         if backups is not None:
             directories.append(backups)
         for directory in directories:
@@ -131,7 +138,7 @@ class RestorePlan:
         directory.mkdir(mode=0o700, exist_ok=True)
         self._source.download(directory)
         # On the same disk, the restore can then link the content instead of copying it.
-        adopt(directory.resolve(), [self._source.generation.name], self._installation.account)
+        adopt(directory, [self._source.generation.name], self._installation.account)
 
     def _store_steps(self) -> Iterator[Step]:
         yield Step("Stop the service", self._stop)
@@ -141,14 +148,21 @@ class RestorePlan:
             text = "\n    ".join(["Write these files, and keep any present ones as NAME.old-N:", *map(str, files)])
             yield Step(text, self._configuration.write)
         if self._target.is_restored:
-            yield Step("Check the store that the last attempt has restored", self._restore)
+            yield Step(
+                f"Keep and check this server's store, which is already in {self._target.root}", self._restore
+            )
         else:
             yield Step(f"Restore {self._source}", self._restore)
 
     def _stop(self) -> None:
-        if self._installation.timer.is_enabled:  # the timer could back up a store that is half restored
-            systemd.systemctl("disable", "--now", systemd.TIMER)
-        systemd.systemctl("stop", systemd.SERVICE)
+        systemd.systemctl("disable", "--now", systemd.TIMER)  # it could back up a store that is half restored
+        for unit in (systemd.BACKUP, systemd.SERVICE):
+            systemd.systemctl("stop", unit)
+        if self._target.is_restored:
+            self._target.begin()
+            for directory in self._installation.data_directories:
+                if not checks.may_access(self._installation.account, "-w", directory):
+                    adopt(directory.resolve(), os.listdir(directory), self._installation.account)
 
     def _restore(self) -> None:
         installation, source = self._installation, self._source
@@ -157,6 +171,8 @@ class RestorePlan:
         arguments = ["restore", str(source.generation)]
         if self._target.is_restored:
             arguments = ["fsck"]
+            if not self._options.no_secrets:
+                add_secrets(installation.load(), source.generation, self._report, source.keys)
         elif self._options.no_secrets:
             arguments.append("--no-secrets")
         elif source.secrets.single_use_link_secret:
@@ -168,12 +184,19 @@ class RestorePlan:
             raise CommandFailed("the restore has failed, as shown above")
         shutil.rmtree(self._download, ignore_errors=True)
 
-    def _retention(self) -> Retention:
-        """Return the old server's rules. The default ones might remove backups that it kept."""
-        present, settings = Retention.of_unit(self._installation.backup.environment), self._source.settings
-        if settings is not None and settings.keep:
-            return Retention(settings.keep, self._source.about.periods)
-        return present.extended(self._source.about.periods)
+    def _choose_retention(self) -> Retention:
+        """Return the old server's rules. If its latest ones are unknown, return rules that remove nothing now."""
+        source, about, directory = self._source, self._source.about, self.answers.backup_directory
+        places = [list(history(directory, about.instance_id, about.store_id).values()) if directory else []]
+        if source.remote is not None:
+            places.append([each.about for each in offsite.snapshots_like(*source.remote)])
+        keep = source.settings.keep if source.settings else 0
+        if keep and all(series[-1].at <= about.at for series in places if series):
+            return Retention(keep, about.periods)
+        rules = Retention.of_unit(self._installation.backup.environment).extended(about.periods)
+        for series in filter(None, places):
+            rules = replace(rules.extended(series[-1].periods), newest=max(rules.newest, keep, len(series) + 1))
+        return rules
 
     def _backup_steps(self) -> Iterator[Step]:
         installation, directory = self._installation, self.answers.backup_directory
@@ -190,8 +213,8 @@ class RestorePlan:
             if self._source.remote is not None:
                 for change in offsite.changes(repository, True, installation.config_file, account):
                     yield Step(*change)
-        if self._retention() != Retention.of_unit(installation.backup.environment):
-            variables["BACKUP_KEEP"] = self._retention().as_options()
+        if self._retention != Retention.of_unit(installation.backup.environment):
+            variables["BACKUP_KEEP"] = self._retention.as_options()
         if self._source.about.includes_s3 and self.config.backend.s3_bucket_name is not None:
             variables["BACKUP_OPTIONS"] = "--include-s3"
         if variables:

@@ -48,8 +48,8 @@ class Source:
         self.generation = self._find(options.restore or "", scratch)
         self.about = read_manifest(self.generation)
         self.keyring = self._ask_keys()
-        self._keys = confirm_backup(self.keyring, self.generation)
-        self.secrets = read_secrets(self.generation, self._keys) or SavedSecrets()
+        self.keys = confirm_backup(self.keyring, self.generation)
+        self.secrets = read_secrets(self.generation, self.keys) or SavedSecrets()
         present = secrets_of(installation.config, False).link_fingerprints
         self.is_configured = not set(present).isdisjoint(self.secrets.link_fingerprints)
         self.recovery_key = read_recovery_key(installation.config_file)
@@ -63,8 +63,8 @@ class Source:
     def _find(self, text: str, scratch: Path) -> Path:
         options, installation = self._options, self._installation
         if offsite.is_repository(text):
-            present = offsite.present_repository(installation.config_file)
-            repository = offsite.ask_repository(text, options.offsite_credentials, present, is_restore=True)
+            # Root runs restic here, so the saved variables do not count: they may come from a backup.
+            repository = offsite.ask_repository(text, options.offsite_credentials, is_restore=True)
             self.remote = repository, offsite.find_snapshot(repository, options.snapshot)
             offsite.download_description(*self.remote, scratch)
             return scratch
@@ -175,7 +175,7 @@ class Source:
             older = "with --snapshot"
             if earlier := offsite.earlier_snapshot(*self.remote):
                 older += f", such as {earlier}"
-        inventory = Inventory(self.generation, self.about.instance_id, self._keys)
+        inventory = Inventory(self.generation, self.about.instance_id, self.keys)
         try:
             deque(inventory.blob_files(), 0)
             check_origin(self.generation, self.about, inventory)

@@ -16,6 +16,7 @@ from callfs.cli.cluster.unused_store import HAS_ENTRIES
 from callfs.cli.setup import checks
 from callfs.cli.setup.backups import present_store
 from callfs.cli.setup.installation import Installation
+from callfs.cli.setup.systemd import DROP_IN
 from callfs.metadata.interfaces import StoreUnusable
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.offline.generation import IDENTITY, About
@@ -39,12 +40,13 @@ class Target:
     """
     The data directory and the metadata store. Creating it changes nothing.
 
+    :param is_configured: whether the configuration has the backup's secrets.
     :raises CommandFailed: they are in use.
-    :ivar is_restored: whether an earlier attempt has restored the data, and only the later steps remain.
+    :ivar is_restored: whether the data is in place, from an earlier attempt or on a disk that has survived.
     :ivar has_unused_store: whether there is a store without files and users, as a new service creates.
     """
 
-    def __init__(self, installation: Installation, about: About, source: str) -> None:
+    def __init__(self, installation: Installation, about: About, source: str, is_configured: bool) -> None:
         self._installation, config = installation, installation.config
         if config.backend.localfs_root_path is None:
             raise CommandFailed(
@@ -62,6 +64,10 @@ class Target:
             self.is_restored = self.has_backup_store() and (earlier.at == about.at or earlier.source == source)
             if self.is_restored or (earlier.at == about.at and (self.root / "restoring").exists()):
                 return
+        has_database = config.metadata_path is None or config.metadata_path.exists()
+        if earlier is None and self.has_backup_store() and has_database and not (is_configured or DROP_IN.exists()):
+            self.is_restored = True  # only the system was lost, and the data is newer than the backup
+            return
         try:
             self._require_unused()
         except CommandFailed as error:
