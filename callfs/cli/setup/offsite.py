@@ -26,6 +26,7 @@ from callfs.offline.offsite import transfer
 from callfs.offline.offsite.repository import (
     ADDRESS,
     CA_FILE,
+    KEEP_ALL,
     PASSWORD,
     PASSWORD_FILE,
     Repository,
@@ -69,6 +70,20 @@ def present_repository(config_file: Path) -> Repository | None:
     with suppress(CommandFailed):
         return Repository.read(repository_file(config_file))
     return None
+
+
+def untrusted_variables(repository: Repository, config_file: Path) -> list[str]:
+    """Return the variables with which a forged backup could make root run a program, or read another file."""
+
+    def is_harmless(name: str, value: str) -> bool:
+        if name in _COPIED:
+            return value in ("", str(config_file.with_name(_COPIED[name])))
+        if name in (ADDRESS, PASSWORD, KEEP_ALL, "RESTIC_COMPRESSION", "RESTIC_PACK_SIZE"):
+            return True
+        is_credential = any(name.startswith(each) for backend, each in _PREFIXES.items() if backend != "rclone")
+        return is_credential and not name.endswith(("_FILE", "_PATH"))
+
+    return [name for name, value in repository.variables.items() if not is_harmless(name, value)]
 
 
 def is_repository(text: str) -> bool:

@@ -8,6 +8,7 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from callfs.cli import main
+from callfs.cli.setup.offsite import untrusted_variables
 from callfs.jobs.health.offsite import OffsiteRecord, describe
 from callfs.offline.generation import About, Periods
 from callfs.offline.offsite.repository import Repository
@@ -51,6 +52,19 @@ def test_a_wrong_file_is_refused_without_quoting_it(tmp_path, line, message):
 def test_messages_have_no_secrets():
     assert str(REPOSITORY) == "rest:https://me:***@host/x"
     assert REPOSITORY.redact(" and ".join(REPOSITORY.variables.values())) == f"{REPOSITORY} and ***"
+
+
+def test_a_backup_may_supply_credentials_but_no_programs_or_files():
+    usual = {**REPOSITORY.variables, "AWS_ACCESS_KEY_ID": "id", "RESTIC_CACERT": "/etc/callfs/offsite-ca.pem"}
+    names = [
+        "PATH",
+        "RESTIC_PASSWORD_COMMAND",
+        "RCLONE_SFTP_SSH",
+        "AWS_CONFIG_FILE",
+        "GOOGLE_APPLICATION_CREDENTIALS",
+    ]
+    repository = Repository(usual | dict.fromkeys(names, "/x"))
+    assert untrusted_variables(repository, Path("/etc/callfs/config.yaml")) == names
 
 
 def test_a_missing_restic_names_its_package(monkeypatch, tmp_path):

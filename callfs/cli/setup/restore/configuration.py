@@ -60,6 +60,7 @@ class RestoredConfiguration:
         self._installation = installation
         self._acme: dict[str, bytes] = {}
         self._moved: dict[str, Path] = {}
+        self._untrusted: list[str] = []
         self._saved = saved = source.settings
         self.files: dict[Path, bytes] = {}
         self.repository: Repository | None = None
@@ -121,14 +122,18 @@ class RestoredConfiguration:
         path = self._installation.config_file
         if prefers_present:
             self.repository = offsite.present_repository(path)
-        if self.repository is None:
-            for name in saved.offsite.keys() & OFFSITE_FILES:
-                self.files[path.with_name(name)] = saved.offsite[name]
-                (scratch / name).write_bytes(saved.offsite[name])
-            self.repository = offsite.present_repository(scratch / path.name)
-            if self.repository is None:
-                raise CommandFailed("the saved off-site repository is invalid; name another backup")
-            self.files[offsite.repository_file(path)] = self.repository.as_file()
+        if self.repository is not None:
+            return
+        files = {name: saved.offsite[name] for name in saved.offsite.keys() & OFFSITE_FILES}
+        for name, content in files.items():
+            (scratch / name).write_bytes(content)
+        if (repository := offsite.present_repository(scratch / path.name)) is None:
+            raise CommandFailed("the saved off-site repository is invalid; name another backup")
+        self._untrusted = offsite.untrusted_variables(repository, path)
+        if not self._untrusted:
+            self.repository = repository
+            self.files |= {path.with_name(name): content for name, content in files.items()}
+            self.files[offsite.repository_file(path)] = repository.as_file()
 
     def warnings(self) -> Iterator[str]:
         """Yield the ways in which this machine differs from the old one."""
@@ -137,6 +142,11 @@ class RestoredConfiguration:
             value = revealed_value(key, present[key])
             if self._saved is not None and self._saved.values.get(key, value) != value:
                 yield f"{key} was {self._saved.values[key]}, but this machine's {value} is used"
+        if self._untrusted:
+            yield (
+                f"the off-site backups do not resume, because {', '.join(self._untrusted)} cannot be taken from a "
+                "backup; afterwards, run 'callfs setup --offsite' with your own copy of the credentials"
+            )
         for old, new in self._moved.items():
             yield f"{old} is restored as {new}, where nothing renews it"
         for key in ("server.listen_addr", "sftp.listen_addr", "s3.listen_addr", "metrics.listen_addr"):
