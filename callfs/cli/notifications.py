@@ -1,9 +1,10 @@
-"""``callfs status --test-notification`` and ``--backup-failed``."""
+"""``callfs status --test-notification``, ``--backup-failed`` and ``--daemon-failed``."""
 
 from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Sequence
 
 import click
 import msgspec
@@ -15,9 +16,10 @@ from callfs.cli.options import config_path, load_configuration
 from callfs.client import CallFSError, Client, NotFound
 from callfs.config.schema import Config
 from callfs.jobs.health.failed_backup import find_or_record_failure
-from callfs.jobs.notifications.delivery import Attempt, send_test
+from callfs.jobs.notifications.delivery import Attempt, Outcome, send_test
 from callfs.jobs.notifications.without_daemon import report, report_once
 
+_NOBODY = "Nobody is notified, because notifications.urls is not set."
 _TIMEOUT_SECONDS = 120.0
 """Enough for a round of the daemon that is in progress, and for another one."""
 
@@ -62,7 +64,7 @@ def report_failed_backup(as_json: bool) -> None:
     problem, is_in_status = find_or_record_failure(config, time.time())
     attempts = None
     if not config.notifications.urls:
-        click.echo("Nobody is notified, because notifications.urls is not set.", err=True)
+        click.echo(_NOBODY, err=True)
     elif is_in_status:
         try:
             reported = connect(config, timeout_seconds=_TIMEOUT_SECONDS).post("/v1/internal/notify", {})
@@ -70,15 +72,35 @@ def report_failed_backup(as_json: bool) -> None:
             attempts = report_once(config, problem, time.time())
         else:
             if problem.subject in reported["subjects"]:
-                attempts = msgspec.convert(reported["attempts"], list[Attempt])
+                attempts = msgspec.convert(reported["attempts"], list[Outcome])
     _print(attempts or report(config, problem), as_json)
 
 
-def _print(attempts: list[Attempt], as_json: bool) -> None:
+def report_failed_daemon(as_json: bool) -> None:
+    """Report that the daemon's service has failed, unless the daemon has done so itself."""
+    from callfs.jobs.notifications.notifier import startup_problem  # it is slow to import
+
+    config = load_configuration(config_path(), warn=False).config
+    if not config.notifications.urls:
+        click.echo(_NOBODY, err=True)
+    text = "its service has failed or cannot start, for example because a disk is not mounted"
+    problem = startup_problem(config.instance_discovery.instance_id, text)
+    _print(report_once(config, problem, time.time()) or report(config, problem), as_json)
+
+
+def _result_text(attempt: Attempt) -> str:
+    if attempt.error:
+        return f"failed: {attempt.error}"
+    if isinstance(attempt, Outcome) and attempt.already_reported:
+        return "already reported"
+    return "delivered"
+
+
+def _print(attempts: Sequence[Attempt], as_json: bool) -> None:
     if as_json:
         click.echo(msgspec.json.format(msgspec.json.encode({"attempts": attempts})))
     else:
         for each in attempts:
-            click.echo(printable(f"{each.receiver}: {f'failed: {each.error}' if each.error else 'delivered'}"))
+            click.echo(printable(f"{each.receiver}: {_result_text(each)}"))
     if any(each.error for each in attempts):
         sys.exit(FAILURE_STATUS)

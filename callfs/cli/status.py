@@ -17,7 +17,7 @@ from callfs.cli.administrator import connected, local_client, server_client, ser
 from callfs.cli.connect import FAILURE_STATUS, connect
 from callfs.cli.files.common import printable
 from callfs.cli.files.failures import UsageFailure, report_failures
-from callfs.cli.notifications import report_failed_backup, try_notifications
+from callfs.cli.notifications import report_failed_backup, report_failed_daemon, try_notifications
 from callfs.cli.options import config_path, load_configuration
 from callfs.cli.output import table
 from callfs.cli.redundancy.report import optional_size, poll, subject_of
@@ -43,9 +43,15 @@ _SETTLE_SECONDS = 3
 @click.option(
     "--backup-failed", is_flag=True, help="Record that this node's backup job failed, and notify at once."
 )
+@click.option("--daemon-failed", is_flag=True, help="Notify that this node's service failed, at most once a day.")
 @click.option("--acknowledge", metavar="ALARM", help="First end this alarm about a past event, such as corruption.")
 def status(
-    server: str, as_json: bool, test_notification: bool, backup_failed: bool, acknowledge: str | None
+    server: str,
+    as_json: bool,
+    test_notification: bool,
+    backup_failed: bool,
+    daemon_failed: bool,
+    acknowledge: str | None,
 ) -> None:
     """
     Check whether the data is safe: the nodes, redundancy, RAID arrays, clocks, alarms and the last backup.
@@ -57,11 +63,13 @@ def status(
 
     Exit status: 0 if no action is needed, 1 if there is a problem or the answer is unknown, 2 on a usage or
     configuration error, 3 if there is no such alarm to acknowledge, 4 if the server denies access. With
-    --test-notification or --backup-failed, 1 means that a receiver was not reached.
+    --test-notification, --backup-failed or --daemon-failed, 1 means that a receiver was not reached.
     """
     with report_failures("status"):
-        if test_notification + backup_failed + (acknowledge is not None) > 1:
-            raise UsageFailure("specify only one of --test-notification, --backup-failed and --acknowledge")
+        if test_notification + backup_failed + daemon_failed + (acknowledge is not None) > 1:
+            raise UsageFailure(
+                "specify only one of --test-notification, --backup-failed, --daemon-failed and --acknowledge"
+            )
         if acknowledge is not None:
             with connected("status", server) as client:
                 client.acknowledge_alarm(acknowledge)
@@ -69,6 +77,11 @@ def status(
             if server:
                 raise UsageFailure("--backup-failed works only on the node itself; omit --server")
             report_failed_backup(as_json)
+            return
+        if daemon_failed:
+            if server:
+                raise UsageFailure("--daemon-failed works only on the node itself; omit --server")
+            report_failed_daemon(as_json)
             return
         if test_notification:
             try_notifications(server, as_json)

@@ -10,15 +10,25 @@ from callfs.storage.findings import Finding
 
 
 class Alarms:
-    """The active alarms of a node's main process. They are part of the node's findings until they are cleared."""
+    """
+    The active alarms of a node's main process. They are part of the node's findings until they are cleared.
+
+    :ivar unchecked: by name, the subject of each alarm whose slow check has had no result since the start. Its
+        absence from ``active`` proves nothing.
+    """
 
     def __init__(self) -> None:
         self.active: dict[str, Finding] = {}
+        self.unchecked: dict[str, str] = {}
         self.on_change: Callable[[], None] = lambda: None
 
     def findings(self) -> list[Finding]:
         """Return the active alarms, each with its name."""
         return [replace(finding, alarm=name) for name, finding in self.active.items()]
+
+    def expect(self, name: str, subject: str) -> None:
+        """Mark an alarm as unchecked until the next :meth:`set`."""
+        self.unchecked[name] = subject
 
     def set(self, name: str, finding: Finding | None) -> None:
         """
@@ -26,6 +36,7 @@ class Alarms:
 
         :param name: a stable identifier, which is also a metric label.
         """
+        self.unchecked.pop(name, None)
         if finding is None:
             self.active.pop(name, None)
         else:

@@ -90,7 +90,8 @@ def test_a_failed_backup_is_reported_at_once_and_only_once(node, http, tmp_path,
     if not is_running:
         node.start(launcher=HURRIED)
     assert "the scheduled backup failed" in command(node, "status").stdout
-    assert command(node, "status", "--backup-failed").returncode == 0
+    result = command(node, "status", "--backup-failed")
+    assert (result.returncode, result.stdout) == (0, "notifications.urls[0] (json): already reported\n")
     assert command(node, "backup", str(tmp_path / "backups")).returncode == 0
     eventually(lambda: "resolved" in http.states(), within_seconds=30)
     assert http.states() == ["action is needed", "resolved"]
@@ -103,6 +104,12 @@ def test_without_a_daemon_and_a_data_disk(node, http):
     assert (http.states(), node.root.exists()) == (["action is needed", "test notification"], False)
 
 
+def test_a_service_whose_disk_is_not_mounted(node, http):
+    assert command(node, "status", "--daemon-failed").returncode == 0
+    assert (http.states(), node.root.exists()) == (["action is needed"], False)
+    assert "a disk is not mounted" in http.messages[0]["message"]
+
+
 @follows_advice("callfs.jobs.notifications.notifier", "see journalctl -u callfs")
 def test_a_daemon_that_cannot_start(node, http):
     node.database.write_bytes(b"not a database" * 1000)
@@ -110,6 +117,7 @@ def test_a_daemon_that_cannot_start(node, http):
         assert node.refuses_to_start()[0] == 1
     assert (http.states(), http.heartbeats) == (["action is needed"], [])
     assert "CallFS can't start" in http.messages[0]["message"]
+    assert "already reported" in command(node, "status", "--daemon-failed").stdout
     node.database.unlink()
     node.start(launcher=HURRIED)
     eventually(lambda: "resolved" in http.states(), within_seconds=30)
@@ -144,9 +152,9 @@ def test_one_node_reports_an_outage_of_the_store(tmp_path, http, kind):
         hurry(cluster, http)
         cluster.server.kill()
         eventually(lambda: http.messages, within_seconds=90)
-        cluster.server.start()
+        assert (http.states()[0], eventually(lambda: senders(cluster))) == ("action is needed", cluster.nodes[:1])
+        cluster.server.start()  # from here on, the node that reconnects first may send
         eventually(lambda: "resolved" in http.states(), within_seconds=60)
-        assert (http.states()[0], senders(cluster)) == ("action is needed", cluster.nodes[:1])
 
 
 @pytest.mark.full

@@ -229,7 +229,9 @@ class AcmeRenewal:
         from callfs.daemon.tls.acme_order import order
 
         key, replaces = new_key(), None
-        if (current := self._state.current) is not None and current.renewal is not None:
+        # A CA may reject the field with any status, so every second attempt is a plain order.
+        is_plain = self._state.attempts.count % 2 == 0
+        if not is_plain and (current := self._state.current) is not None and current.renewal is not None:
             replaces = current.renewal.certificate_id
         try:
             chain = order(

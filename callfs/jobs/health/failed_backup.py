@@ -22,13 +22,23 @@ _REMEDY = "check that the disks are mounted, and see journalctl -u callfs-backup
 def find_or_record_failure(config: Config, now: float) -> tuple[Finding, bool]:
     """Return the job's finding, and whether the status has it. Record a failure if the job itself has not."""
     found = next(_recorded(config, now), None)
+    reason, remedy = _REASON, _REMEDY
     if found is None:
+        # If max_backup_age is 0, the failure in the record of a backup is not a problem by itself.
+        failed = [each for each in read_backups(config) if each.failure]
+        if failed and _has_just_failed(config, now):
+            latest = max(failed, key=lambda each: each.at)
+            reason, remedy = latest.failure, latest.remedy
         with suppress(OSError):
-            record_failure(config, None, _REASON, _REMEDY)
+            record_failure(config, None, reason, remedy)
         found = next(_recorded(config, now), None)
     if found is None:
-        return warning("backup", f"the scheduled backup failed: {_REASON}", _REMEDY), False
+        return warning("backup", f"the scheduled backup failed: {reason}", remedy or _REMEDY), False
     return found, True
+
+
+def _has_just_failed(config: Config, now: float) -> bool:
+    return abs(now - (last_failure_at(config) or 0) / 1e6) < _SAME_RUN_SECONDS
 
 
 def _recorded(config: Config, now: float) -> Iterator[Finding]:
@@ -38,7 +48,7 @@ def _recorded(config: Config, now: float) -> Iterator[Finding]:
         config.integrity.max_backup_age,
         int(now * 1e6),
     )
-    if abs(now - (last_failure_at(config) or 0) / 1e6) < _SAME_RUN_SECONDS:
+    if _has_just_failed(config, now):
         yield from (replace(each, node=node) for each in check_scheduled_backup(config))
         failed = [each for each in read_backups(config) if each.failure]
         if (finding := check_backups({node: failed}, [node], timestamp, max_age, False)[0]).needs_action:

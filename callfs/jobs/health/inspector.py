@@ -75,12 +75,14 @@ class _Round:
     The observations of one assessment, for the checks that compare nodes.
 
     :param survey: the state of the nodes and files, or ``None`` if the store did not respond.
+    :param has_listed_peers: whether the store returned the nodes.
     :param job_alarms: the names of the alarms in this node's report that its jobs have raised.
     """
 
     in_background: bool
     reports: dict[str, SelfReport] = field(default_factory=dict)
     survey: Survey | None = None
+    has_listed_peers: bool = False
     job_alarms: set[str] = field(default_factory=set)
 
 
@@ -131,6 +133,7 @@ class Inspector:
     :param store_type: the value of ``metadata_store.type``.
     :param max_backup_age: the value of ``integrity.max_backup_age``.
     :ivar peers: the URL of each other node when the store last listed them, or ``None`` before that.
+    :ivar sees_cluster: whether the latest assessment could read the files and the nodes from the store.
     :ivar check_notifications: returns the findings of the notifier, which sets it.
     """
 
@@ -143,6 +146,7 @@ class Inspector:
         max_backup_age: float,
     ) -> None:
         self.peers: dict[str, str] | None = None
+        self.sees_cluster = False
         self.check_notifications: Callable[[], list[Finding]] = list
         self._latest: tuple[float, Assessment] | None = None
         self._reports = reports
@@ -192,6 +196,7 @@ class Inspector:
             found = redundancy.with_backup(found)
         assessment = Assessment(self.instance_id, self.now(), [*found, backup], backup_at, protected_at)
         self._export(assessment, seen)
+        self.sees_cluster = seen.has_listed_peers and survey is not None
         self._latest = context.clock.seconds(), assessment
         return assessment
 
@@ -276,6 +281,7 @@ class Inspector:
     async def _check_peers(self, seen: _Round) -> list[Finding]:
         peers = [node for node in await self._context.metadata.instances() if node.id != self.instance_id]
         self.peers = {node.id: node.api_endpoint for node in peers}
+        seen.has_listed_peers = True
         checks = [(node_subject(node), self._check_peer(node, seen)) for node in peers]
         return await run_checks(checks, _CLUSTER_SECONDS, self._context.clock)
 

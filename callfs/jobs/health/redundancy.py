@@ -154,12 +154,14 @@ def check_metadata(status: Any, store_type: str) -> Finding:
 
 def with_backup(findings: list[Finding]) -> list[Finding]:
     """Return the findings of a store that has a recent backup, without the advice to make one."""
-    return [
-        replace(each, next_step="")
-        if each.verdict is Verdict.NO_REDUNDANCY and "callfs backup" in each.next_step
-        else each
-        for each in findings
-    ]
+    return [_without_backup_advice(each) if each.verdict is Verdict.NO_REDUNDANCY else each for each in findings]
+
+
+def _without_backup_advice(finding: Finding) -> Finding:
+    if finding.next_step.startswith("run callfs backup"):
+        return replace(finding, next_step="")  # the main advice has been followed
+    remaining = finding.next_step.replace(", or run callfs backup regularly", "")
+    return replace(finding, next_step=remaining)
 
 
 def check_quorum(voters: Collection[str], reached: Collection[str], has_leader: bool) -> list[Finding]:

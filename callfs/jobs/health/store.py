@@ -116,6 +116,13 @@ def node_subject(node: Instance) -> str:
     return f"node {node.id} at {node.api_endpoint}"
 
 
+def node_of_subject(subject: str) -> str | None:
+    """Return the ID in a result of :func:`node_subject`, or ``None`` for any other subject."""
+    if subject.startswith("node ") and " at " in subject:
+        return subject.removeprefix("node ").rpartition(" at ")[0]
+    return None
+
+
 def check_heartbeat(node: Instance, now: int) -> Finding | None:
     """Return a finding if a node has stopped sending heartbeats."""
     silent_seconds = now // MICROSECONDS - node.last_seen_at // MICROSECONDS

@@ -220,6 +220,8 @@ class Sweep:
         self._metrics = metrics
         self._stopping = stopping
         self._seen: dict[str, float] = {}
+        self._subject = f"orphan sweep of {backend.name}"
+        self._alarms.expect(f"sweep_{backend.name}", self._subject)
 
     async def run(self) -> None:
         """
@@ -242,7 +244,7 @@ class Sweep:
             "is right, stop the daemon and run callfs fsck --repair --force; in S3, move the listed orphans away. "
             "Then restart the daemon"
         )
-        finding = warning(f"orphan sweep of {self._backend.name}", text, step)
+        finding = warning(self._subject, text, step)
         self._alarms.set(f"sweep_{self._backend.name}", finding if verdict is Verdict.ALARM else None)
         if verdict is not Verdict.OK:
             self._seen = {}

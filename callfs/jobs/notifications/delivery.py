@@ -31,6 +31,16 @@ class Attempt(msgspec.Struct, frozen=True):
     error: str | None
 
 
+class Outcome(Attempt, frozen=True):
+    """
+    The result of reporting a problem to one URL.
+
+    :param already_reported: whether nothing was sent, because the receiver knows of the problem.
+    """
+
+    already_reported: bool = False
+
+
 def receiver_name(index: int, url: Secret) -> str:
     """Return a name for one of ``notifications.urls`` that reveals only its scheme."""
     return f"notifications.urls[{index}] ({url.reveal().partition('://')[0]})"

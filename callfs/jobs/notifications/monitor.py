@@ -18,10 +18,11 @@ _TOLERATED_FAILURES = 10
 class OutsideMonitor:
     """One node's calls to the heartbeat URL. Times are from a monotonic clock."""
 
-    def __init__(self, alarms: Alarms) -> None:
+    def __init__(self, alarms: Alarms, has_url: bool) -> None:
         self._alarms = alarms
         self._called_seconds = -math.inf
         self._failures = 0
+        self.restart(has_url)
 
     def is_due(self, problems: Sequence[Finding], seconds: float) -> bool:
         """Return whether to call now. Failed calls do not count as a problem here, or they could never resume."""
@@ -41,6 +42,12 @@ class OutsideMonitor:
                 "check the monitor and its URL, run systemctl reload callfs, then callfs status --test-notification"
             )
             self._alarms.set(_ALARM, warning(HEARTBEAT_SETTING, f"it cannot be called: {error}", step))
+
+    def restart(self, has_url: bool) -> None:
+        """Begin with another URL or with none. Only calls can show whether a URL works."""
+        self.reset()
+        if has_url:
+            self._alarms.expect(_ALARM, HEARTBEAT_SETTING)
 
     def reset(self) -> None:
         """Forget all calls."""

@@ -4,6 +4,9 @@ The service that sends a node's notifications and heartbeats.
 In each round, a node assesses the status, and fetches the receipts of the peers that it last knew. Of the nodes
 that respond and have a receiver, the one with the lowest ID sends to it, and each failure passes that duty on. This
 needs no leader and no quorum. Nodes that cannot reach each other both send, which is better than neither.
+
+Nodes that can read the store are preferred, because only they check their peers. If none can, each node also sends
+the new problems of its own machine.
 """
 
 from __future__ import annotations
@@ -22,18 +25,27 @@ from callfs.config.schema import Config, NotificationsConfig
 from callfs.config.secret import Secret
 from callfs.jobs.health.inspector import Inspector
 from callfs.jobs.notifications import delivery
-from callfs.jobs.notifications.delivery import Attempt, receiver_name
+from callfs.jobs.notifications.delivery import Attempt, Outcome, receiver_name
+from callfs.jobs.notifications.messages import topic_of
 from callfs.jobs.notifications.monitor import OutsideMonitor
 from callfs.jobs.notifications.receipts import (
     Receipt,
     Saved,
     merge,
     read_saved,
-    receipts_path,
+    receipts_paths,
     receiver_id,
     write_saved,
 )
-from callfs.jobs.notifications.rules import ROUND_SECONDS, Plan, Sightings, after_failure, plan
+from callfs.jobs.notifications.rules import (
+    ROUND_SECONDS,
+    Plan,
+    Sightings,
+    after_failure,
+    forget_ended,
+    is_told,
+    plan,
+)
 from callfs.jobs.services import new_job
 from callfs.runtime.deferreds import shielded, with_timeout
 from callfs.runtime.threads import JobRunner
@@ -54,19 +66,23 @@ class SenderState(msgspec.Struct, frozen=True):
     :param receipts: one for each of its receivers. It is empty while the node would not send.
     :param is_ready: whether it has completed its startup. Such a node knows more, and is preferred.
     :param is_sending: whether it is delivering a message, which its receipts do not show yet.
+    :param sees_cluster: whether its latest assessment could read the store. Such a node is preferred above all.
+    :param unchecked: the topics of its alarms that have not been checked since its start.
     """
 
     instance_id: str
     receipts: dict[str, Receipt]
     is_ready: bool
     is_sending: bool
+    sees_cluster: bool
+    unchecked: list[str]
 
 
 class Reported(msgspec.Struct, frozen=True):
     """The result of :meth:`Notifier.report_now`: the subjects of the problems, and the state of each receiver."""
 
     subjects: list[str]
-    attempts: list[Attempt]
+    attempts: list[Outcome]
 
 
 def startup_problem(instance_id: str, text: str) -> Finding:
@@ -97,7 +113,7 @@ class Notifier(Service):
         self.waiting_for: str | None = "starting"
         self._settings = config.notifications
         self._server_url = config.external_url
-        self._path = receipts_path(config)
+        self._paths = receipts_paths(config)
         self._context = context
         self._clock = context.clock
         self._inspector = inspector
@@ -105,13 +121,15 @@ class Notifier(Service):
         self._network = network
         self._disk = disk
         self._job = new_job(context, "notifications", "notifications", "notifier_failed", self._run, ROUND_SECONDS)
-        self._monitor = OutsideMonitor(context.alarms)
+        self._monitor = OutsideMonitor(context.alarms, self._settings.heartbeat_url is not None)
         self._started_seconds = self._clock.seconds()
         self._seen = Sightings(self._started_seconds)
         self._receipts: dict[str, Receipt] = {}
         self._peers: dict[str, str] = {}
         self._on_disk = Saved()
         self._url_errors: dict[Secret, str] = {}
+        self._delivered: set[str] = set()
+        """The names of the receivers that have got a message since :meth:`report_now` was last called."""
         self._round_lock = DeferredLock()
         self._sending = DeferredLock()
         inspector.check_notifications = self.findings
@@ -130,8 +148,9 @@ class Notifier(Service):
     def configure(self, settings: NotificationsConfig) -> None:
         """Apply reloaded settings. A new receiver is told of the problems that already exist."""
         if settings.heartbeat_url != self._settings.heartbeat_url:
-            self._monitor.reset()
+            self._monitor.restart(settings.heartbeat_url is not None)
         self._settings = settings
+        self._url_errors.clear()  # the cause may have been outside the URL, such as a missing template
         self._receipts = {key: self._receipts.get(key, Receipt()) for key in map(receiver_id, settings.urls)}
         if self.running and not self._job.is_running and settings != NotificationsConfig():
             self._job.start(immediately=True)
@@ -139,7 +158,9 @@ class Notifier(Service):
     def state(self) -> SenderState:
         """Return the state that the peers ask for."""
         receipts = self._receipts if self.running else {}
-        return SenderState(self._inspector.instance_id, receipts, self.waiting_for is None, self._sending.locked)
+        node, is_ready = self._inspector.instance_id, self.waiting_for is None
+        unchecked = [topic_of(Finding(each, node=node)) for each in self._context.alarms.unchecked.values()]
+        return SenderState(node, receipts, is_ready, self._sending.locked, self._inspector.sees_cluster, unchecked)
 
     def findings(self) -> list[Finding]:
         """Return a finding for each receiver that cannot be reached."""
@@ -167,8 +188,12 @@ class Notifier(Service):
         """Try every URL. A success ends the finding about that URL, and what it has missed is sent next."""
         settings = self._settings
         attempts = await self._network.run(delivery.send_test, settings, self._server_url)
-        for key, attempt in zip(map(receiver_id, settings.urls), attempts, strict=False):
-            if attempt.error is None and (receipt := self._receipts.get(key)) and receipt.error:
+        for url, attempt in zip(settings.urls, attempts, strict=False):
+            if attempt.error is not None:
+                continue
+            self._url_errors[url] = ""
+            key = receiver_id(url)
+            if (receipt := self._receipts.get(key)) and receipt.error:
                 self._receipts[key] = replace(receipt, version=receipt.version + 1, error="", failed_at=0.0)
         if settings.heartbeat_url is not None and attempts[-1].error is None:
             self._monitor.reset()
@@ -176,9 +201,14 @@ class Notifier(Service):
 
     async def report_now(self) -> Reported:
         """Assess the status afresh, and send any new problem at once from this node."""
+        self._delivered.clear()
         # A delivery must be recorded even if the caller disconnects.
         await shielded(Deferred.fromCoroutine(self._run(is_urgent=True)))
-        return Reported([each.subject for each in self._seen.problems], self._attempts())
+        outcomes = [
+            Outcome(each.receiver, each.error, not each.error and each.receiver not in self._delivered)
+            for each in self._attempts()
+        ]
+        return Reported([each.subject for each in self._seen.problems], outcomes)
 
     async def _run(self, is_urgent: bool = False) -> None:
         if self._settings == NotificationsConfig():
@@ -224,17 +254,35 @@ class Notifier(Service):
             return True
         if any(each.is_sending for each in candidates):
             return False
-        names = sorted(each.instance_id for each in [each for each in candidates if each.is_ready] or candidates)
-        return names[self._receipts[key].failures % len(names)] == self._inspector.instance_id
+        seeing = [each for each in candidates if each.sees_cluster]
+        if not seeing and self._has_own_news(self._receipts[key]):
+            return True
+        ready = [each for each in candidates if each.is_ready]
+        failures = self._receipts[key].failures
+        names = sorted(each.instance_id for each in seeing or ready or candidates)
+        return names[failures % len(names)] == self._inspector.instance_id
+
+    def _has_own_news(self, receipt: Receipt) -> bool:
+        """Return whether this node has an untold problem, apart from the failed checks that all nodes share."""
+        return any(
+            each.node == self._inspector.instance_id
+            and each.verdict is not Verdict.UNKNOWN
+            and self._seen.is_confirmed(each)
+            and not is_told(receipt, each)
+            for each in self._seen.problems
+        )
 
     async def _notify(self, states: Sequence[SenderState], is_urgent: bool) -> None:
         if not self.running:
             return  # what a node sees while it stops is not a problem
         now = self._context.now() / MICROSECONDS
+        self._seen.add_unchecked(topic for each in states for topic in each.unchecked)
         due: dict[Secret, tuple[str, Plan]] = {}
         for index, url in enumerate(self._settings.urls):
             key, name = receiver_id(url), receiver_name(index, url)
             if self._is_sender(key, states, is_urgent):
+                if self._inspector.sees_cluster:
+                    self._receipts[key] = forget_ended(self._receipts[key], self._seen)
                 planned = plan(self._receipts[key], self._seen, now, self._server_url, name, is_urgent)
                 if planned is not None:
                     due[url] = name, planned
@@ -246,10 +294,11 @@ class Notifier(Service):
                 delivery.deliver, [(url, each.message) for url, (_, each) in due.items()]
             )
             for (url, (name, planned)), error in zip(due.items(), errors, strict=True):
-                self._record(receiver_id(url), name, planned.receipt, error)
+                self._record(url, name, planned.receipt, error)
             await self._save()
 
-    def _record(self, key: str, name: str, receipt: Receipt, error: str) -> None:
+    def _record(self, url: Secret, name: str, receipt: Receipt, error: str) -> None:
+        key = receiver_id(url)
         if key not in self._receipts:
             return  # a reload has removed it
         if error:
@@ -259,6 +308,8 @@ class Notifier(Service):
             receipt = after_failure(self._receipts[key], receipt, error, receipt.sent_at)
         else:
             _log.info("notified {receiver}", event="notification_sent", receiver=name)
+            self._url_errors[url] = ""
+            self._delivered.add(name)
         self._receipts[key] = receipt
 
     async def _call_monitor(self) -> None:
@@ -271,7 +322,7 @@ class Notifier(Service):
     async def _load(self) -> None:
         """Read the file, which a command changes if it cannot reach the daemon."""
         with suppress(TimeoutError):
-            reading = self._disk.run(read_saved, self._path)
+            reading = self._disk.run(read_saved, self._paths)
             self._on_disk = await with_timeout(reading, _DISK_SECONDS, self._clock, TimeoutError)
         self._receipts = merge(self._receipts, self._on_disk.receipts)
         self._peers = self._on_disk.peers if self._inspector.peers is None else self._inspector.peers
@@ -279,5 +330,5 @@ class Notifier(Service):
     async def _save(self) -> None:
         if (saved := Saved(dict(self._receipts), self._peers)) != self._on_disk:
             with suppress(TimeoutError):
-                writing = self._disk.run(write_saved, self._path, saved)
+                writing = self._disk.run(write_saved, self._paths, saved)
                 await with_timeout(writing, _DISK_SECONDS, self._clock, TimeoutError)

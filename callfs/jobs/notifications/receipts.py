@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -66,25 +66,35 @@ def merge(ours: Mapping[str, Receipt], theirs: Mapping[str, Receipt]) -> dict[st
     }
 
 
-def receipts_path(config: Config) -> Path | None:
-    """Return the file, or ``None`` if the node has no disk."""
-    directory = record_directory(config)
-    return directory and directory / ".notifications"
+def receipts_paths(config: Config) -> list[Path]:
+    """Return the places for the file, best first. Those from systemd serve if the data disk does not."""
+    directories = [os.environ.get(name, "").partition(":")[0] for name in ("LOGS_DIRECTORY", "RUNTIME_DIRECTORY")]
+    return [Path(each, ".notifications") for each in (record_directory(config), *directories) if each]
 
 
-def read_saved(path: Path | None) -> Saved:
-    """Read the file. A missing or damaged one counts as empty, which may repeat a message. This call blocks."""
-    if path is not None:
+def read_saved(paths: Sequence[Path]) -> Saved:
+    """Merge the files. A missing or damaged one counts as empty, which may repeat a message. This call blocks."""
+    saved = Saved()
+    for path in paths:
         with suppress(OSError, ValueError, msgspec.MsgspecError):
-            return msgspec.json.decode(path.read_bytes(), type=Saved)
-    return Saved()
+            found = msgspec.json.decode(path.read_bytes(), type=Saved)
+            saved = Saved(found.receipts | merge(saved.receipts, found.receipts), found.peers or saved.peers)
+    return saved
 
 
-def write_saved(path: Path | None, saved: Saved) -> bool:
-    """Write the file, and return whether that was possible. This call blocks."""
-    if path is None:
-        return False
+def write_saved(paths: Sequence[Path], saved: Saved) -> bool:
+    """Write the file in the first place that allows it, and return whether one did. This call blocks."""
     data = msgspec.json.encode(saved).ljust(_RESERVED_BYTES)
+    for index, path in enumerate(paths):
+        if _write(path, data):
+            for outdated in set(paths[index:]) - {path}:  # it would apply again if this disk failed
+                with suppress(OSError):
+                    outdated.unlink()
+            return True
+    return False
+
+
+def _write(path: Path, data: bytes) -> bool:
     with suppress(OSError):
         status = path.parent.stat()
         replace_durably(path, data, owner=(status.st_uid, status.st_gid) if os.geteuid() == 0 else None)

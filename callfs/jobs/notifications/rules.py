@@ -3,18 +3,20 @@ Decides whether a receiver is due a message. This module does no I/O.
 
 A *problem* is a finding that needs action. It has a *topic*, the thing that it is about, and a *signature*, which
 ignores the counts and times in its text. Each new signature is reported. A topic is resolved once it has no
-problem, so a warning that turns into a failure is never called resolved.
+problem, so a warning that turns into a failure is never called resolved. A signature that stays away is forgotten
+even if its topic remains, so that its return is reported.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from callfs.jobs.health.store import node_of_subject
 from callfs.jobs.notifications.messages import Message, status_message, topic_of
 from callfs.jobs.notifications.receipts import Receipt
 from callfs.storage.findings import Finding, Verdict, worst_first
@@ -29,6 +31,8 @@ RESTART_SECONDS = 180.0
 _CONFIRM_SECONDS = 2 * ROUND_SECONDS / 3
 _GONE_SECONDS = 1.5 * ROUND_SECONDS
 _MAX_RETRY_SECONDS = 900.0
+_NEED_ALL_NODES = ("backup", "zones", "repair")
+"""The subjects whose problems can be missed while any node does not respond."""
 
 
 def signature_of(finding: Finding) -> str:
@@ -49,16 +53,45 @@ class Sightings:
         self._started = self._seconds = seconds
         self._first_seen: dict[tuple[str, str], float] = {}
         self._last_seen: dict[str, float] = {}
+        self._signature_seen: dict[tuple[str, str], float] = {}
+        self._last_unchecked: dict[str, float] = {}
+        self._last_silent: dict[str, float] = {}
 
     def add(self, findings: Sequence[Finding], seconds: float) -> None:
         """Record an assessment."""
         self.problems, self._seconds = worst_first(each for each in findings if each.needs_action), seconds
         for each in self.problems:
-            self._first_seen.setdefault((topic_of(each), signature_of(each)), seconds)
-            self._last_seen[topic_of(each)] = seconds
-        self._first_seen = {
-            key: at for key, at in self._first_seen.items() if seconds - self._last_seen[key[0]] < _GONE_SECONDS
+            key = topic_of(each), signature_of(each)
+            self._first_seen.setdefault(key, seconds)
+            self._last_seen[key[0]] = self._signature_seen[key] = seconds
+            if each.verdict is Verdict.UNKNOWN and (node := node_of_subject(each.subject)):
+                self._last_silent[node] = seconds
+        self._signature_seen = {
+            key: at for key, at in self._signature_seen.items() if seconds - at < FLAPPING_SECONDS
         }
+        self._first_seen = {
+            key: at
+            for key, at in self._first_seen.items()
+            if key in self._signature_seen and seconds - self._last_seen[key[0]] < _GONE_SECONDS
+        }
+
+    def add_unchecked(self, topics: Iterable[str]) -> None:
+        """Record the topics whose checks have had no result since their node started."""
+        self._last_unchecked.update(dict.fromkeys(topics, self._seconds))
+
+    def _silent_nodes(self) -> list[str]:
+        return [node for node, at in self._last_silent.items() if self._seconds - at < _GONE_SECONDS]
+
+    def _is_hidden(self, topic: str) -> bool:
+        if topic in self._last_unchecked and self._seconds - self._last_unchecked[topic] < _GONE_SECONDS:
+            return True
+        return any(topic.endswith((f" on {node}", f" of {node}")) for node in self._silent_nodes())
+
+    def has_ended(self, topic: str, signature: str) -> bool:
+        """Return whether one problem has been away for so long that its return would be news."""
+        if self._is_hidden(topic) or (topic, signature) in self._signature_seen:
+            return False
+        return self._seconds - self._started >= FLAPPING_SECONDS
 
     def is_confirmed(self, problem: Finding) -> bool:
         """Return whether a current problem has outlasted a round, which an election or a restart does not."""
@@ -66,8 +99,10 @@ class Sightings:
 
     def is_gone(self, topic: str, is_flapping: bool) -> bool:
         """Return whether a topic has been without a problem for long enough."""
-        if any(each.verdict is Verdict.UNKNOWN for each in self.problems):
+        if any(each.verdict is Verdict.UNKNOWN and not node_of_subject(each.subject) for each in self.problems):
             return False  # the check that would find it may not have run
+        if self._is_hidden(topic) or (self._silent_nodes() and topic.partition(" on ")[0] in _NEED_ALL_NODES):
+            return False
         needed = _GONE_SECONDS if topic in self._last_seen else RESTART_SECONDS
         if is_flapping:
             needed = FLAPPING_SECONDS
@@ -93,7 +128,7 @@ def plan(receipt: Receipt, seen: Sightings, now: float, server_url: str, name: s
     for each in problems:
         current[topic_of(each)] = current.get(topic_of(each), frozenset()) | {signature_of(each)}
     told = receipt.problems
-    new = [each for each in problems if signature_of(each) not in told.get(topic_of(each), ())]
+    new = [each for each in problems if not is_told(receipt, each)]
     resolved = [topic for topic in told if seen.is_gone(topic, topic in receipt.resolved_at)]
     if not problems and len(resolved) < len(told):
         return None  # "no action is needed" is said once, for all topics
@@ -109,9 +144,7 @@ def plan(receipt: Receipt, seen: Sightings, now: float, server_url: str, name: s
         return None
 
     remaining = {topic: each for topic, each in told.items() if topic not in resolved}
-    resolved_at = {
-        topic: at for topic, at in receipt.resolved_at.items() if topic in told or abs(now - at) < FLAPPING_SECONDS
-    }
+    resolved_at = recent_resolutions(receipt, now)
     for topic, signatures in current.items():
         remaining[topic] = signatures | told.get(topic, frozenset())
     message = status_message(
@@ -122,6 +155,31 @@ def plan(receipt: Receipt, seen: Sightings, now: float, server_url: str, name: s
         missed=sorted(receipt.missed.difference(current, told)),
     )
     return Plan(message, Receipt(receipt.version + 1, now, remaining, resolved_at | dict.fromkeys(resolved, now)))
+
+
+def is_told(receipt: Receipt, problem: Finding) -> bool:
+    """Return whether a receiver knows of a problem."""
+    return signature_of(problem) in receipt.problems.get(topic_of(problem), ())
+
+
+def forget_ended(receipt: Receipt, seen: Sightings) -> Receipt:
+    """Return a receipt without the problems that have ended. Their topics stay until they are called resolved."""
+    problems = {
+        topic: frozenset(each for each in signatures if not seen.has_ended(topic, each))
+        for topic, signatures in receipt.problems.items()
+    }
+    if problems == receipt.problems:
+        return receipt
+    return replace(receipt, version=receipt.version + 1, problems=problems)
+
+
+def recent_resolutions(receipt: Receipt, now: float) -> dict[str, float]:
+    """Return the part of ``resolved_at`` that still indicates flapping."""
+    return {
+        topic: at
+        for topic, at in receipt.resolved_at.items()
+        if topic in receipt.problems or abs(now - at) < FLAPPING_SECONDS
+    }
 
 
 def after_failure(before: Receipt, planned: Receipt, error: str, now: float) -> Receipt:

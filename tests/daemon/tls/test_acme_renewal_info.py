@@ -184,6 +184,14 @@ def test_a_refused_replacement(ca, refusal, more):
     assert (ca.orders, ca.node.state.failure is None) == ([None, FIRST_ID, *more], bool(more))
 
 
+def test_the_next_attempt_is_a_plain_order(ca):
+    ca.start_node()
+    ca.refusal = (500, "serverInternal")
+    ca.advance(60 * DAY)
+    ca.advance(DAY)
+    assert (ca.orders, ca.node.state.failure) == ([None, FIRST_ID, None], None)
+
+
 @follows_advice(
     "callfs.jobs.health.acme",
     "point the name's A or AAAA record",

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from callfs.config.schema import BackendConfig, Config
+from callfs.config.schema import BackendConfig, Config, IntegrityConfig
 from callfs.jobs.health import offsite
 from callfs.jobs.health.backups import check_scheduled_backup
 from callfs.jobs.health.failed_backup import find_or_record_failure
@@ -29,3 +29,14 @@ def test_only_a_recent_cause_is_that_of_this_run(tmp_path, subject):
         os.utime(path, (now - 86400, now - 86400))
     assert "was killed" in find_or_record_failure(config, now)[0].text
     assert len(check_scheduled_backup(config)) == 1
+
+
+def test_the_cause_is_kept_if_backups_are_never_overdue(tmp_path):
+    config = Config(backend=BackendConfig(localfs_root_path=tmp_path), integrity=IntegrityConfig(max_backup_age=0))
+    backup = LastBackup(at=1, store_id="", scope="node", destination=f"{tmp_path}/b/1")
+    record_backup(config, backup)
+    record_failure(config, tmp_path / "b", "no room", "prune")
+    finding, is_in_status = find_or_record_failure(config, time.time())
+    assert ("no room" in finding.text, finding.next_step.startswith("prune"), is_in_status) == (True, True, True)
+    record_backup(config, backup)
+    assert check_scheduled_backup(config) == []

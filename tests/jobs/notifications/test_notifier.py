@@ -4,11 +4,13 @@ import errno
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from callfs.config.schema import BackendConfig, Config, NotificationsConfig
 from callfs.config.secret import Secret
+from callfs.jobs.health.store import unreachable
 from callfs.jobs.notifications import delivery, receipts, without_daemon
 from callfs.jobs.notifications.notifier import Notifier, startup_problem
 from callfs.runtime.threads import SynchronousRunner
@@ -25,7 +27,11 @@ NEEDED, STILL, PARTLY, RESOLVED = "action is needed", "action is still needed", 
 
 
 class World:
-    """Nodes that all see ``findings``. Deliveries to a URL in ``broken``, or from a node in it, fail."""
+    """
+    Nodes that all see ``findings``. Deliveries to a URL in ``broken``, or from a node in it, fail.
+
+    ``blind`` has the findings of each node that cannot read the store.
+    """
 
     def __init__(self, directory):
         self.directory, self.clock = directory, Clock()
@@ -34,6 +40,7 @@ class World:
         self.findings, self.nodes, self.broken = [], {}, set()
         self.inbox = {MAIL: [], CHAT: [], MONITOR: []}
         self.sender, self.delay_seconds = None, 0
+        self.blind = {}
 
     def deliver(self, messages, heartbeat_url=None):
         errors = []
@@ -50,7 +57,9 @@ class World:
     def start(self, name="a", is_ready=True, disk=None):
         async def assess(in_background):
             inspector.peers = {each: "" for each in "abc" if each != name}
-            return Assessment(name, 0, [*self.findings, *node.findings(), *context.alarms.findings()])
+            inspector.sees_cluster = name not in self.blind
+            alarms = [replace(each, node=name) for each in context.alarms.findings()]
+            return Assessment(name, 0, [*self.blind.get(name, self.findings), *node.findings(), *alarms])
 
         async def ask(peer, _url):
             return self.nodes[peer].state() if peer in self.nodes else None
@@ -61,7 +70,7 @@ class World:
             return result
 
         self.stop(name)
-        inspector = SimpleNamespace(instance_id=name, peers=None, assess=assess)
+        inspector = SimpleNamespace(instance_id=name, peers=None, sees_cluster=False, assess=assess)
         context = SimpleNamespace(
             clock=self.clock, now=lambda: self.clock.seconds() * 1e6, metrics=Metrics(), alarms=Alarms()
         )
@@ -98,6 +107,8 @@ class World:
 @pytest.fixture
 def world(tmp_path, monkeypatch):
     world = World(tmp_path)
+    for name in ("LOGS_DIRECTORY", "RUNTIME_DIRECTORY"):
+        monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(delivery, "deliver", world.deliver)
     monkeypatch.setattr(without_daemon, "deliver", world.deliver)
     return world
@@ -254,3 +265,106 @@ def test_an_urgent_report_is_not_repeated_by_the_usual_sender(world):
     node, world.findings = world.start("b"), [LATE]
     assert world.call(node.report_now()).subjects == ["backup"]
     assert (len(world.inbox[MAIL]), world.after(600, LATE)) == (1, [])
+
+
+def test_a_node_without_the_store_does_not_silence_the_others(world):
+    world.blind = {"a": [OUTAGE]}
+    world.start("a"), world.start("b")
+    assert world.after(120, FULL) == [NEEDED]
+    assert "3 MiB free" in world.body
+
+
+def test_without_the_store_each_node_reports_its_own_machine(world):
+    world.blind = {name: [replace(OUTAGE, node=name)] for name in "ab"}
+    world.start("a"), world.start("b")
+    assert world.after(120) == [NEEDED]
+    world.blind["b"].append(replace(FULL, node="b"))
+    assert world.after(3600) == [NEEDED]
+    assert "disk on b" in world.body
+
+
+def test_a_node_that_is_off_holds_back_only_its_own_topics(world):
+    off = unreachable(SimpleNamespace(id="b", api_endpoint="http://b"), "last seen 99 s ago")
+    world.start()
+    assert world.after(60, FULL, replace(FULL, node="b")) + world.after(60, FULL, off) == [NEEDED, NEEDED]
+    assert world.after(3600, off) == [PARTLY]
+    assert world.body.endswith("Resolved: disk.")
+    assert world.after(60, FULL, off) == [NEEDED]
+
+
+def test_a_problem_returns_while_its_topic_remains(world):
+    node, failed = world.start(), warning("backup", "it failed", "prune")
+    for seconds, count, is_repeat in ((60, 2, False), (600, 2, True), (1900, 3, False)):
+        world.after(seconds, LATE)
+        world.findings = [failed]
+        (outcome,) = world.call(node.report_now()).attempts
+        assert (len(world.inbox[MAIL]), outcome.already_reported) == (count, is_repeat)
+
+
+@pytest.mark.parametrize("variable", ["LOGS_DIRECTORY", "RUNTIME_DIRECTORY"])
+def test_a_failed_start_without_the_data_disk(world, tmp_path, monkeypatch, variable):
+    monkeypatch.setenv(variable, str(tmp_path))
+    config, problem = world.config(), startup_problem("a", "it cannot start")
+    world.start()
+    assert world.after(60, FULL) + world.after(60) == [NEEDED, RESOLVED]
+    for count in (3, 5):
+        world.stop()
+        (tmp_path / "a").rename(tmp_path / "unplugged")
+        for _ in range(2):
+            without_daemon.report_once(config, problem, world.clock.seconds())
+            assert len(world.inbox[MAIL]) == count
+        (tmp_path / "unplugged").rename(tmp_path / "a")
+        world.start()
+        assert world.after(300) == [RESOLVED]
+
+
+def test_a_restart_does_not_resolve_a_failing_heartbeat(world):
+    world.broken = {MONITOR}
+    world.start()
+    assert world.after(600) == [NEEDED]
+    world.start()
+    assert world.after(600) == []
+    world.broken.clear()
+    assert world.after(120) == [RESOLVED]
+
+
+def test_the_alarm_of_a_restarted_peer_awaits_its_check(world):
+    world.start("a")
+    assert world.after(60, replace(FULL, node="b")) == [NEEDED]
+    world.start("b")
+    world.alarms.expect("slow", FULL.subject)
+    assert world.after(3600) == []
+    world.alarms.set("slow", None)
+    assert world.after(90) == [RESOLVED]
+
+
+@pytest.mark.parametrize("cure", ["reload", "test", "message"])
+def test_a_rejected_url_can_recover(world, monkeypatch, cure):
+    with monkeypatch.context() as patch:
+        patch.setattr(delivery, "deliver", lambda *_: ["no template"])
+        node = world.start()
+        world.after(60)
+    assert node.findings()
+    if cure == "reload":
+        node.configure(world.settings)
+    elif cure == "test":
+        world.call(node.send_test())
+    else:
+        world.after(60, FULL)
+    world.after(60)
+    assert node.findings() == []
+
+
+def test_a_much_later_failed_start_is_not_flapping(world):
+    for _ in range(2):
+        without_daemon.report_once(world.config(), startup_problem("a", "no"), world.clock.seconds())
+        world.start()
+        assert world.after(300) == [RESOLVED]
+        world.stop()
+        world.clock.advance(1e7)
+
+
+def test_a_failed_start_names_the_missed_messages(world):
+    for world.broken, problem in (({MAIL}, LATE), (set(), startup_problem("a", "no"))):
+        without_daemon.report_once(world.config(), problem, world.clock.seconds())
+    assert "It was about: backup." in world.body
