@@ -14,7 +14,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help run check test test-core test-system compile-tests test-full test-variant coverage select-core servers \
-  lint bandit format types docs screenshot \
+  compile-system-tests lint bandit format types docs screenshot \
   hooks bench simulate simulate-mutants mutants fuzz soak deb test-deb test-image package-tools clean
 
 help: ## list the targets
@@ -39,7 +39,7 @@ test-core:
 	$(PYTEST) -q -n $(WORKERS)
 
 test-system: $(VENV)/.dev-installed ## the other tests of CI, which also need servers, clients, a browser and root
-	@$(MAKE) --no-print-directory -j2 servers bandit
+	@$(MAKE) --no-print-directory -j2 compile-system-tests bandit
 ifeq ($(shell id -u),0)
 	$(PYTEST) -q -n $(WORKERS) --tier system --durations 10
 else
@@ -50,6 +50,12 @@ endif
 # Compile the tests once, instead of in every worker.
 compile-tests: $(VENV)/.test-installed
 	@output=$$($(PYTEST) --collect-only -qq 2>&1) || { echo "$$output"; exit 1; }
+
+# The test machines discard their bytecode, so their programs would compile these packages at every start.
+compile-system-tests: $(VENV)/.dev-installed servers
+	@$(BIN)/python -m compileall -q callfs tests/support
+	@$(BIN)/python -c 'import apprise; apprise.Apprise().details()'
+	@output=$$($(PYTEST) --tier system --collect-only -qq 2>&1) || { echo "$$output"; exit 1; }
 
 OTHER_PYTHONS ?= 3.12 3.13 3.14
 
