@@ -93,6 +93,7 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     :param metadata_crc32: the CRC-32 of the metadata, if all of its records and inline files proved to be intact.
         While it matches, they need not be verified again.
     :param periods: the calendar rules of the rotation that follows this backup.
+    :param settings_sha256: the digest of the encrypted settings, which can thus be verified without their key.
     """
 
     instance_id: str
@@ -105,6 +106,7 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     metadata_crc32: int | None = None
     periods: Periods = Periods()
     encryption: BackupEncryption | msgspec.UnsetType = msgspec.UNSET
+    settings_sha256: str | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def fingerprints(self) -> dict[int, str]:

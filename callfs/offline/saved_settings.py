@@ -8,8 +8,10 @@ secrets change. All functions block.
 
 from __future__ import annotations
 
+import hashlib
 import os
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -162,6 +164,14 @@ class SettingsOrder(NamedTuple):
 def has_settings(generation: Path) -> bool:
     """Return whether a backup has settings, under any key."""
     return any(generation.glob(f"{PREFIX}*"))
+
+
+def settings_digest(generation: Path) -> str | None:
+    """Return the SHA-256 of a backup's encrypted settings, if it has any that can be read."""
+    for path in generation.glob(f"{PREFIX}*"):
+        with suppress(OSError):
+            return hashlib.sha256(path.read_bytes()).hexdigest()
+    return None
 
 
 def read_settings(generation: Path, keys: Iterable[Key]) -> SavedSettings | None:

@@ -68,6 +68,7 @@ def test_refusals_change_nothing_and_an_interrupted_restore_finishes(old):
     forged["settings"]["values"]["auth.key_secret"] = [{"file": "/run/password"}]
     node.write("/run/forged", json.dumps(forged))
     node.run("cp -a /opt/copy /opt/bare; rm /opt/bare/settings-*")
+    fail(node, "callfs backup --verify /opt/bare", 1, "damaged or missing settings")
     fail(node, f"{RESTORE} --restore /opt/bare --recovery-file /run/forged", 1, "refers to a file")
     for name, option, message in (
         ("blobs/*/*", "", "--allow-damage"),

@@ -49,7 +49,7 @@ _UNFINISHED = Path("/run/callfs-setup.unfinished")
 _CRON_JOB = Path("/etc/cron.daily/callfs-backup")
 _SELF_SIGNED_DAYS = 825
 """The longest validity that Apple's devices accept."""
-_READY_SECONDS, _CERTIFICATE_SECONDS, _FIRST_BACKUP_SECONDS = 60, 300, 30
+_READY_SECONDS, _CERTIFICATE_SECONDS, _FIRST_BACKUP_SECONDS = 60, 300, 60
 _RELOAD_SECONDS = 5
 
 

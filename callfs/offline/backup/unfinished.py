@@ -41,7 +41,7 @@ from callfs.offline.generation import (
 from callfs.offline.keys import NO_KEYS, BackupKeys, confirm_backup, confirm_store, read_encryption
 from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.saved_secrets import SavedSecrets
-from callfs.offline.saved_settings import SettingsOrder
+from callfs.offline.saved_settings import SettingsOrder, settings_digest
 from callfs.runtime.disk_check import DiskNotMounted, require_disk
 from callfs.runtime.disk_space import is_disk_full_error
 from callfs.runtime.durable_files import make_directories, sync_directory
@@ -242,6 +242,11 @@ class UnfinishedBackup:
         earlier = history(self._directory, self._instance_id).values()
         inherited = next((each.periods for each in reversed(earlier) if each.store_id == store_id), Periods())
         fingerprints, entries = self._encryption.fingerprints, self.inventory.reader.counts.inodes
+        if self.settings is not None:
+            try:
+                self.settings.save(self.unfinished, self.keys)
+            except (CommandFailed, PermissionError) as error:
+                self.settings_error = error
         about = About(
             instance_id=self._instance_id,
             store_id=store_id,
@@ -252,17 +257,13 @@ class UnfinishedBackup:
             version=version_for(self._instance_id, bool(fingerprints)),
             metadata_crc32=None if self.inventory.damaged else self.inventory.crc32,
             periods=self.periods or inherited,
+            settings_sha256=settings_digest(self.unfinished) or msgspec.UNSET,
             encryption=BackupEncryption(fingerprints, self.keys.number, entries) if fingerprints else msgspec.UNSET,
         )
         (self.unfinished / MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(about)) + b"\n")
         if self.secrets is not None:
             with self.keys.create(self.unfinished / SECRETS) as file:
                 file.write(msgspec.json.encode(self.secrets) + b"\n")
-        if self.settings is not None:
-            try:
-                self.settings.save(self.unfinished, self.keys)
-            except (CommandFailed, PermissionError) as error:
-                self.settings_error = error
         for filename in (SECRETS, MANIFEST, IDENTITY, METADATA):
             with suppress(FileNotFoundError):
                 copy_owner(self.unfinished / filename, self._directory)

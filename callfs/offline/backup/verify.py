@@ -32,6 +32,7 @@ from callfs.offline.generation import (
 )
 from callfs.offline.keys import confirm_backup
 from callfs.offline.reporting import SILENT, Reporter, Total
+from callfs.offline.saved_settings import settings_digest
 from callfs.runtime.quantities import count_text
 
 
@@ -140,14 +141,17 @@ class _Verifier:
             self._record_damage(generation, manifest)
         for path in inventory.damaged:
             self._report.warn(f"{generation}: damaged (inline): {path}")
+        lacks_settings = bool(manifest.settings_sha256) and manifest.settings_sha256 != settings_digest(generation)
+        if lacks_settings:
+            self._report.say(f"{generation} has damaged or missing settings.")
         if count := len(failed) + len(inventory.damaged):
             self._report.say(f"{generation} has {count_text(count, 'damaged or missing blob')}.")
-        else:
+        elif not lacks_settings:
             self._report.say(f"{generation} is intact: the metadata of {inventory.files} and {intact}.")
             self._on_intact(generation, inventory)
         if inventory.in_s3 and not manifest.includes_s3:
             self._report.say(f"It omits the content of {count_text(inventory.in_s3, 'file')} stored only in S3.")
-        return not count
+        return not (count or lacks_settings)
 
     def _record_damage(self, generation: Path, manifest: About) -> None:
         """Mark a backup and the newer ones, which may share its blobs, so that the next one reads them all."""
