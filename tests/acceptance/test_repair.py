@@ -153,3 +153,15 @@ def test_a_cluster_gets_all_its_copies_back(tmp_path):
         assert cluster.nodes[-1].client().content("/f") == content
         with Client(first.origin, first.internal_secret) as admin:
             eventually(lambda: not advice(admin, "1 file "), within_seconds=60)
+
+
+def test_the_output_says_how_to_end_the_corruption_alarm(node, admin, tmp_path):
+    admin.write("/file", b"f" * 500)
+    succeeds(node, "backup", str(tmp_path / "backups"))
+    rot(*node.blobs())
+    assert node.client().get("/file").status >= 500
+    eventually(lambda: advice(admin, "read corrupt content"))
+    assert "callfs status --acknowledge corruption" in command(node, "repair", "--deep").stdout
+    admin.acknowledge_alarm("corruption")
+    result = command(node, "repair")
+    assert (result.returncode, "--acknowledge" in result.stdout) == (0, False)

@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
 import click
 import msgspec
 
+from callfs.cli.administrator import local_client
 from callfs.cli.connect import connect, run_or_exit
 from callfs.cli.files.common import printable
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import json_report, record_item
 from callfs.cli.keys import command_keys, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.client import CallFSError
 from callfs.client.bodies import Body
 from callfs.client.daemon import DaemonClient, DaemonFailure
+from callfs.config.schema import Config
 from callfs.jobs.health.last_backup import read_backups
 from callfs.jobs.health.offsite import record_paths
 from callfs.jobs.redundancy.lost_files import LostFile, Page
+from callfs.jobs.stored_alarms import CORRUPTION
 from callfs.offline.backup.search import BackupSearch
 from callfs.offline.content import ContentUnreadable
 from callfs.runtime.quantities import count_text
@@ -27,6 +32,7 @@ from callfs.runtime.quantities import count_text
 _ROUTES = "/v1/internal/repair"
 _TIMEOUT_SECONDS = 7 * 86_400.0
 """One request may read terabytes."""
+_STATUS_SECONDS = 30.0
 
 
 @click.command()
@@ -69,8 +75,17 @@ def repair(folders: Sequence[Path], deep: bool, remove_lost: bool, no_backup: bo
 
     def job() -> None:
         _Repair(connect(config, None, _TIMEOUT_SECONDS), search).run(deep, remove_lost, bool(folders))
+        _mention_alarm(config)
 
     run_or_exit("repair", job)
+
+
+def _mention_alarm(config: Config) -> None:
+    """Say how to end the corruption alarm, which outlasts a repair. The repair has succeeded even if this fails."""
+    with suppress(CallFSError), local_client(config, _STATUS_SECONDS) as client:
+        if any(each.get("alarm") == CORRUPTION for each in client.status()["findings"]):
+            click.echo("The corruption alarm remains. Check the disks and memory, then run:")
+            click.echo(f"callfs status --acknowledge {CORRUPTION}")
 
 
 class _Repair:
