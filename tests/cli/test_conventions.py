@@ -30,7 +30,7 @@ WITHOUT_LOGIN = {
     "they work on this machine's files": "serve server config tls completion metadata backup restore export fsck "
     "setup import where doctor healthcheck",
     "their routes accept only the internal secret": "cluster node redundancy rebalance replication erasure "
-    "encryption",
+    "encryption repair",
 }
 WITHOUT_JSON = {
     "the exit status is the result": "cp, mv, rm, mkdir, chmod, chown, grant, revoke, upload delete, user passwd, "
