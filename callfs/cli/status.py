@@ -139,7 +139,12 @@ def _of_server(server: str) -> dict[str, Any]:
         except (AuthenticationFailed, PermissionDenied):
             raise
         except CallFSError as error:
-            finding = Finding("server", str(error), "run callfs status -c FILE on a node", Verdict.UNKNOWN)
+            finding = Finding(
+                "server",
+                str(error),
+                "run callfs status -c FILE on a node, where FILE is usually /etc/callfs/config.yaml",
+                Verdict.UNKNOWN,
+            )
             return Assessment(None, time.time_ns() // 1000, [finding]).as_json()
 
 

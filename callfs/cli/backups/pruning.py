@@ -51,7 +51,10 @@ def run_prune(config: Config, order: Order) -> int:
     exit_on_signals("backup")
     try:
         if not (series := space.series_of(order.directory, order.instance_id)):
-            raise NoBackup(f"{order.directory} has no backups to prune; use --cluster for those of a cluster only")
+            raise NoBackup(
+                f"{order.directory} has no backups to prune; name the directory that directly contains them, and "
+                "add --cluster only if they were made with it"
+            )
         if order.offsite is not None and order.periods is not None:
             order.offsite.prune(list(series)[-1], order.keep, order.periods, order.include_s3 is None)
             return 0

@@ -87,7 +87,7 @@ def describe(path: Path, record: OffsiteRecord | None, now: int, max_age_seconds
     """
 
     def problem(text: str, step: str) -> Finding:
-        step += f"; if you have stopped these backups, delete {path}"
+        step += f"; if you have stopped these backups, run callfs setup --no-offsite, or delete {path}"
         return Finding(SUBJECT, text, step, Verdict.NEEDS_ATTENTION, alarm="offsite_backup", is_advisory=True)
 
     if record is None:
@@ -103,7 +103,10 @@ def describe(path: Path, record: OffsiteRecord | None, now: int, max_age_seconds
         )
         return problem(f"{record.repository} is damaged: {record.failure}", step)
     if record.failure:
-        return problem(f"{text}; the last attempt failed: {record.failure}", f"correct the cause, and {_RUN_AGAIN}")
+        return problem(
+            f"{text}; the last attempt failed: {record.failure}",
+            f"correct the cause, such as the credentials in offsite.env, and {_RUN_AGAIN}",
+        )
     age = now - (record.at or record.since)
     if age < -_HOUR:  # such a record would hide that the backups have stopped
         return problem(f"{text}; its record is dated in the future", f"check the clock, and {_RUN_AGAIN}")

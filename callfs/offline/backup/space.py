@@ -71,7 +71,7 @@ def advise(directory: Path, instance_id: str, needed: int = 0) -> str:
             command = _prune_command(directory, instance_id, len(series) - count)
             return f"run {command} to remove {count_text(count, 'old backup')}, or {otherwise}"
     if freed:
-        return f"{otherwise}; {_prune_command(directory, instance_id, 1)} frees only {size_text(freed)}"
+        return f"{otherwise} (removing the old backups would free only {size_text(freed)})"
     return otherwise
 
 

@@ -148,7 +148,10 @@ def fetch(restic: Restic, snapshot: Snapshot, directory: Path) -> Path:
     statistics = restic.run("stats", "--json", "--no-lock", snapshot.id)
     size, free = json.loads(statistics.splitlines()[-1])["total_size"], shutil.disk_usage(directory).free
     if size > free:
-        raise CommandFailed(f"the backup needs {size_text(size)}, but {directory} has only {size_text(free)} free")
+        raise CommandFailed(
+            f"the backup needs {size_text(size)}, but {directory} has only {size_text(free)} free; make room, or "
+            "name a larger disk with --backup-dir"
+        )
     partial.mkdir(mode=0o700)
     descriptor = os.open(partial, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
