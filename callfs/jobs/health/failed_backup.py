@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -24,6 +25,8 @@ def find_or_record_failure(config: Config, now: float) -> tuple[Finding, bool]:
     found = next(_recorded(config, now), None)
     reason, remedy = _REASON, _REMEDY
     if found is None:
+        if absent := [each.destination for each in read_backups(config) if not os.path.exists(each.destination)]:
+            reason += f"; the earlier backup {absent[0]} is not accessible"
         # If max_backup_age is 0, the failure in the record of a backup is not a problem by itself.
         failed = [each for each in read_backups(config) if each.failure]
         if failed and _has_just_failed(config, now):
