@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from callfs.cli.setup.checks import WrongAnswer
+from callfs.cli.setup.notifications import HEARTBEAT, URLS, ask_settings
 from callfs.cli.setup.plan import write_file
 from callfs.cli.setup.questions import is_good_self_signed
 from callfs.cli.setup.settings import ACME, FILES, Answers, changed_history, changed_settings
@@ -106,3 +109,16 @@ def test_only_a_lasting_self_signed_certificate_for_the_host_is_reused(tmp_path)
     assert not is_reused(*self_signed_pair([HOST], 29))
     assert not is_reused(*self_signed_pair(["other.example.org"], 365))
     assert not is_reused(certificate_pem(issued), key_pem(key))
+
+
+def test_an_empty_file_turns_notifications_off_and_a_wrong_one_gets_examples(tmp_path):
+    file = tmp_path / "urls"
+    options = SimpleNamespace(notify_file=str(file), heartbeat_file=str(file), no_notifications=False)
+    file.touch()
+    assert ask_settings(options, Config(), False) == {URLS: (), HEARTBEAT: None}
+    for text in ("me@example.org", "http://127.0.0.1/token"):
+        file.write_text(text)
+        with pytest.raises(WrongAnswer, match=r"mailto://.*json://") as raised:
+            ask_settings(options, Config(), False)
+        assert text not in str(raised.value)
+        assert URLS not in str(raised.value)

@@ -134,11 +134,14 @@ def test_a_server_calls_for_help_and_comes_back(new_server, offsite, stack):
     for kept in old.path("/mnt/usb").iterdir():
         new.write(f"/mnt/usb/{kept.name}", kept.read_text())
     restore, state = block("recovery", "--offsite-credentials").strip(), f"{STATE}; ls /mnt/backup"
+    restore = restore.replace("--recovery-file /mnt/usb/callfs.recovery", "--saved-copy /mnt/usb/callfs.keys")
     before = new.run(state)
     fail(new, f"callfs encryption keygen /run/wrong; {restore} --saved-copy /run/wrong", 2, "has a different key 1")
     assert new.run(state) == before
     session = new.run(f"on-terminal {restore}", typed="\ny\n")
     assert ("No action is needed." in session, "outstanding" in session) == (True, False), session
+    assert "Resume the old server's notifications" in session.partition("Continue?")[0]
+    assert "not the newest" not in session
     new.run(f"{read_link}; callfs status")
     assert new.run(IDENTITY) == identity
     assert "key" not in post(new, "login", user="admin", password=PASSWORD)

@@ -104,7 +104,7 @@ def test_home_server(machine, pebble, backup_disk):
     link = node.run("callfs share /family/numbers").split()[0]
     node.run("systemctl start callfs-backup")
     reinstall(node)
-    node.run("on-terminal " + block("recovery", "--recovery-file"), typed="\ny\n")
+    node.run("on-terminal " + block("recovery", "--restore /mnt/backup"), typed="\ny\n")
     node.run(f"curl -fsS {link} | cmp - <(seq 100000); callfs status; callfs whoami")
     assert node.run("find /mnt/backup/callfs /var/lib/callfs ! -user callfs") == ""
     assert pebble.orders() == 1, "the restore did not bring the certificate"

@@ -46,10 +46,12 @@ def test_refusals_change_nothing_and_an_interrupted_restore_finishes(old):
     rules = '[Service]\nEnvironment="BACKUP_KEEP=--keep 9 --keep-monthly 24"\n'
     node.write("/etc/systemd/system/callfs-backup.service.d/override.conf", rules)
     node.run(f"{SETUP} {write_pair(node, '/opt/own')} --backup-dir /backup --recovery-file /mnt/recovery")
+    assert "/mnt/recovery may be on the same disk as the backups" in node.output
     assert node.run("stat -c %a /mnt/recovery /etc/callfs/recovery.key") == "600\n640\n"
     read_link = add_file(node)
     node.write("/etc/callfs/secret", SECRET)
     node.configure({"auth": {"key_secret": {"file": "secret"}}})
+    node.configure({"notifications": {"urls": ["json://127.0.0.1:9"], "heartbeat_url": "http://127.0.0.1:9"}})
     node.run("systemctl start callfs-backup")
     assert files_with(SECRET.encode(), node.path("/backup")) == []
     fail(node, restore, 1, "has files or users")
@@ -60,6 +62,9 @@ def test_refusals_change_nothing_and_an_interrupted_restore_finishes(old):
     fail(node, f"{SELF_SIGNED} --backup-dir /backup", 2, "run 'callfs setup --restore /backup'")
     fail(node, RESTORE, 2, "Specify --recovery-file")
     fail(node, f"{RESTORE} --recovery-file /run/password", 2, "is not a recovery file")
+    fail(node, f"{RESTORE} --saved-copy /mnt/recovery", 2, "specify it with --recovery-file")
+    node.run("mkdir /opt/disk; ln -s /backup /opt/disk/callfs")
+    fail(node, f"{restore} --restore /opt/disk", 1, "specify --restore /opt/disk/callfs")
     node.run("""call -X PATCH -d '{"history": {"keep": 0}}' $BASE/v1/policy/""")
     node.run("""call -d '{"user": "ann"}' $BASE/v1/users; call -X DELETE "$BASE/v1/files/home?recursive=true" """)
     fail(node, restore, 1, "has files or users")
@@ -79,10 +84,18 @@ def test_refusals_change_nothing_and_an_interrupted_restore_finishes(old):
         fail(node, command, 1, message)
     fail(node, f"{restore} --restore /opt/copy --allow-damage", 1, "the settings come from /mnt/recovery")
     assert "is intact" in node.run(f"{restore} --dry-run")
+    for text in ("/backup is not on a separate disk", "same disk as the backups", "the old server's heartbeats"):
+        assert text in node.output
+    assert "not the newest" not in node.output
+    node.run(f"{restore} --restore $(ls -d /backup/2* | head -n 1) --no-backup --dry-run")
+    assert "not the newest" in node.output
+    assert "Write the old server's backup rules" in node.output
     assert node.run(ALL_STATE) == before
 
+    restore += " --no-notifications"
     node.run("install -d -o callfs /var/lib/callfs/blobs; mount -t tmpfs -o size=4k full /var/lib/callfs/blobs")
     fail(node, restore, 1, "The restore is unfinished")
+    assert "127.0.0.1:9" not in node.read(CONFIG)
     node.run("umount /var/lib/callfs/blobs")
     fail(node, "callfs setup", 1, "a restore is unfinished")
     fail(node, f"{on_first(node, 'restart', 'kill -KILL $PPID; exit')} {restore}", 137, "Clean")
@@ -162,4 +175,9 @@ def test_a_damaged_backup_of_a_store_that_stopped_encrypting(old):
     node.run("export RESTIC_PASSWORD=password")
     incomplete = json.loads(node.run("restic -r /srv/repository snapshots --json --no-lock"))[2]["short_id"]
     fail(node, f"{command} --snapshot {incomplete}", 1, "with --snapshot, such as")
+    assert "the newest is the snapshot" in node.output
+    assert "encryption is off after the restore" in node.output
     node.run(f"{command}; {read_link}; test ! -e /var/lib/callfs/.download")
+    resume = "callfs setup --backup-dir DIR --offsite /srv/repository"
+    assert resume in node.output
+    assert "sent to /srv/repository" in node.run(f"unset RESTIC_PASSWORD; {resume.replace('DIR', '/backup')} --yes")

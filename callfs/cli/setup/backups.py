@@ -18,6 +18,7 @@ from msgspec.structs import asdict, astuple, replace
 
 from callfs.cli.setup.checks import backup_entries, may_access
 from callfs.config.schema import Config
+from callfs.jobs.health.arrays import is_on_other_disk
 from callfs.jobs.health.last_backup import read_backups
 from callfs.offline.backup.retention import DEFAULT_KEEP, select_kept
 from callfs.offline.generation import NoBackup, Periods, history, read_identity
@@ -130,6 +131,18 @@ def present_store(config: Config) -> str | None:
         with suppress(NoBackup):
             return read_identity(config.backend.localfs_root_path).store_id
     return None
+
+
+def disk_warnings(config: Config, directory: Path, recovery_file: Path | None) -> Iterator[str]:
+    """Yield the risks of a backup directory that shares its disk with the data or the recovery file."""
+    place = directory if directory.exists() else directory.parent
+    if not is_on_other_disk(place, config.data_paths()):
+        yield f"{directory} is not on a separate disk, so one disk failure can destroy both data and backups"
+    if recovery_file is not None and not is_on_other_disk(place, [recovery_file.parent]):
+        yield (
+            f"{recovery_file} may be on the same disk as the backups, so it can be lost with them, and anyone who "
+            "has that disk can control the server"
+        )
 
 
 def has_backup(config: Config, directory: Path) -> bool:

@@ -92,6 +92,9 @@ _LOCK = "/run/callfs-setup.lock"
 )
 @click.option("--notify-file", metavar="FILE", help="File with Apprise URLs for notifications, one on each line.")
 @click.option("--heartbeat-file", metavar="FILE", help="File with a URL to call while all is well.")
+@click.option(
+    "--no-notifications", is_flag=True, help="Send no notifications or heartbeats, as in a trial restore."
+)
 @click.option("--sftp/--no-sftp", default=None, help="Whether to serve SFTP, on port 2022.")
 @click.option("--s3/--no-s3", default=None, help="Whether to serve the S3 API, on port 9000.")
 @click.option(
@@ -184,14 +187,15 @@ def _set_up(options: Options) -> None:
 def _restore(options: Options, installation: Installation, prompter: Prompter) -> None:
     with tempfile.TemporaryDirectory(prefix="callfs-setup-", dir="/run") as scratch:
         restore = RestorePlan(options, installation, prompter, Path(scratch), TERMINAL)
-        _show([*(step.text for step in restore.steps), *restore.outlook()], restore.warnings(), options.dry_run)
+        warnings = list(restore.warnings())
+        _show([*(step.text for step in restore.steps), *restore.outlook()], warnings, options.dry_run)
         if options.dry_run:
             return
         _confirm(None, options.yes)
         restore.apply()
     installation, answers = inspect(config_path()), replace(restore.answers, expects_damage=not restore.is_complete)
     plan = Plan(installation, answers, TERMINAL)
-    _show([step.text for step in plan.steps], plan.warnings(), False)
+    _show([step.text for step in plan.steps], [each for each in plan.warnings() if each not in warnings], False)
     if answers.host and plan.needs_certificate:
         _confirm(plan.config.server, options.yes, "the data is restored; to start the server, run this again")
     plan.apply()

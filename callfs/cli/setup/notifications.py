@@ -10,12 +10,17 @@ import click
 from callfs.cli.setup.checks import WrongAnswer
 from callfs.cli.setup.options import Options
 from callfs.cli.setup.prompts import until_valid
-from callfs.config.files import read_value
+from callfs.config.files import read_text, read_value
 from callfs.config.schema import VALUE_TYPES, Config
 from callfs.config.sources import ConfigurationError, Origin, UnreadableFile
-from callfs.jobs.notifications.delivery import check_urls
+from callfs.jobs.notifications.delivery import deliver
 
 URLS, HEARTBEAT = "notifications.urls", "notifications.heartbeat_url"
+_OFF = {URLS: (), HEARTBEAT: None}
+_EXAMPLES = (
+    "For email, use mailto://USER:PASSWORD@example.org, or mailtos:// with TLS. "
+    "For a webhook, use json://HOST/PATH instead of http://, or jsons:// instead of https://"
+)
 _QUESTIONS = {
     URLS: (
         "CallFS can send a message when it needs you, such as after a failed backup. It takes Apprise URLs, like\n"
@@ -33,9 +38,11 @@ def ask_settings(options: Options, config: Config, may_offer: bool) -> dict[str,
     """Return the settings that were chosen, by full key."""
     settings, present = {}, dict(config.items())
     for key, file in ((URLS, options.notify_file), (HEARTBEAT, options.heartbeat_file)):
-        if file is not None:
+        if options.no_notifications:
+            settings[key] = _OFF[key]
+        elif file is not None:
             try:
-                settings[key] = _parse(key, read_value(Path(file)))
+                settings[key] = _parse(key, read_text(Path(file)))
             except UnreadableFile as error:
                 raise WrongAnswer(f"cannot read {key} from {file}: {error}") from None
         elif may_offer and not present[key]:
@@ -53,10 +60,17 @@ def _prompt(key: str) -> Any:
 
 def _parse(key: str, text: str) -> Any:
     value = text.split() if key == URLS else text.strip()
+    if not value:
+        return _OFF[key]
     try:
         parsed = VALUE_TYPES[key].check(key, value, Origin("your answer", Path.cwd(), read_value))
-    except ConfigurationError as error:
-        raise WrongAnswer("; ".join(map(str, error.problems))) from None
-    if key == URLS and parsed and (problems := check_urls(parsed)):
-        raise WrongAnswer("; ".join(problems))
+    except ConfigurationError:
+        if key == HEARTBEAT:
+            raise WrongAnswer("heartbeats need one URL like https://monitor.example.org/TOKEN") from None
+        raise WrongAnswer(f"notifications need an Apprise URL. {_EXAMPLES}") from None
+    if key == URLS:
+        reasons = deliver([(url, None) for url in parsed])  # without a message, a URL is only parsed
+        for number, reason in enumerate(reasons, 1):
+            if reason:
+                raise WrongAnswer(f"cannot use URL {number} for notifications: {reason}. {_EXAMPLES}")
     return parsed

@@ -15,6 +15,8 @@ _CONFLICTS = (
     ("include-secrets", "recovery-file"),
     ("include-secrets", "no-secrets"),
     ("recovery-file", "no-secrets"),
+    ("notify-file", "no-notifications"),
+    ("heartbeat-file", "no-notifications"),
     ("restore", "encrypt"),
     ("restore", "include-secrets"),
     ("restore", "offsite"),
@@ -49,6 +51,7 @@ class Options:
     no_secrets: bool
     notify_file: str | None
     heartbeat_file: str | None
+    no_notifications: bool
     sftp: bool | None
     s3: bool | None
     restore: str | None

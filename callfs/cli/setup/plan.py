@@ -23,7 +23,7 @@ from typing import Any
 from callfs.cli.encryption.activation import saved_copy_warnings
 from callfs.cli.files.failures import EXPECTED_ERRORS, format_error
 from callfs.cli.setup import checks, encryption, offsite, recovery_file, systemd
-from callfs.cli.setup.backups import Retention, adopt_backups, hand_over, has_backup, present_store
+from callfs.cli.setup.backups import Retention, adopt_backups, disk_warnings, hand_over, has_backup, present_store
 from callfs.cli.setup.installation import Installation, is_password, local_client, value_text
 from callfs.cli.setup.listener import VERIFIABLE_KEYS, is_in_effect
 from callfs.cli.setup.logins import LoginStore, login_stores
@@ -130,8 +130,7 @@ class Plan:
             yield f"{directory} has the backups of another server; to bring that back, use --restore instead"
         if self._encryption and has_backup(self.config, directory):
             yield f"the existing backups in {directory} are not converted, and may hold plaintext until they expire"
-        if not is_on_other_disk(directory if directory.exists() else directory.parent, before.config.data_paths()):
-            yield f"{directory} is not on a separate disk, so one disk failure can destroy both data and backups"
+        yield from disk_warnings(before.config, directory, self._answers.recovery_file)
         own = before.backup.environment
         if names := [name for name in before.service.environment if name.startswith(PREFIX) and name not in own]:
             yield f"only the service has {', '.join(names)}; if backups need that, add it to {BACKUP}"

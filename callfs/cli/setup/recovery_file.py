@@ -60,6 +60,15 @@ def read(path: Path) -> RecoveryFile:
     raise WrongAnswer(f"{path} is damaged or is not a recovery file; for an encryption key, use --saved-copy")
 
 
+def is_valid(path: Path) -> bool:
+    """Return whether a file is an intact recovery file."""
+    try:
+        read(path)
+    except WrongAnswer:
+        return False
+    return True
+
+
 def check_place(given: Path, installation: Installation, backups: Path | None) -> Path:
     """Return the real path for the file. It is missing, or is a recovery file of this server."""
     path = check_safe_place(given, installation, backups, "callfs.recovery")

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from urllib.parse import urlsplit
 
-from callfs.cli.setup import offsite, proxy
+from callfs.cli.setup import checks, offsite, proxy
 from callfs.cli.setup.backups import has_backup
 from callfs.cli.setup.installation import Installation
 from callfs.cli.setup.plan import Plan
@@ -14,6 +15,7 @@ from callfs.cli.setup.systemd import BACKUP, read_unit
 from callfs.client.servers import DEFAULT_NAME
 from callfs.config.addresses import HostPort, tcp_address
 from callfs.config.schema import Config
+from callfs.offline.offsite.repository import ADDRESS
 from callfs.offline.saved_settings import recovery_key_file
 
 
@@ -45,10 +47,27 @@ def summary(installation: Installation, answers: Answers, plan: Plan) -> Iterato
     yield from _secrets(installation, answers)
     if answers.repository is not None:
         yield from offsite.summary(answers.repository, config, installation.config_file)
+    elif answers.is_restore or not installation.backup.environment.get("BACKUP_DIRECTORY"):
+        yield from _stopped_offsite(installation, answers)
     if not config.notifications.urls:
         yield "Nobody is notified of problems. To change that, run 'callfs setup --notify-file FILE'."
     if answers.is_restore:
         yield "Access is as it was at the time of the backup. Repeat any later removals of users, keys and links."
+
+
+def _stopped_offsite(installation: Installation, answers: Answers) -> Iterator[str]:
+    if (repository := offsite.present_repository(installation.config_file)) is None:
+        return
+    command, account = ["callfs", "setup"], installation.account
+    if answers.backup_directory is None:
+        command += ["--backup-dir", "DIR"]
+    is_public = str(repository) == repository.variables[ADDRESS]  # an address may contain a password
+    command += ["--offsite", str(repository) if is_public else "ADDRESS"]
+    yield f"No backups are sent off-site. To resume that, run: {shlex.join(command)}"
+    if not is_public:
+        yield f"ADDRESS is the value of {ADDRESS} in {offsite.repository_file(installation.config_file)}."
+    if repository.directory is not None and not checks.may_access(account, "-w", repository.directory):
+        yield f"First give {repository.directory} and its content to the user {account.pw_name}."
 
 
 def _other_listeners(config: Config) -> Iterator[str]:

@@ -6,7 +6,7 @@ The service's user wrote the backup, so root writes its files only to the direct
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -51,13 +51,15 @@ class RestoredConfiguration:
     or it comes from an interrupted restore and may have been corrected since.
 
     :param scratch: a private directory for temporary files.
+    :param omitted: the full keys of the saved settings that are not restored.
     :ivar files: the content of the files that change, by path, with the configuration last.
     :ivar config: the configuration afterwards. The settings that name new files name a stand-in.
     :ivar repository: the old server's off-site repository, if it is known.
     """
 
-    def __init__(self, installation: Installation, source: Source, scratch: Path) -> None:
+    def __init__(self, installation: Installation, source: Source, scratch: Path, omitted: Collection[str]) -> None:
         self._installation = installation
+        self._omitted = omitted
         self._acme: dict[str, bytes] = {}
         self._moved: dict[str, Path] = {}
         self._untrusted: list[str] = []
@@ -101,7 +103,7 @@ class RestoredConfiguration:
             elif key in FILE_SETTINGS and value:
                 paths = [self._place(each, saved) for each in saved.listed(key)]
                 settings[key] = paths if isinstance(value, list) else paths[0]
-            elif value is not None:
+            elif value is not None and key not in self._omitted:
                 settings[key] = value
         return {key: value for key, value in settings.items() if not key.startswith(MACHINE_SETTINGS)}
 

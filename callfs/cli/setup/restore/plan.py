@@ -17,8 +17,9 @@ from functools import partial
 from pathlib import Path
 
 from callfs.cli.setup import checks, encryption, offsite, systemd
-from callfs.cli.setup.backups import Retention, adopt, adopt_backups, hand_over
+from callfs.cli.setup.backups import Retention, adopt, adopt_backups, disk_warnings, hand_over
 from callfs.cli.setup.installation import Installation
+from callfs.cli.setup.notifications import HEARTBEAT, URLS
 from callfs.cli.setup.options import Options
 from callfs.cli.setup.plan import Step, write_drop_in
 from callfs.cli.setup.prompts import Prompter
@@ -52,7 +53,9 @@ class RestorePlan:
         if source.remote is not None:
             named = f"{source.remote[0]} {options.snapshot or ''}".strip()
         self._target = Target(installation, source.about, named, source.is_configured)
-        self._configuration = RestoredConfiguration(installation, source, scratch)
+        # The URLs are never written, so that not even a failed or interrupted trial uses them.
+        omitted = (URLS, HEARTBEAT) if options.no_notifications else ()
+        self._configuration = RestoredConfiguration(installation, source, scratch, omitted)
         self._download = self._target.root.resolve() / ".download"
         self.config = self._configuration.config
         self.answers = self._ask(prompter)
@@ -96,10 +99,18 @@ class RestorePlan:
                 yield f"Remove {removed} of the {total} backups in {directory} after that backup"
         if self.answers.repository is not None:
             yield f"Send each backup to {self.answers.repository}, and expire the old server's snapshots there"
+        restored = dict(self.config.items())
+        for key, name in ((URLS, "notifications"), (HEARTBEAT, "heartbeats")):
+            if restored[key] and key not in self.answers.services:
+                yield f"Resume the old server's {name} (for a trial, add --no-notifications)"
 
     def warnings(self) -> Iterator[str]:
         """Yield the doubts that do not prevent the restore."""
+        if not self._target.is_restored:
+            yield from self._source.age_warnings()
         yield from self._configuration.warnings()
+        if self.answers.backup_directory is not None:
+            yield from disk_warnings(self.config, self.answers.backup_directory, self._source.recovery_file)
         if self._source.is_configured:
             return
         if self._options.no_secrets:
@@ -188,8 +199,8 @@ class RestorePlan:
         """Return the old server's rules. If its latest ones are unknown, return rules that remove nothing now."""
         source, about, directory = self._source, self._source.about, self.answers.backup_directory
         places = [list(history(directory, about.instance_id, about.store_id).values()) if directory else []]
-        if source.remote is not None:
-            places.append([each.about for each in offsite.snapshots_like(*source.remote)])
+        if source.remote is not None or directory is None:
+            places.append(list(source.backups.values()))
         keep = source.settings.keep if source.settings else 0
         if keep and all(series[-1].at <= about.at for series in places if series):
             return Retention(keep, about.periods)
@@ -200,19 +211,19 @@ class RestorePlan:
 
     def _backup_steps(self) -> Iterator[Step]:
         installation, directory = self._installation, self.answers.backup_directory
-        if directory is None:
-            return
         account, repository, variables = installation.account, self.answers.repository, {}
-        text = f"Give the backups in {directory} to the user {account.pw_name}"
-        yield Step(text, partial(adopt_backups, directory, account))
+        if directory is not None:
+            text = f"Give the backups in {directory} to the user {account.pw_name}"
+            yield Step(text, partial(adopt_backups, directory, account))
         if repository is not None:
             place = repository.directory
             if place and offsite.is_repository(str(place)) and not checks.may_access(account, "-w", place):
                 text = f"Give {place} to the user {account.pw_name}"
                 yield Step(text, partial(adopt, place, offsite.REPOSITORY_ENTRIES, account))
-            if self._source.remote is not None:
-                for change in offsite.changes(repository, True, installation.config_file, account):
-                    yield Step(*change)
+        # The credentials and the rules are also saved for backups that resume only later.
+        if self._source.remote is not None:
+            for change in offsite.changes(self._source.remote[0], True, installation.config_file, account):
+                yield Step(*change)
         if self._retention != Retention.of_unit(installation.backup.environment):
             variables["BACKUP_KEEP"] = self._retention.as_options()
         if self._source.about.includes_s3 and self.config.backend.s3_bucket_name is not None:

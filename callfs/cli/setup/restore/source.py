@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import os
+import shlex
 import time
 from collections import deque
+from collections.abc import Iterator
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 
 from callfs.cli.files.failures import UsageFailure
@@ -19,7 +22,7 @@ from callfs.encryption.keys import Keyring
 from callfs.errors import KeysUnusable
 from callfs.offline.backup.verify import check_origin, verify_backups
 from callfs.offline.catalog import Inventory
-from callfs.offline.generation import NoBackup, history, name_for, read_manifest, select_backup
+from callfs.offline.generation import About, NoBackup, generations, history, name_for, read_manifest, select_backup
 from callfs.offline.keys import confirm_backup
 from callfs.offline.offsite.repository import Repository
 from callfs.offline.offsite.snapshots import Snapshot
@@ -35,6 +38,7 @@ class Source:
     :param scratch: an empty directory that outlives this object.
     :ivar generation: the backup. Until :meth:`download`, a snapshot has only its small files there.
     :ivar remote: the repository and the snapshot, if the backup is off-site.
+    :ivar recovery_file: the recovery file that was read, if any.
     :ivar settings: the old server's settings, if they are available.
     :ivar secrets: the secrets of ``backup --include-secrets``, or only their fingerprints.
     :ivar is_configured: whether this machine's configuration already has the backup's secrets.
@@ -45,6 +49,7 @@ class Source:
     ) -> None:
         self._options, self._installation, self._prompter, self._report = options, installation, prompter, report
         self.remote: tuple[Repository, Snapshot] | None = None
+        self.recovery_file: Path | None = None
         self.generation = self._find(options.restore or "", scratch)
         self.about = read_manifest(self.generation)
         self.keyring = self._ask_keys()
@@ -60,6 +65,30 @@ class Source:
             return str(self.generation)
         return f"the snapshot {self.remote[1]} in {self.remote[0]}"
 
+    @cached_property
+    def backups(self) -> dict[str, About]:
+        """The server's backups in the same directory or repository, by description, oldest first."""
+        if self.remote is not None:
+            return {f"the snapshot {each}": each.about for each in offsite.snapshots_like(*self.remote)}
+        found = history(self.generation.parent, self.about.instance_id, self.about.store_id)
+        return {str(generation): about for generation, about in found.items()}
+
+    def age_warnings(self) -> Iterator[str]:
+        """Yield what is lost because this backup is not the newest."""
+        if not self.backups:
+            return
+        name, newest = list(self.backups.items())[-1]
+        is_listed = any(each.at == self.about.at for each in self.backups.values())
+        if newest.at == self.about.at or (not is_listed and newest.at < self.about.at):
+            return
+        yield f"this is not the newest backup, so later changes are not restored; the newest is {name}"
+        # The tags of a snapshot do not tell whether it is encrypted.
+        if not self.about.key and (newest.key or self.remote is not None):
+            yield (
+                "this backup is not encrypted, so encryption is off after the restore, even if it was enabled "
+                "later; to turn it on, run 'callfs setup --encrypt' afterwards"
+            )
+
     def _find(self, text: str, scratch: Path) -> Path:
         options, installation = self._options, self._installation
         if offsite.is_repository(text):
@@ -72,6 +101,9 @@ class Source:
         checks.check_mounted(directory)
         if not text or not directory.is_dir():
             raise UsageFailure(f"{text!r} is neither a directory nor the address of a restic repository")
+        if not generations(directory) and (below := _places_below(directory)):
+            choices = " or ".join(shlex.join(["--restore", str(each)]) for each in below)
+            raise NoBackup(f"there is no completed backup directly in {directory}; specify {choices}")
         if options.snapshot is not None or options.offsite_credentials is not None:
             raise UsageFailure(f"{text} is not a restic repository; omit --snapshot and --offsite-credentials")
         return select_backup(directory, installation.config.instance_discovery.instance_id, time.time_ns() // 1000)
@@ -82,12 +114,14 @@ class Source:
                 keyring = load_keyring(Path(text).expanduser())
                 keyring.check(self.about.fingerprints, "the backup")
             except KeysUnusable as error:
+                _refuse_recovery_file(text)
                 raise WrongAnswer(str(error)) from None
             return keyring
 
         given = self._options.saved_copy
         if not self.about.fingerprints:
             if given is not None:
+                _refuse_recovery_file(given)
                 raise UsageFailure(f"{self} is not encrypted; omit --saved-copy, and encrypt after the restore")
             return Keyring()
         if given is None:
@@ -116,6 +150,7 @@ class Source:
         if file.store_id not in (None, self.about.store_id) and not read_settings(self.generation, [file.key]):
             raise WrongAnswer(f"{text} is the recovery file of another server than that of {self}")
         self.recovery_key = file.key
+        self.recovery_file = Path(text).expanduser().resolve()
         if (settings := self._read_settings()) is not None:
             return settings
         self._report.warn(f"Warning: the settings come from {text}, so changes since it was written are lost.")
@@ -186,3 +221,18 @@ class Source:
                 f"the files above are damaged in the backup, so nothing was restored. Name an older one {older}, "
                 "or restore everything else with --allow-damage"
             )
+
+
+def _places_below(directory: Path) -> list[Path]:
+    """Return the subdirectories that have backups or are restic repositories."""
+    places = []
+    for each in sorted(directory.iterdir()):
+        with suppress(OSError):
+            if generations(each) or offsite.is_repository(str(each)):
+                places.append(each)
+    return places
+
+
+def _refuse_recovery_file(text: str) -> None:
+    if Path(text).expanduser().is_file() and recovery_file.is_valid(Path(text)):
+        raise WrongAnswer(f"{text} is a recovery file, not an encryption key; specify it with --recovery-file")
