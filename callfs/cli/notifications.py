@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 from collections.abc import Sequence
+from pathlib import Path
 
 import click
 import msgspec
@@ -12,9 +14,11 @@ import msgspec
 from callfs.cli.administrator import local_client, server_client, uses_configuration
 from callfs.cli.connect import FAILURE_STATUS, connect
 from callfs.cli.files.common import printable
-from callfs.cli.options import config_path, load_configuration
+from callfs.cli.options import config_path, exit_if_invalid, load_configuration
 from callfs.client import CallFSError, Client, NotFound
+from callfs.config.loader import load, load_valid_parts
 from callfs.config.schema import Config
+from callfs.config.sources import ConfigurationError
 from callfs.jobs.health.failed_backup import find_or_record_failure
 from callfs.jobs.notifications.delivery import Attempt, Outcome, send_test
 from callfs.jobs.notifications.without_daemon import report, report_once
@@ -60,7 +64,7 @@ def _ask_for_test(client: Client) -> list[Attempt]:
 
 def report_failed_backup(as_json: bool) -> None:
     """Record that the backup job has failed, and have that reported at once, but only once."""
-    config = load_configuration(config_path(), warn=False).config
+    config = _load_for_report()
     problem, is_in_status = find_or_record_failure(config, time.time())
     attempts = None
     if not config.notifications.urls:
@@ -80,12 +84,24 @@ def report_failed_daemon(as_json: bool) -> None:
     """Report that the daemon's service has failed, unless the daemon has done so itself."""
     from callfs.jobs.notifications.notifier import startup_problem  # it is slow to import
 
-    config = load_configuration(config_path(), warn=False).config
+    config = _load_for_report()
     if not config.notifications.urls:
         click.echo(_NOBODY, err=True)
     text = "its service has failed or cannot start, for example because a disk is not mounted"
     problem = startup_problem(config.instance_discovery.instance_id, text)
     _print(report_once(config, problem, time.time()) or report(config, problem), as_json)
+
+
+def _load_for_report() -> Config:
+    """Tolerate errors in other settings. They may be the failure, or this unit may lack a credential."""
+    with exit_if_invalid():
+        try:
+            return load(config_path(), os.environ, Path.cwd()).config
+        except ConfigurationError:
+            config = load_valid_parts(config_path(), os.environ, Path.cwd())
+            if not config.notifications.urls:
+                raise
+            return config
 
 
 def _result_text(attempt: Attempt) -> str:

@@ -84,6 +84,12 @@ def load(
     return LoadedConfig(config, sources, warnings, path, tuple(inputs), tuple(doubts))
 
 
+def load_valid_parts(config_path: Path | None, environ: Mapping[str, str], cwd: Path) -> Config:
+    """Like :func:`load`, but use the defaults for invalid values, and apply no rules. No node may run with this."""
+    in_file, _ = _values_in_file(find_file(config_path, cwd, SYSTEM_FILE), read_value)
+    return assemble(in_file or {}, read_environment(environ, cwd, read_value), cwd)[0]
+
+
 def _doubts(values: Mapping[str, RawValue]) -> Iterator[str]:
     """Yield a warning for each value that may lack a unit or have the wrong one."""
     for key, raw in values.items():

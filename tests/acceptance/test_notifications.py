@@ -105,6 +105,7 @@ def test_without_a_daemon_and_a_data_disk(node, http):
 
 
 def test_a_service_whose_disk_is_not_mounted(node, http):
+    node.write_config({"backend": {"s3_secret_key": {"file": "only-the-daemon-has-this"}}})
     assert command(node, "status", "--daemon-failed").returncode == 0
     assert (http.states(), node.root.exists()) == (["action is needed"], False)
     assert "a disk is not mounted" in http.messages[0]["message"]
