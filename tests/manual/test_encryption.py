@@ -128,6 +128,7 @@ def test_setup_never_replaces_a_key(node):
     assert node.run("callfs cat /small") == MARKER.decode()
 
     node.run(f"chmod 600 {blob}; rm {COPY}")
+    node.wait_for("(callfs status || true) > /run/status; test $(grep -c ' lost:' /run/status) = 0")
     assert "Encrypt the existing files" in node.run("callfs setup --yes; callfs encryption status")
     assert node.run("callfs setup").startswith("Nothing to change.")
     node.run(command)

@@ -111,10 +111,19 @@ def test_refusals_change_nothing_and_an_interrupted_restore_finishes(old):
 def test_a_data_disk_that_has_survived_is_kept(old):
     old.run(f"{SELF_SIGNED} --backup-dir /backup --recovery-file /mnt/recovery")
     read_link = add_file(old)
+    old.run("cp -a /var/lib/callfs /opt/stale; systemctl start callfs-backup")
+    old.run("cp -a /backup /opt/all; mount -t tmpfs -o size=1m small /backup; cp -a /opt/all/. /backup")
+    old.run("callfs setup --yes --saved-copy /mnt/keys --dry-run; umount /backup")
+    assert "make room first" in old.output
+    old.run(f"{BY_HAND} --keep 30; callfs setup --yes --no-backup --saved-copy /mnt/keys")
     old.run("systemctl stop callfs; mv /var/lib/callfs /opt/disk")
     reinstall(old)
-    old.run("systemctl stop callfs; mount --bind /opt/disk /var/lib/callfs")
-    old.run(f"{RESTORE} --recovery-file /mnt/recovery; {read_link}")
+    restore = f"{RESTORE} --recovery-file /mnt/recovery"
+    fail(old, f"systemctl stop callfs; mount --bind /opt/stale /var/lib/callfs; {restore}", 1, "its last backup is")
+    fail(old, f"mount --bind /opt/disk /var/lib/callfs; {restore}", 2, "--saved-copy")
+    restore += " --saved-copy /mnt/keys"
+    fail(old, f"{restore} --restore $(ls -d /backup/2* | head -n 1)", 1, "its last backup is")
+    assert "12 monthly" in old.run(f"{restore}; {read_link}")
 
 
 def test_a_backup_of_release_0_4(machine):

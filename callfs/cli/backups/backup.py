@@ -14,6 +14,7 @@ from callfs.cli.backups.creating import create_backup
 from callfs.cli.backups.offsite import OffsiteBackup, refuse_remote
 from callfs.cli.backups.order import Order
 from callfs.cli.backups.pruning import run_prune
+from callfs.cli.backups.recording import is_scheduled
 from callfs.cli.backups.verifying import run_verify
 from callfs.cli.files.common import F
 from callfs.cli.json_report import json_report
@@ -169,7 +170,9 @@ def backup(
     if include_settings:
         if cluster or has_peers(config):
             raise click.UsageError("--include-settings is for a single node; use --include-secrets")
-        settings = SettingsOrder(loaded, directory.absolute(), keep, is_offsite=bool(offsite))
+        # A restore must not take the rules of a backup by hand for those of the timer.
+        saved_keep = keep if is_scheduled(directory) else 0
+        settings = SettingsOrder(loaded, directory.absolute(), saved_keep, is_offsite=bool(offsite))
     remote = OffsiteBackup(config, Path(offsite), verify_every) if offsite else None
     if remote is not None and remote.is_first:
         verify_every = 1

@@ -42,11 +42,12 @@ def record_exception(config: Config, directory: Path, error: Exception) -> None:
     if isinstance(error, BackupFailed):
         reason, next_step = error.reason, error.next_step
     with suppress(OSError):
-        record_failure(config, directory, reason, next_step, is_scheduled=_is_scheduled(directory))
+        record_failure(config, directory, reason, next_step, is_scheduled=is_scheduled(directory))
 
 
-def _is_scheduled(directory: Path) -> bool:
-    return os.environ.get("BACKUP_DIRECTORY") == str(directory)  # set by callfs-backup.service
+def is_scheduled(directory: Path) -> bool:
+    """Return whether ``callfs-backup.service`` has started this backup."""
+    return os.environ.get("BACKUP_DIRECTORY") == str(directory)
 
 
 def record_success(config: Config, generation: Path, inventory: Inventory) -> None:
@@ -63,7 +64,7 @@ def record_success(config: Config, generation: Path, inventory: Inventory) -> No
         omits_s3=bool(inventory.in_s3) and not about.includes_s3,
     )
     try:
-        record_backup(config, last, is_scheduled=_is_scheduled(generation.parent))
+        record_backup(config, last, is_scheduled=is_scheduled(generation.parent))
     except OSError as error:
         click.echo(f"Warning: the status will not show this backup: {os_error_text(error)}", err=True)
 

@@ -36,12 +36,15 @@ from callfs.config.files import SYSTEM_FILE
 from callfs.config.reload import reloadable_changes
 from callfs.jobs.health.acme import read_state
 from callfs.jobs.health.arrays import is_on_other_disk
-from callfs.offline.generation import generations, newest_by_store
+from callfs.offline.backup import space
+from callfs.offline.generation import BLOBS, generations, newest_by_store
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.offline.saved_settings import recovery_key_file
 from callfs.runtime.certificates import certificate_pem, generate_key, key_pem, parse_key, self_signed_certificate
 from callfs.runtime.disk_check import forget_disk
+from callfs.runtime.disk_space import free_bytes
 from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.quantities import size_text
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _UNFINISHED = Path("/run/callfs-setup.unfinished")
@@ -130,6 +133,12 @@ class Plan:
             yield f"{directory} has the backups of another server; to bring that back, use --restore instead"
         if self._encryption and has_backup(self.config, directory):
             yield f"the existing backups in {directory} are not converted, and may hold plaintext until they expire"
+            root = self.config.backend.localfs_root_path
+            if root is not None and (needed := space.tree_bytes(root / BLOBS)) > free_bytes(directory):
+                yield (
+                    f"the next backup copies up to {size_text(needed)} again, but the backup disk of {directory} "
+                    f"has {space.describe(directory)}; make room first, or the backups will fail"
+                )
         yield from disk_warnings(before.config, directory, self._answers.recovery_file)
         own = before.backup.environment
         if names := [name for name in before.service.environment if name.startswith(PREFIX) and name not in own]:

@@ -194,6 +194,6 @@ def _refuse_other_place(saved: SavedSettings, installation: Installation, store_
 
 def _has_keys(key_file: Path, source: Source) -> bool:
     with suppress(KeysUnusable):
-        load_keyring(key_file).check(source.about.fingerprints)
+        load_keyring(key_file).check(source.fingerprints)
         return True
     return False

@@ -31,6 +31,7 @@ from callfs.cli.setup.settings import Answers
 from callfs.offline.generation import generations, history
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.offline.saved_secrets import add_secrets
+from callfs.offline.saved_settings import has_settings
 from callfs.runtime.file_owner import preserve_ownership
 
 
@@ -52,7 +53,8 @@ class RestorePlan:
         named = os.path.realpath(options.restore or "")
         if source.remote is not None:
             named = f"{source.remote[0]} {options.snapshot or ''}".strip()
-        self._target = Target(installation, source.about, named, source.is_configured)
+        is_chosen = options.snapshot is not None or named == str(source.generation)
+        self._target = Target(installation, source.about, named, source.is_configured, is_chosen)
         # The URLs are never written, so that not even a failed or interrupted trial uses them.
         omitted = (URLS, HEARTBEAT) if options.no_notifications else ()
         self._configuration = RestoredConfiguration(installation, source, scratch, omitted)
@@ -78,7 +80,7 @@ class RestorePlan:
         answers = interview.restore_answers(self.config, directory, source.about.store_id)
         if self._options.no_offsite or answers.backup_directory is None:
             repository = None
-        has_key = bool(source.recovery_key or source.about.fingerprints)
+        has_key = bool(source.recovery_key or source.fingerprints)
         had_secrets = source.settings is not None or bool(source.secrets.single_use_link_secret)
         saves_settings = has_key and had_secrets and not self._options.no_secrets
         return replace(answers, repository=repository, saves_settings=saves_settings)
@@ -177,7 +179,7 @@ class RestorePlan:
 
     def _restore(self) -> None:
         installation, source = self._installation, self._source
-        if source.about.fingerprints and not checks.may_access(installation.account, "-r", installation.key_file):
+        if source.fingerprints and not checks.may_access(installation.account, "-r", installation.key_file):
             encryption.provide_key_file(installation.key_file, installation.account.pw_gid)
         arguments = ["restore", str(source.generation)]
         if self._target.is_restored:
@@ -199,14 +201,19 @@ class RestorePlan:
         """Return the old server's rules. If its latest ones are unknown, return rules that remove nothing now."""
         source, about, directory = self._source, self._source.about, self.answers.backup_directory
         places = [list(history(directory, about.instance_id, about.store_id).values()) if directory else []]
-        if source.remote is not None or directory is None:
-            places.append(list(source.backups.values()))
+        places.append(list(source.backups.values()))
         keep = source.settings.keep if source.settings else 0
-        if keep and all(series[-1].at <= about.at for series in places if series):
+        if (
+            keep
+            and has_settings(source.generation)
+            and all(series[-1].at <= about.at for series in places if series)
+        ):
             return Retention(keep, about.periods)
         rules = Retention.of_unit(self._installation.backup.environment).extended(about.periods)
         for series in filter(None, places):
-            rules = replace(rules.extended(series[-1].periods), newest=max(rules.newest, keep, len(series) + 1))
+            for each in series:
+                rules = rules.extended(each.periods)
+            rules = replace(rules, newest=max(rules.newest, keep, len(series) + 1))
         return rules
 
     def _backup_steps(self) -> Iterator[Step]:

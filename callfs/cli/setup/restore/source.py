@@ -11,8 +11,10 @@ from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
+from callfs.cli.encryption.activation import recorded_fingerprints
 from callfs.cli.files.failures import UsageFailure
 from callfs.cli.setup import checks, offsite, recovery_file
+from callfs.cli.setup.backups import present_store
 from callfs.cli.setup.checks import WrongAnswer
 from callfs.cli.setup.installation import Installation
 from callfs.cli.setup.options import Options
@@ -52,6 +54,11 @@ class Source:
         self.recovery_file: Path | None = None
         self.generation = self._find(options.restore or "", scratch)
         self.about = read_manifest(self.generation)
+        self.fingerprints = self.about.fingerprints
+        if (
+            present_store(installation.config) == self.about.store_id
+        ):  # a disk that has survived may have newer keys
+            self.fingerprints = self.fingerprints | recorded_fingerprints(installation.config)
         self.keyring = self._ask_keys()
         self.keys = confirm_backup(self.keyring, self.generation)
         self.secrets = read_secrets(self.generation, self.keys) or SavedSecrets()
@@ -113,13 +120,14 @@ class Source:
             try:
                 keyring = load_keyring(Path(text).expanduser())
                 keyring.check(self.about.fingerprints, "the backup")
+                keyring.check(self.fingerprints, "the data directory")
             except KeysUnusable as error:
                 _refuse_recovery_file(text)
                 raise WrongAnswer(str(error)) from None
             return keyring
 
         given = self._options.saved_copy
-        if not self.about.fingerprints:
+        if not self.fingerprints:
             if given is not None:
                 _refuse_recovery_file(given)
                 raise UsageFailure(f"{self} is not encrypted; omit --saved-copy, and encrypt after the restore")

@@ -17,11 +17,13 @@ from callfs.cli.setup import checks
 from callfs.cli.setup.backups import present_store
 from callfs.cli.setup.installation import Installation
 from callfs.cli.setup.systemd import DROP_IN
+from callfs.jobs.health.last_backup import read_backups
 from callfs.metadata.interfaces import StoreUnusable
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.offline.generation import IDENTITY, About
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.durable_files import replace_durably, sync_directory
+from callfs.storage.findings import time_text
 
 _BUSY_SECONDS = 10.0
 _HAS_USERS = "SELECT 1 FROM records WHERE key GLOB 'user/*' AND key != ? LIMIT 1"
@@ -41,12 +43,15 @@ class Target:
     The data directory and the metadata store. Creating it changes nothing.
 
     :param is_configured: whether the configuration has the backup's secrets.
+    :param is_chosen: whether this very backup was named, rather than the newest in some place.
     :raises CommandFailed: they are in use.
     :ivar is_restored: whether the data is in place, from an earlier attempt or on a disk that has survived.
     :ivar has_unused_store: whether there is a store without files and users, as a new service creates.
     """
 
-    def __init__(self, installation: Installation, about: About, source: str, is_configured: bool) -> None:
+    def __init__(
+        self, installation: Installation, about: About, source: str, is_configured: bool, is_chosen: bool
+    ) -> None:
         self._installation, config = installation, installation.config
         if config.backend.localfs_root_path is None:
             raise CommandFailed(
@@ -66,6 +71,7 @@ class Target:
                 return
         has_database = config.metadata_path is None or config.metadata_path.exists()
         if earlier is None and self.has_backup_store() and has_database and not (is_configured or DROP_IN.exists()):
+            self._require_newer(about, is_chosen)
             self.is_restored = True  # only the system was lost, and the data is newer than the backup
             return
         try:
@@ -73,12 +79,34 @@ class Target:
         except CommandFailed as error:
             if earlier is not None:
                 error.add_note(f"The restore of {earlier.source} is unfinished. To finish it, name that again.")
+            elif self.has_backup_store():
+                error.add_note(
+                    f"That store is this server's own, and may be newer than the backup. {self._to_keep()}"
+                )
             raise
         self.has_unused_store = any(each.exists() for each in self._store_files())
 
     def has_backup_store(self) -> bool:
         """Return whether the data directory has the backup's identity, which a restore writes last."""
         return present_store(self._installation.config) == self._attempt.store_id
+
+    def _require_newer(self, about: About, is_chosen: bool) -> None:
+        """Refuse to keep an old copy of the data disk, or data that is newer than the state that was asked for."""
+        last = max(read_backups(self._installation.config, about.store_id), key=lambda each: each.at, default=None)
+        if last is not None and (last.at == about.at or (last.at > about.at and not is_chosen)):
+            return
+        state, advice = "no record of this backup", self._to_keep()
+        if last is not None:
+            state = f"its last backup is that of {time_text(last.at)}, not {time_text(about.at)}"
+            advice = "To keep it and restore only the settings, name its last backup."
+        raise CommandFailed(
+            f"{self.root} has this server's data, but {state}, so nothing was restored. {advice} To replace it, "
+            "stop the service, and move its content and its database away"
+        )
+
+    def _to_keep(self) -> str:
+        user = self._installation.account.pw_name
+        return f"To keep it, run 'chown -R {user}: {self.root}', and then 'callfs setup' without --restore."
 
     def _require_unused(self) -> None:
         with acting_as_owner(self.root):
