@@ -62,7 +62,7 @@ _LOCK = "/run/callfs-setup.lock"
 @click.option("--no-offsite", is_flag=True, help="Send no backups off-site.")
 @click.option(
     "--offsite-credentials",
-    metavar="FILE",
+    metavar="PATH",
     help="File with RESTIC_PASSWORD and the repository's credentials, as NAME=value lines.",
 )
 @click.option(
