@@ -382,6 +382,7 @@ def replay(changes):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("store", ["sqlite", "postgres", "redis", "raft"])
+@pytest.mark.full_if(store=["postgres", "redis"])
 def test_replaying_the_feed_reproduces_the_tree(store, start_daemon, tmp_path):
     with ExitStack() as stack:
         if store == "sqlite":

@@ -382,6 +382,7 @@ def test_layout(blank, daemon, alice, home, size):
     assert_accessible(blank)
 
 
+@pytest.mark.full
 def test_screenshot_script(browser, start_daemon, tmp_path):
     take_screenshots(browser, start_daemon(), tmp_path / "screenshot.png")
     assert (tmp_path / "screenshot.png").read_bytes().startswith(b"\x89PNG")

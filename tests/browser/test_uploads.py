@@ -97,6 +97,7 @@ def test_replace_says_whether_it_can_be_undone(page, alice, admin, home, folder,
 
 
 @pytest.mark.parametrize(("status", "code"), [(409, "CONFLICT"), (423, "RESOURCE_LOCKED")])
+@pytest.mark.full_if(status=423)
 def test_a_large_upload_gives_up_and_can_be_retried(page, alice, home, tmp_path, status, code):
     (tmp_path / "film").write_bytes(bytes(8_000_001))
     use_small_chunks(page)

@@ -33,6 +33,7 @@ class AccountContract(StoreTests):
             settings=EngineSettings(instance_id="node"),
             now=self.make.tick,
             earliest=self.make.tick,
+            credential_time=self.make.tick,
             clock=reactor,
             token_bytes=secrets.token_bytes,
         )
