@@ -86,7 +86,7 @@ class TestBucket:
             bucket.put(bucket.blob(b"longer"), b"longer than it was")
             before = bucket.state()
             found = node.fsck()
-            assert (found.returncode, found.stderr) == (1, "")
+            assert (found.returncode, found.stderr.count("\n"), "callfs repair" in found.stderr) == (1, 1, True)
             assert "missing_blob: /lost" in found.stdout
             assert "wrong_size: /longer" in found.stdout
             assert "/changed" not in found.stdout
