@@ -126,6 +126,18 @@ def test_a_data_disk_that_has_survived_is_kept(old):
     assert "12 monthly" in old.run(f"{restore}; {read_link}")
 
 
+@pytest.mark.full
+def test_unknown_rules_expire_no_snapshot(old):
+    old.run("install -d -o callfs /srv/repository /backup")
+    options = "--backup-dir /nightly --recovery-file /mnt/recovery --offsite /srv/repository"
+    old.run(f"RESTIC_PASSWORD=password {SELF_SIGNED} {options}")
+    old.run(f"{BY_HAND} --include-settings --offsite /etc/callfs/offsite.env")
+    reinstall(old)
+    restore = f"{RESTORE} --recovery-file /mnt/recovery"
+    fail(old, restore, 1, "could expire snapshots")
+    old.run(f"{restore} --no-offsite --dry-run; {restore} --restore /nightly --dry-run")
+
+
 def test_a_backup_of_release_0_4(machine):
     machine.run("mkdir /opt/old; tar -C /opt/old -xf $SOURCE/tests/data/format-4/encrypted/sqlite.tar.xz")
     machine.run("mv /opt/old/backups/node-1 /backup; chown -R 742 /backup")

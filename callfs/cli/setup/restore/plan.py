@@ -80,6 +80,11 @@ class RestorePlan:
         answers = interview.restore_answers(self.config, directory, source.about.store_id)
         if self._options.no_offsite or answers.backup_directory is None:
             repository = None
+        if repository is not None and source.remote is None and not source.shows_rules:
+            raise CommandFailed(
+                f"{source} does not show the old timer's rules, and others could expire snapshots in {repository}. "
+                "Restore from that repository, or add --no-offsite and set BACKUP_KEEP before you use it again"
+            )
         has_key = bool(source.recovery_key or source.fingerprints)
         had_secrets = source.settings is not None or bool(source.secrets.single_use_link_secret)
         saves_settings = has_key and had_secrets and not self._options.no_secrets

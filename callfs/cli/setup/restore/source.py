@@ -24,7 +24,16 @@ from callfs.encryption.keys import Keyring
 from callfs.errors import KeysUnusable
 from callfs.offline.backup.verify import check_origin, verify_backups
 from callfs.offline.catalog import Inventory
-from callfs.offline.generation import About, NoBackup, generations, history, name_for, read_manifest, select_backup
+from callfs.offline.generation import (
+    About,
+    NoBackup,
+    Periods,
+    generations,
+    history,
+    name_for,
+    read_manifest,
+    select_backup,
+)
 from callfs.offline.keys import confirm_backup
 from callfs.offline.offsite.repository import Repository
 from callfs.offline.offsite.snapshots import Snapshot
@@ -79,6 +88,12 @@ class Source:
             return {f"the snapshot {each}": each.about for each in offsite.snapshots_like(*self.remote)}
         found = history(self.generation.parent, self.about.instance_id, self.about.store_id)
         return {str(generation): about for generation, about in found.items()}
+
+    @property
+    def shows_rules(self) -> bool:
+        """Whether the old rules are known. A lone backup that was made by hand has none."""
+        has_periods = any(each.periods != Periods() for each in (self.about, *self.backups.values()))
+        return has_periods or bool(self.settings and self.settings.keep)
 
     def age_warnings(self) -> Iterator[str]:
         """Yield what is lost because this backup is not the newest."""
