@@ -316,3 +316,7 @@ def test_a_stopped_service_with_a_json_configuration(machine):
     assert "Start the service at boot" in output
     assert json.loads(machine.read("/etc/callfs/config.json"))["server"]["listen_addr"] == ":443"
     machine.run("callfs whoami; callfs backup --verify /srv/backups")
+    for unit in ("callfs-failed", "callfs-backup-failed"):
+        assert "_CONFIG=/etc/callfs/config.json" in machine.run(
+            f"systemctl show --property=Environment {unit}.service"
+        )

@@ -438,10 +438,10 @@ class Plan:
         )
         if _content_of(DROP_IN) != content or not is_loaded:
             yield Step(f"Write {DROP_IN}", partial(write_drop_in, DROP_IN, content))
-        path = systemd.FAILURE_DROP_IN
-        content = systemd.environment_text({"BACKUP_CONFIG": str(before.config_file)}).encode()
-        if (before.config_file != SYSTEM_FILE or path.exists()) and _content_of(path) != content:
-            yield Step(f"Write {path}", partial(write_drop_in, path, content))
+        for variable, path in systemd.FAILURE_DROP_INS.items():
+            content = systemd.environment_text({variable: str(before.config_file)}).encode()
+            if (before.config_file != SYSTEM_FILE or path.exists()) and _content_of(path) != content:
+                yield Step(f"Write {path}", partial(write_drop_in, path, content))
 
     def _backup_steps(self) -> Iterator[Step]:
         before, directory = self._before, self._answers.backup_directory

@@ -16,7 +16,11 @@ SERVICE, BACKUP, TIMER = "callfs.service", "callfs-backup.service", "callfs-back
 DROP_IN = Path(f"/etc/systemd/system/{BACKUP}.d/setup.conf")
 RESTORED_DROP_IN = DROP_IN.with_name("10-restored.conf")
 """Sorts before the file of ``systemctl edit``, which therefore overrides it."""
-FAILURE_DROP_IN = Path("/etc/systemd/system/callfs-backup-failed.service.d/setup.conf")
+FAILURE_DROP_INS = {
+    "DAEMON_CONFIG": Path("/etc/systemd/system/callfs-failed.service.d/setup.conf"),
+    "BACKUP_CONFIG": Path("/etc/systemd/system/callfs-backup-failed.service.d/setup.conf"),
+}
+"""The drop-in files of the units that report failures, by the variable that names their configuration."""
 
 _TIMEOUT_SECONDS = 120.0
 _PROPERTIES = (
