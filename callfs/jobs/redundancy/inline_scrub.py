@@ -30,6 +30,11 @@ class InlineScrub:
         self._pending: dict[str, None] = {}
         """The blob IDs to repair, least recently tried first."""
 
+    @property
+    def lowest_pending_id(self) -> str | None:
+        """One blob that awaits its repair. Unsuccessful retries do not change it."""
+        return min(self._pending, default=None)
+
     async def verify(self, blobs: Sequence[BlobRef]) -> None:
         """Read inline content from this node's store, and repair or mark the damaged files."""
         metadata = self._context.metadata

@@ -1,5 +1,5 @@
 """
-The scrubber's schedule and position, which outlast a restart.
+The scrubber's schedule, position and open alarms, which outlast a restart.
 
 The schedule stores the age of the last pass instead of its date. The age grows with the time that the node runs,
 and with every forward step of the wall clock. A wrong clock can therefore start a pass early, but it can delay one
@@ -9,10 +9,12 @@ only by the time that the node was down.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
+from twisted.internet.defer import DeferredLock
 
 from callfs.errors import CallFSError
 from callfs.ids import is_blob_id
@@ -24,8 +26,20 @@ from callfs.storage.findings import warning
 _DAY_SECONDS = 86_400
 _MAX_CHECK_SECONDS = 3600.0
 _MIN_OVERDUE_SECONDS = 30 * _DAY_SECONDS
-_FILE_BYTES = 256
+_FILE_BYTES = 512
 """The fixed size of the file. It is overwritten in place, which a killed process or a full disk cannot disturb."""
+
+
+class Unresolved(msgspec.Struct, frozen=True):
+    """
+    One blob for each alarm that only the next pass would raise again.
+
+    :param denied_id: a blob that the daemon may not read.
+    :param inline_id: inline content that awaits its repair.
+    """
+
+    denied_id: str | None = None
+    inline_id: str | None = None
 
 
 class _Progress(msgspec.Struct):
@@ -45,6 +59,7 @@ class _Progress(msgspec.Struct):
     saved_at: int = 0
     run_seconds: float = 0.0
     finished_at: int = 0
+    unresolved: Unresolved = Unresolved()
 
 
 _RECORDS = RecordKind("job/scrub", _Progress)
@@ -56,14 +71,23 @@ class ScrubSchedule:
 
     :param interval_seconds: the time between the starts of two passes.
     :param file: the file for the state. A node without a disk uses a record in the metadata store instead.
+    :param on_loaded: called once, with what the previous process left unresolved.
     :ivar check_seconds: the interval at which :meth:`resume` must be called.
     """
 
-    def __init__(self, context: StorageContext, interval_seconds: float, file: Path | None) -> None:
+    def __init__(
+        self,
+        context: StorageContext,
+        interval_seconds: float,
+        file: Path | None,
+        on_loaded: Callable[[Unresolved], None],
+    ) -> None:
         self.check_seconds = min(interval_seconds, _MAX_CHECK_SECONDS)
         self._context = context
         self._interval_seconds = interval_seconds
         self._file = file
+        self._on_loaded = on_loaded
+        self._saving = DeferredLock()
         self._progress: _Progress | None = None
         self._is_requested = False
         self._aged_seconds = 0.0
@@ -76,6 +100,7 @@ class ScrubSchedule:
         """Return the blob ID after which the pass continues, or ``None`` if no pass is due."""
         if self._progress is None:
             self._progress = await self._load()
+            self._on_loaded(self._progress.unresolved)
         progress = self._aged(self._progress)
         # The checks are not exactly punctual, and one that is slightly early must not postpone the pass.
         is_due = progress.age_seconds >= self._interval_seconds - self.check_seconds / 100
@@ -93,12 +118,22 @@ class ScrubSchedule:
             self._progress.finished_at = self._context.now()
         await self.save()
 
+    async def remember(self, unresolved: Unresolved) -> None:
+        """Store the evidence for the open alarms, if it has changed."""
+        if self._progress is not None and self._progress.unresolved != unresolved:
+            self._progress.unresolved = unresolved
+            await self.save()
+
     async def save(self) -> None:
         """Store the state. A failure only costs the progress since the last success."""
         if self._progress is None:
             return
-        context, progress = self._context, self._aged(self._progress)
-        self._report_if_overdue(progress)
+        self._report_if_overdue(self._aged(self._progress))
+        async with self._saving:
+            await self._store(self._progress)
+
+    async def _store(self, progress: _Progress) -> None:
+        context = self._context
         with suppress(OSError, CallFSError):
             if self._file is not None:
                 await context.jobs.run(_write, self._file, msgspec.json.encode(progress))

@@ -25,7 +25,7 @@ from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import CallFSError, PeerUnavailable
 from callfs.jobs.redundancy.inline_scrub import InlineScrub
 from callfs.jobs.redundancy.inventory import take_inventory
-from callfs.jobs.redundancy.scrub_schedule import ScrubSchedule
+from callfs.jobs.redundancy.scrub_schedule import ScrubSchedule, Unresolved
 from callfs.jobs.services import new_job
 from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
@@ -123,7 +123,7 @@ class Scrubber(Service):
         self._settings = settings
         self._own_id = context.settings.instance_id
         self._here = LocalPlacement(self._own_id) if LOCAL_BACKEND in context.backends else None
-        self._schedule = ScrubSchedule(context, settings.interval_seconds, settings.position)
+        self._schedule = ScrubSchedule(context, settings.interval_seconds, settings.position, self._take_over)
         self._tasks = TaskGroup()
         self._still_damaged: dict[str, BlobStat] = {}
         self._denied_id: str | None = None
@@ -141,6 +141,16 @@ class Scrubber(Service):
     def _new_job(self, name: str, event: str, work: Callable[[], Awaitable[None]], seconds: float) -> PeriodicJob:
         overdue_seconds = _PASS_OVERDUE_SECONDS if name == "scrub" else None
         return new_job(self._context, "scrub", name, event, work, seconds, overdue_seconds)
+
+    def _take_over(self, unresolved: Unresolved) -> None:
+        """Check again what raised an alarm before the restart."""
+        self._denied_id = self._denied_id or unresolved.denied_id
+        if unresolved.inline_id is not None:
+            self.inline.report([unresolved.inline_id])
+            self._schedule.request()  # it finds the rest of the queue
+
+    async def _remember_unresolved(self) -> None:
+        await self._schedule.remember(Unresolved(self._denied_id, self.inline.lowest_pending_id))
 
     def startService(self) -> None:
         """Start the jobs."""
@@ -263,6 +273,7 @@ class Scrubber(Service):
         await self.inline.verify(batch.inline)
         if batch.large is not None:
             await self._verify(batch.large, self._pace)
+        await self._remember_unresolved()
         await self._schedule.advance(batch.last_id)
         await self._pace(batch.bytes)
 
@@ -346,6 +357,7 @@ class Scrubber(Service):
                 cursors[group.prefix] = rows[-1][0] + SEPARATOR
         self._recheck_cursors = cursors
         await self._recheck_denied()
+        await self._remember_unresolved()
 
     async def _recheck_denied(self) -> None:
         """Keep an alarm up while the last blob that the daemon was not allowed to read is needed and unreadable."""
