@@ -70,10 +70,14 @@ class _Causes(logging.Handler):
             self.by_thread.setdefault(threading.current_thread(), cause)
 
 
-def _prepare_message(url: str, message: dict[str, str] | None, causes: _Causes) -> Callable[[], str]:
+def _prepare_message(
+    url: str, message: dict[str, str] | None, seconds: float, causes: _Causes
+) -> Callable[[], str]:
     """Parse a URL, and return the function that sends to it. Without a message, nothing is sent."""
     import apprise
 
+    # With the default of four seconds, a slow receiver would get the same message at every retry.
+    apprise.URLBase.socket_connect_timeout = apprise.URLBase.socket_read_timeout = seconds
     # The default asset makes receivers load Apprise's icons from the web.
     asset = apprise.AppriseAsset(
         app_id="CallFS",
@@ -119,7 +123,7 @@ def _call_monitor(url: str) -> str:
 def _run(request: dict[str, Any]) -> list[str]:
     causes = _Causes()
     logging.getLogger("apprise").addHandler(causes)
-    attempts = [_prepare_message(url, message, causes) for url, message in request["messages"]]
+    attempts = [_prepare_message(url, message, request["seconds"], causes) for url, message in request["messages"]]
     if request["heartbeat_url"]:
         attempts.append(partial(_call_monitor, request["heartbeat_url"]))
     errors = [_CAUSES[TimeoutError]] * len(attempts)

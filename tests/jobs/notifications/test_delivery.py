@@ -1,6 +1,7 @@
 """Delivery through Apprise to servers on loopback, and the settings for it."""
 
 import base64
+import time
 
 import pytest
 
@@ -30,12 +31,23 @@ def test_names_stay_text():
         assert not [each for each in ("](", "@everyone", "<!", "\u202e") if each in text]
 
 
-def test_each_receiver_fails_alone_and_without_its_secret(monkeypatch):
-    monkeypatch.setattr(delivery, "TIMEOUT_SECONDS", 3)
+def test_a_receiver_has_until_the_deadline(monkeypatch):
+    with HttpReceiver() as slow:
+        messages = [(Secret(slow.url), trial_message("http://host"))]
+        monkeypatch.setattr(slow.responding, "wait", lambda _: time.sleep(4.5))  # longer than Apprise's default
+        assert delivery.deliver(messages) == [""]
+    with HttpReceiver() as silent:
+        silent.responding.clear()
+        monkeypatch.setattr(delivery, "TIMEOUT_SECONDS", 0.5)
+        assert delivery.deliver([], Secret(silent.heartbeat_url)) == ["the receiver did not respond in time"]
+        silent.responding.set()
+
+
+def test_each_receiver_fails_alone_and_without_its_secret():
     with HttpReceiver() as slow, HttpReceiver() as refusing, HttpReceiver() as good, MailReceiver() as mail:
         slow.responding.clear()
         refusing.status, mail.to_login = 403, f"535 {TOKEN} is wrong".encode()
-        urls = (slow.url, refusing.url, mail.url, f"unknown://{TOKEN}", good.url)
+        urls = (f"{slow.url}?rto=1", refusing.url, mail.url, f"unknown://{TOKEN}", good.url)
         heartbeat = Secret(f"http://me:a%40b@{refusing.address}/{TOKEN}")
         errors = delivery.deliver([(Secret(url), trial_message("http://host")) for url in urls], heartbeat)
         slow.responding.set()
