@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 
 from callfs.offline.generation import generations
 from tests.acceptance.test_backup import command
@@ -10,9 +11,11 @@ from tests.support.advice import follows_advice
 from tests.support.daemon import callfs
 
 
-def test_retention_options(start_daemon, tmp_path):
+def test_retention_options(start_daemon, tmp_path, monkeypatch):
     daemon, backups = start_daemon(), tmp_path / "backups"
     daemon.client().stored("/f", b"x" * 100_000)
+    if time.localtime().tm_hour == 23:
+        monkeypatch.setenv("TZ", f"NOON{time.gmtime().tm_hour - 12:+}")  # a new month would count as a third
 
     def back_up(*options):
         done = command(daemon, "backup", "--json", str(backups), *options)

@@ -40,8 +40,9 @@ def command(node, disk, *arguments):
 
 
 def night(node, disk, *options):
+    replaced = node.blobs_of(node.client().get("/changing").body)
     node.client().put("/changing", os.urandom(SIZE))
-    eventually(lambda: sum(each.stat().st_size == SIZE for each in node.blobs()) == 1)
+    eventually(lambda: not any(each.exists() for each in replaced))
     return command(node, disk, "backup", *options, str(disk.folder))
 
 

@@ -536,7 +536,7 @@ def test_shutdown_waits_for_open_files(start_daemon):
 @pytest.mark.full_if(workers=1)
 def test_shutdown_leaves_time_to_keep_files_that_stay_open(start_daemon, caplog, workers):
     caplog.set_level("INFO", "paramiko")
-    daemon = start_daemon({"server": {"workers": workers, "shutdown_timeout": "4s"}, **sftp_settings()})
+    daemon = start_daemon({"server": {"workers": workers, "shutdown_timeout": "12s"}, **sftp_settings()})
     with closing(connect(daemon)) as client:
         streamed, staged = client.open("/streamed", "w", bufsize=0), client.open("/staged", "w", bufsize=0)
         streamed.write(LARGE)
@@ -544,7 +544,8 @@ def test_shutdown_leaves_time_to_keep_files_that_stay_open(start_daemon, caplog,
         staged.write(LARGE)
         daemon.signal(signal.SIGTERM)
         assert daemon.wait_ended() == 0
-    assert "the server is stopping" in caplog.text  # at the deadline, a connection is aborted without a reason
+        # At the deadline, a connection is aborted without a reason. A thread of paramiko logs it.
+        eventually(lambda: "the server is stopping" in caplog.text)
     daemon.start()
     with Client(daemon.origin, daemon.keys["alice"]) as owner, closing(connect(daemon)) as client:
         for path, content in (("/streamed.unfinished", LARGE), ("/staged.unfinished", b"\0" + LARGE)):

@@ -70,7 +70,7 @@ def _lftp(transfer):
     server = transfer.server
     commands = (
         "set net:reconnect-interval-base 1",
-        "set net:timeout 3",
+        f"set net:timeout {60 if transfer.port == server.port else 3}",  # only the proxy withholds responses
         "set xfer:clobber on",
         f"open -u {server.user},{server.key} {origin(transfer)}/dav{server.directory}/",
         f"{'put' if transfer.is_upload else 'get'} {'-c' if transfer.resumes else ''} {transfer.name}",

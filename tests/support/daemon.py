@@ -387,9 +387,18 @@ class Daemon:
 
     def blob_of(self, content: bytes) -> Path:
         """The one file under the root folder that has these bytes."""
-        found = [path for path in self.blobs() if path.read_bytes() == content]
+        found = self.blobs_of(content)
         assert len(found) == 1, f"{len(found)} files have these bytes"
         return found[0]
+
+    def blobs_of(self, content: bytes) -> list[Path]:
+        """Return the files under the root folder that have these bytes."""
+        found = []
+        for path in self.blobs():
+            with contextlib.suppress(FileNotFoundError):  # the janitor is deleting garbage
+                if path.stat().st_size == len(content) and path.read_bytes() == content:
+                    found.append(path)
+        return found
 
     def blobs(self) -> list[Path]:
         """The files that hold stored bytes."""

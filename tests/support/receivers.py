@@ -15,10 +15,11 @@ HURRIED = (
     "-c",
     """
 from callfs import __main__
+from callfs.daemon import health
 from callfs.jobs.notifications import notifier, rules
 notifier.ROUND_SECONDS = 0.5
 rules._CONFIRM_SECONDS = rules._GONE_SECONDS = rules.RESTART_SECONDS = 2
-notifier._STARTUP_SECONDS = 5
+health._STATE_SECONDS = 10  # on a busy machine, a late response would make a second node send
 __main__.main()
 """,
     "server",

@@ -36,7 +36,7 @@ def test_known_damage_is_a_difference(run, files, daemon, folder, monkeypatch, w
         monkeypatch.setattr(drift, "MIN_SCAN_SECONDS", 0)
         monkeypatch.setattr(drift, "_SCAN_PAUSE_FACTOR", 0)
         (following := Following(source, target)).catch_up()
-    flip(next(each for each in daemon.blobs() if each != original and each.read_bytes() == content), 0)
+    flip(next(each for each in daemon.blobs_of(content) if each != original), 0)
     assert daemon.client().get(f"{base}/copy/d/f").status >= 500
     eventually(lambda: files.stat(f"{base}/copy/d/f").is_lost)
     if way == "watch":
