@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from callfs.cli.setup import backups
 from callfs.cli.setup.checks import WrongAnswer
 from callfs.cli.setup.notifications import HEARTBEAT, URLS, ask_settings
 from callfs.cli.setup.plan import write_file
@@ -14,7 +15,8 @@ from callfs.cli.setup.questions import is_good_self_signed
 from callfs.cli.setup.settings import ACME, FILES, Answers, changed_history, changed_settings
 from callfs.cli.tls import self_signed_pair
 from callfs.client import InvalidLogin, servers
-from callfs.config.schema import AuthConfig, Config, LimitsConfig, ServerConfig
+from callfs.config.schema import AuthConfig, BackendConfig, Config, LimitsConfig, ServerConfig
+from callfs.config.secret import Secret
 from callfs.runtime.certificates import CertificateAuthority, certificate_pem, general_name, generate_key, key_pem
 from tests.support.disk_calls import DiskCalls
 
@@ -122,3 +124,22 @@ def test_an_empty_file_turns_notifications_off_and_a_wrong_one_gets_examples(tmp
             ask_settings(options, Config(), False)
         assert text not in str(raised.value)
         assert URLS not in str(raised.value)
+
+
+def test_the_urls_in_the_files_become_settings(tmp_path):
+    urls, heartbeat = ("json://127.0.0.1/first", "json://127.0.0.1/second"), "https://127.0.0.1/token"
+    (tmp_path / "urls").write_text("\r\n\n".join(urls) + "\n")
+    (tmp_path / "beat").write_text(f"{heartbeat}\n")
+    options = SimpleNamespace(
+        notify_file=f"{tmp_path}/urls", heartbeat_file=f"{tmp_path}/beat", no_notifications=False
+    )
+    settings = changes(Answers(services=ask_settings(options, Config(), False)))
+    assert settings == {URLS: tuple(map(Secret, urls)), HEARTBEAT: Secret(heartbeat)}
+
+
+@pytest.mark.parametrize(("disk", "shared"), [("data", ["data"]), ("backup", ["local backups"]), ("third", [])])
+def test_a_local_repository_needs_its_own_disk(monkeypatch, disk, shared):
+    monkeypatch.setattr("callfs.jobs.health.arrays._disks_of", lambda path, _: set(path.parts[1:2]))
+    config = Config(backend=BackendConfig(localfs_root_path=Path("/data/files")))
+    warnings = backups.repository_warnings(config, Path("/backup/nightly"), Path("/", disk, "restic"))
+    assert [each.partition("same disk as the ")[2].partition(",")[0] for each in warnings] == shared

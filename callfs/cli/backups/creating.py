@@ -20,7 +20,7 @@ from callfs.backends.localfs.identity import Identity
 from callfs.backends.localfs.root import DataDirectory
 from callfs.backends.peer.tls import UnusableCertificates
 from callfs.cli.backups.order import Order
-from callfs.cli.backups.pruning import prune, rotate
+from callfs.cli.backups.pruning import advise_after_pruning, prune, rotate
 from callfs.cli.backups.recording import BackupFailed, record_exception, record_success
 from callfs.cli.backups.report import report_cluster, report_node
 from callfs.cli.connect import connect
@@ -156,7 +156,7 @@ async def _making_room(
     needed = await jobs.run(space.failed_bytes, directory, order.instance_id, config.backend.localfs_root_path)
     raise BackupFailed(
         f"the backup disk of {directory} is full ({space.describe(directory)}), so nothing was backed up",
-        await jobs.run(space.advise, directory, order.instance_id, needed),
+        await jobs.run(advise_after_pruning, order, needed),
     )
 
 

@@ -70,6 +70,13 @@ def run_prune(config: Config, order: Order) -> int:
     return 0
 
 
+def advise_after_pruning(order: Order, needed: int = 0) -> str:
+    """Return the step that makes more room, without counting on the backups that have just been held back."""
+    directory = order.directory.absolute()
+    held = space.held_back(directory, order.instance_id, order.keep, order.periods)
+    return space.advise(directory, order.instance_id, needed, held)
+
+
 def _remove(order: Order, created: Path | None, store_id: str | None, spared: list[Path]) -> int:
     removed = prune_backups(
         order.directory,
@@ -94,7 +101,7 @@ def _check_room(config: Config, order: Order) -> None:
     try:
         if space.is_filling_up(directory, order.instance_id):
             text = f"the backup disk of {directory} is filling up ({describe_free_space(directory)})"
-            next_step = space.advise(directory, order.instance_id)
+            next_step = advise_after_pruning(order)
             click.echo(f"Warning: {text}; {next_step}.", err=True)
         record_shortage(config, directory, text, next_step)
     except OSError as error:

@@ -19,7 +19,7 @@ from msgspec.structs import asdict, astuple, replace
 from callfs.cli.setup.checks import backup_entries, may_access
 from callfs.config.schema import Config
 from callfs.jobs.health.arrays import is_on_other_disk
-from callfs.jobs.health.last_backup import read_backups
+from callfs.jobs.health.last_backup import read_backups, read_scheduled_failure
 from callfs.offline.backup.retention import DEFAULT_KEEP, select_kept
 from callfs.offline.generation import NoBackup, Periods, history, read_identity
 from callfs.offline.reporting import CommandFailed
@@ -145,8 +145,22 @@ def disk_warnings(config: Config, directory: Path, recovery_file: Path | None) -
         )
 
 
+def repository_warnings(config: Config, directory: Path, repository: Path) -> Iterator[str]:
+    """Yield the risk of a local restic repository that shares its disk with the data or the backup directory."""
+    place = directory if directory.exists() else directory.parent
+    for name, paths in (("data", config.data_paths()), ("local backups", [place])):
+        if not is_on_other_disk(repository, paths):
+            yield (
+                f"the off-site repository {repository} may be on the same disk as the {name}, so one disk failure "
+                "can destroy both"
+            )
+            return
+
+
 def has_backup(config: Config, directory: Path) -> bool:
     """Return whether the node's latest backup to a directory succeeded and still exists."""
+    if (failure := read_scheduled_failure(config)) is not None and failure.directory == str(directory):
+        return False
     return any(
         Path(each.destination).parent == directory and os.path.isdir(each.destination) and not each.failure
         for each in read_backups(config)

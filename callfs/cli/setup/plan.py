@@ -23,7 +23,15 @@ from typing import Any
 from callfs.cli.encryption.activation import saved_copy_warnings
 from callfs.cli.files.failures import EXPECTED_ERRORS, format_error
 from callfs.cli.setup import checks, encryption, offsite, recovery_file, systemd
-from callfs.cli.setup.backups import Retention, adopt_backups, disk_warnings, hand_over, has_backup, present_store
+from callfs.cli.setup.backups import (
+    Retention,
+    adopt_backups,
+    disk_warnings,
+    hand_over,
+    has_backup,
+    present_store,
+    repository_warnings,
+)
 from callfs.cli.setup.installation import Installation, is_password, local_client, value_text
 from callfs.cli.setup.listener import VERIFIABLE_KEYS, is_in_effect
 from callfs.cli.setup.logins import LoginStore, login_stores
@@ -140,6 +148,8 @@ class Plan:
                     f"has {space.describe(directory)}; make room first, or the backups will fail"
                 )
         yield from disk_warnings(before.config, directory, self._answers.recovery_file)
+        if (repository := self._answers.repository) is not None and repository.directory is not None:
+            yield from repository_warnings(before.config, directory, repository.directory)
         own = before.backup.environment
         if names := [name for name in before.service.environment if name.startswith(PREFIX) and name not in own]:
             yield f"only the service has {', '.join(names)}; if backups need that, add it to {BACKUP}"

@@ -21,6 +21,7 @@ from callfs.runtime.durable_files import replace_durably
 
 Scope = Literal["node", "cluster"]
 FAILURE_FILE = ".failed-backup"
+_SCHEDULE_FILE = ".scheduled-backup"
 
 
 class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,11 +49,17 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ScheduledFailure(msgspec.Struct, frozen=True):
-    """The failure of a scheduled backup whose directory is unknown, or has no recorded backup."""
+    """The failure of a scheduled backup that the record of the latest backup cannot hold."""
 
     reason: str
     remedy: str = ""
     directory: str | None = None
+
+
+class _Schedule(msgspec.Struct, frozen=True):
+    """The directory of the timer's latest run. A run that cannot start is assumed to have the same one."""
+
+    directory: str
 
 
 def record_directory(config: Config) -> Path | None:
@@ -73,8 +80,12 @@ def record_backup(config: Config, backup: LastBackup, *, is_scheduled: bool = Fa
         return
     destination = Path(backup.destination)
     is_external = destination.exists() and is_on_other_disk(destination, config.data_paths())
+    if not is_scheduled:
+        _preserve_failure(config, directory, destination.parent)
     _write_record(directory, replace(backup, destination=_printable(backup.destination), is_external=is_external))
     _supersede_failure(config, directory, destination.parent, is_scheduled)
+    if is_scheduled:
+        _record_schedule(directory, destination.parent)
 
 
 def record_failure(
@@ -96,14 +107,45 @@ def record_failure(
             _write_record(directory, replace(each, failure=reason, remedy=remedy))
         _supersede_failure(config, directory, backups, is_scheduled)
     elif backups is None or is_scheduled:
-        name = None if backups is None else _printable(str(backups.absolute()))
+        name = _scheduled_directory(directory) if backups is None else _name_of(backups)
         _write(directory / FAILURE_FILE, ScheduledFailure(reason, remedy, name))
+    if backups is not None and is_scheduled:
+        _record_schedule(directory, backups)
+
+
+def _record_schedule(records: Path, backups: Path) -> None:
+    if _scheduled_directory(records) != _name_of(backups):
+        _write(records / _SCHEDULE_FILE, _Schedule(_name_of(backups)))
+
+
+def _scheduled_directory(records: Path) -> str | None:
+    with suppress(OSError, ValueError, msgspec.MsgspecError):
+        return msgspec.json.decode((records / _SCHEDULE_FILE).read_bytes(), type=_Schedule).directory
+    return None
+
+
+def _preserve_failure(config: Config, records: Path, backups: Path) -> None:
+    """Move another directory's failure out of its record, which a new backup would replace or outdate."""
+    scheduled = _scheduled_directory(records)
+    for each in read_backups(config):
+        name, remedy = os.path.dirname(each.destination), each.remedy
+        if not each.failure or _is_named(backups, name) or scheduled not in (None, name):
+            continue
+        if scheduled is None:  # a run from cron cannot be told from one by hand
+            remedy = _printable(
+                f"if the backups have moved from {name} for good, delete {records / FAILURE_FILE}; "
+                f"otherwise {remedy or 'fix the cause'}"
+            )
+        standing = read_scheduled_failure(config)
+        if standing is None or standing.directory is None or _is_named(backups, standing.directory):
+            _write(records / FAILURE_FILE, ScheduledFailure(each.failure, remedy, name))
+        _write_record(records, replace(each, failure="", remedy=""))
 
 
 def _supersede_failure(config: Config, records: Path, backups: Path, is_scheduled: bool) -> None:
     """Forget the scheduled failure, unless the newer result is that of a backup by hand to another directory."""
     failure = read_scheduled_failure(config)
-    if failure is None or is_scheduled or failure.directory in (None, _printable(str(backups.absolute()))):
+    if failure is None or is_scheduled or failure.directory is None or _is_named(backups, failure.directory):
         (records / FAILURE_FILE).unlink(missing_ok=True)
 
 
@@ -140,7 +182,7 @@ def record_shortage(config: Config, backups: Path, text: str, next_step: str) ->
 
 
 def _backups_in(config: Config, backups: Path) -> list[LastBackup]:
-    name = _printable(str(backups.absolute()))
+    name = _name_of(backups)
     return [each for each in read_backups(config) if os.path.dirname(each.destination) == name]
 
 
@@ -163,6 +205,14 @@ def _write(path: Path, record: msgspec.Struct) -> None:
     status = path.parent.stat()
     owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 and status.st_uid != 0 else None
     replace_durably(path, msgspec.json.encode(record), 0o644, owner)
+
+
+def _name_of(backups: Path) -> str:
+    return _printable(str(backups.absolute()))
+
+
+def _is_named(backups: Path, name: str) -> bool:
+    return name in (_name_of(backups), _printable(os.path.realpath(backups)))
 
 
 def _printable(text: str) -> str:

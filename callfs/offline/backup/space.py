@@ -9,13 +9,14 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 
+from callfs.offline.backup.retention import select_kept
 from callfs.offline.blob_tree import BlobTree
-from callfs.offline.generation import BLOBS, CLUSTER, METADATA, history, read_manifest
+from callfs.offline.generation import BLOBS, CLUSTER, METADATA, About, Periods, history, read_manifest
 from callfs.runtime.disk_space import free_bytes, is_disk_full_error
 from callfs.runtime.quantities import count_text, size_text
 
@@ -25,8 +26,12 @@ _BLOCK_BYTES = 512
 
 def series_of(directory: Path, instance_id: str) -> list[Path]:
     """Return a node's backups of its latest store, oldest first."""
+    return list(_manifests(directory, instance_id))
+
+
+def _manifests(directory: Path, instance_id: str) -> dict[Path, About]:
     found = list(history(directory, instance_id).items())
-    return [path for path, about in found if about.store_id == found[-1][1].store_id]
+    return {path: about for path, about in found if about.store_id == found[-1][1].store_id}
 
 
 def is_full_error(error: OSError, directory: Path) -> bool:
@@ -60,16 +65,33 @@ def failed_bytes(directory: Path, instance_id: str, root: Path | None) -> int:
     return max(total, free + 1)
 
 
-def advise(directory: Path, instance_id: str, needed: int = 0) -> str:
-    """Return the step that makes room for ``needed`` more bytes, and for the backups after that."""
+def held_back(directory: Path, instance_id: str, keep: int, periods: Periods | None) -> list[Path]:
+    """Return the backups that remain after a rotation, although its rules do not select them."""
+    if not (series := _manifests(directory, instance_id)):
+        return []
+    manifests = list(series.values())
+    selected = select_kept(manifests, keep, manifests[-1].periods if periods is None else periods)
+    return [each for index, each in enumerate(series) if index not in selected]
+
+
+def advise(directory: Path, instance_id: str, needed: int = 0, held: Collection[Path] = ()) -> str:
+    """
+    Return the step that makes room for ``needed`` more bytes, and for the backups after that.
+
+    :param held: the backups that pruning is known not to remove.
+    """
     series = series_of(directory, instance_id)
     lacking, freed = max(1, needed + _reserve(series) - _free(directory)), 0
     otherwise = f"free up at least {size_text(lacking)} on that disk, or use a larger one"
+    staying: list[Path] = []
     for count, (older, newer) in enumerate(pairwise(series), 1):
-        freed += _unshared_bytes(older, newer)
+        if older in held:
+            staying.append(older)
+            continue
+        freed += _unshared_bytes(older, newer, *staying[-1:])
         if freed >= lacking:
             command = _prune_command(directory, instance_id, len(series) - count)
-            return f"run {command} to remove {count_text(count, 'old backup')}, or {otherwise}"
+            return f"run {command} to remove {count_text(count - len(staying), 'old backup')}, or {otherwise}"
     if freed:
         return f"{otherwise} (removing the old backups would free only {size_text(freed)})"
     return otherwise
@@ -102,15 +124,19 @@ def _reserve(series: Sequence[Path]) -> int:
     return max(_WARNING_RUNS * growth, min(disk.total // 10, whole))
 
 
-def _unshared_bytes(backup: Path, other: Path) -> int:
-    """Return the space of a backup's files that are not hard links to those of another."""
+def _unshared_bytes(backup: Path, *others: Path) -> int:
+    """Return the space of a backup's files that are not hard links to those of some others."""
     blocks = 0
     for name, status in _files(backup):
-        with suppress(OSError):
-            if status.st_nlink > 1 and os.path.samestat(status, os.lstat(f"{other}{name}")):
-                continue
-        blocks += status.st_blocks
+        if status.st_nlink == 1 or not any(_is_same_file(status, f"{other}{name}") for other in others):
+            blocks += status.st_blocks
     return blocks * _BLOCK_BYTES
+
+
+def _is_same_file(status: os.stat_result, path: str) -> bool:
+    with suppress(OSError):
+        return os.path.samestat(status, os.lstat(path))
+    return False
 
 
 def _files(directory: Path) -> Iterator[tuple[str, os.stat_result]]:
