@@ -127,15 +127,61 @@ def test_a_data_disk_that_has_survived_is_kept(old):
 
 
 @pytest.mark.full
+def test_content_that_has_survived_without_its_database_is_kept(old):
+    place = {"backend": {"localfs_root_path": "/srv/files"}}
+    old.run("install -d -o callfs -g callfs /srv/files /srv/database")
+    old.configure(place | {"metadata_store": {"sqlite_path": "/srv/database/db"}})
+    old.run(f"{SELF_SIGNED} --backup-dir /backup --recovery-file /mnt/recovery")
+    read_link = add_file(old)
+    old.run("systemctl start callfs-backup; seq 50000 | callfs put - /newer")
+    reinstall(old)
+    old.configure(place)
+    restore, before = f"{RESTORE} --recovery-file /mnt/recovery", old.run(ALL_STATE)
+    fail(old, restore, 1, "its database may still be in /srv/database/db")
+    assert old.run(ALL_STATE) == before
+
+    old.run("rm -r /srv/database")
+    fail(old, f"mkdir /srv/files/restoring; {restore}", 1, "The restore is unfinished")
+    old.run(f"rmdir /srv/files/restoring; {restore}; {read_link}")
+    assert "--adopt-unclaimed" in old.output
+    old.run("systemctl stop callfs; callfs fsck --adopt-unclaimed; systemctl start callfs")
+    old.run("callfs cat /newer | cmp - <(seq 50000)")
+
+
+@pytest.mark.full
+def test_a_backup_by_hand_does_not_end_the_offsite_backups(old):
+    old.run("install -d -o callfs /srv/repository")
+    rules = '[Service]\nEnvironment="BACKUP_KEEP=--keep 40"\n'
+    old.write("/etc/systemd/system/callfs-backup.service.d/override.conf", rules)
+    options = "--backup-dir /backup --recovery-file /mnt/recovery --offsite /srv/repository"
+    old.run(f"RESTIC_PASSWORD=password {SELF_SIGNED} {options}")
+    old.run(f"{BY_HAND} --include-settings; cp -a $(ls -d /backup/2* | tail -n 1) /opt/lone")
+    reinstall(old)
+    restore = f"{RESTORE} --recovery-file /mnt/recovery"
+    old.run(f"{restore} --restore /opt/lone --dry-run")
+    lone = old.output
+    assert "sent to /srv/repository" in old.run(restore)
+    assert "keep the 40 newest" in old.output
+    assert "KEEP_ALL" not in old.output
+    assert "any off-site backups do not resume" in lone
+
+
+@pytest.mark.full
 def test_unknown_rules_expire_no_snapshot(old):
     old.run("install -d -o callfs /srv/repository /backup")
     options = "--backup-dir /nightly --recovery-file /mnt/recovery --offsite /srv/repository"
     old.run(f"RESTIC_PASSWORD=password {SELF_SIGNED} {options}")
-    old.run(f"{BY_HAND} --include-settings --offsite /etc/callfs/offsite.env")
+    old.run(f"{BY_HAND} --keep-daily 1 --include-settings --offsite /etc/callfs/offsite.env")
     reinstall(old)
+    rules = '[Service]\nEnvironment="BACKUP_KEEP=--keep 1"\n'
     restore = f"{RESTORE} --recovery-file /mnt/recovery"
-    fail(old, restore, 1, "could expire snapshots")
-    old.run(f"{restore} --no-offsite --dry-run; {restore} --restore /nightly --dry-run")
+    outlook, summary = old.run(f"{restore} --dry-run"), old.run(f"{restore} --no-backup")
+    old.write("/etc/systemd/system/callfs-backup.service.d/zz.conf", rules)
+    before = set(old.run("ls /srv/repository/snapshots").split())
+    old.run("chown -R callfs /srv/repository; callfs setup --yes --backup-dir /backup --offsite /srv/repository")
+    assert before < set(old.run("ls /srv/repository/snapshots").split())
+    assert "expire the old server's snapshots" not in outlook
+    assert "sets KEEP_ALL_SNAPSHOTS" in summary
 
 
 def test_a_backup_of_release_0_4(machine):

@@ -15,7 +15,7 @@ from callfs.cli.setup.systemd import BACKUP, read_unit
 from callfs.client.servers import DEFAULT_NAME
 from callfs.config.addresses import HostPort, tcp_address
 from callfs.config.schema import Config
-from callfs.offline.offsite.repository import ADDRESS
+from callfs.offline.offsite.repository import ADDRESS, KEEP_ALL
 from callfs.offline.saved_settings import recovery_key_file
 
 
@@ -49,6 +49,10 @@ def summary(installation: Installation, answers: Answers, plan: Plan) -> Iterato
         yield from offsite.summary(answers.repository, config, installation.config_file)
     elif answers.is_restore or not installation.backup.environment.get("BACKUP_DIRECTORY"):
         yield from _stopped_offsite(installation, answers)
+    if answers.is_restore and (saved := offsite.present_repository(installation.config_file)) and saved.keeps_all:
+        path = offsite.repository_file(installation.config_file)
+        yield f"No off-site snapshot expires, because {path} sets {KEEP_ALL}."
+        yield f"Before you remove that line, check that BACKUP_KEEP in {BACKUP} has the old server's rules."
     if not config.notifications.urls:
         yield "Nobody is notified of problems. To change that, run 'callfs setup --notify-file FILE'."
     if answers.is_restore:

@@ -26,7 +26,7 @@ from callfs.config.types import is_file_reference
 from callfs.encryption.key_file import load_keyring
 from callfs.errors import KeysUnusable
 from callfs.offline.generation import CLUSTER, NoBackup, read_identity
-from callfs.offline.offsite.repository import Repository
+from callfs.offline.offsite.repository import KEEP_ALL, Repository
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.saved_settings import (
     ACME_FILES,
@@ -71,8 +71,10 @@ class RestoredConfiguration:
         if saved is not None and not (source.is_configured and present_host(config)):
             _refuse_other_place(saved, installation, source.about.store_id)
             settings, self._acme = self._replace_settings(saved), saved.acme
-        if saved is not None and saved.offsite and source.remote is None:
-            self._add_repository(saved, scratch, source.is_configured)
+        if source.offsite_files and source.remote is None:
+            self._add_repository(source.offsite_files, scratch, source.is_configured)
+        if not source.shows_rules:
+            self._keep_all_snapshots()
         if source.about.instance_id not in (CLUSTER, config.instance_discovery.instance_id):
             settings["instance_discovery.instance_id"] = source.about.instance_id
         if source.keyring.path is not None:
@@ -120,13 +122,13 @@ class RestoredConfiguration:
         self.files[path] = saved.files[name]
         return path
 
-    def _add_repository(self, saved: SavedSettings, scratch: Path, prefers_present: bool) -> None:
+    def _add_repository(self, saved: dict[str, bytes], scratch: Path, prefers_present: bool) -> None:
         path = self._installation.config_file
         if prefers_present:
             self.repository = offsite.present_repository(path)
         if self.repository is not None:
             return
-        files = {name: saved.offsite[name] for name in saved.offsite.keys() & OFFSITE_FILES}
+        files = {name: saved[name] for name in saved.keys() & OFFSITE_FILES}
         for name, content in files.items():
             (scratch / name).write_bytes(content)
         if (repository := offsite.present_repository(scratch / path.name)) is None:
@@ -136,6 +138,17 @@ class RestoredConfiguration:
             self.repository = repository
             self.files |= {path.with_name(name): content for name, content in files.items()}
             self.files[offsite.repository_file(path)] = repository.as_file()
+
+    def _keep_all_snapshots(self) -> None:
+        """Prevent guessed rules from expiring snapshots, even if the off-site backups resume only later."""
+        path = self._installation.config_file
+        repository = self.repository or offsite.present_repository(path)
+        if repository is None or repository.keeps_all:
+            return
+        repository = Repository({**repository.variables, KEEP_ALL: "yes"})
+        self.files[offsite.repository_file(path)] = repository.as_file()
+        if self.repository is not None:
+            self.repository = repository
 
     def warnings(self) -> Iterator[str]:
         """Yield the ways in which this machine differs from the old one."""

@@ -31,7 +31,6 @@ from callfs.cli.setup.settings import Answers
 from callfs.offline.generation import generations, history
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.offline.saved_secrets import add_secrets
-from callfs.offline.saved_settings import has_settings
 from callfs.runtime.file_owner import preserve_ownership
 
 
@@ -55,6 +54,8 @@ class RestorePlan:
             named = f"{source.remote[0]} {options.snapshot or ''}".strip()
         is_chosen = options.snapshot is not None or named == str(source.generation)
         self._target = Target(installation, source.about, named, source.is_configured, is_chosen)
+        if self._target.lacks_database:
+            self._target.refuse_other_database(source.settings)
         # The URLs are never written, so that not even a failed or interrupted trial uses them.
         omitted = (URLS, HEARTBEAT) if options.no_notifications else ()
         self._configuration = RestoredConfiguration(installation, source, scratch, omitted)
@@ -80,11 +81,6 @@ class RestorePlan:
         answers = interview.restore_answers(self.config, directory, source.about.store_id)
         if self._options.no_offsite or answers.backup_directory is None:
             repository = None
-        if repository is not None and source.remote is None and not source.shows_rules:
-            raise CommandFailed(
-                f"{source} does not show the old timer's rules, and others could expire snapshots in {repository}. "
-                "Restore from that repository, or add --no-offsite and set BACKUP_KEEP before you use it again"
-            )
         has_key = bool(source.recovery_key or source.fingerprints)
         had_secrets = source.settings is not None or bool(source.secrets.single_use_link_secret)
         saves_settings = has_key and had_secrets and not self._options.no_secrets
@@ -104,8 +100,9 @@ class RestorePlan:
             removed, total = self._retention.preview(self.config, directory, time.time(), store_id)
             if removed:
                 yield f"Remove {removed} of the {total} backups in {directory} after that backup"
-        if self.answers.repository is not None:
-            yield f"Send each backup to {self.answers.repository}, and expire the old server's snapshots there"
+        if (repository := self.answers.repository) is not None:
+            action = "keep" if repository.keeps_all else "expire"
+            yield f"Send each backup to {repository}, and {action} the old server's snapshots there"
         restored = dict(self.config.items())
         for key, name in ((URLS, "notifications"), (HEARTBEAT, "heartbeats")):
             if restored[key] and key not in self.answers.services:
@@ -115,7 +112,18 @@ class RestorePlan:
         """Yield the doubts that do not prevent the restore."""
         if not self._target.is_restored:
             yield from self._source.age_warnings()
+        if self._target.lacks_database:
+            yield (
+                f"{self._target.root} has this server's content but its database is missing, so changes since the "
+                "backup are not restored. Newer content on the disk is kept; to get it back afterwards, stop the "
+                "service, and run 'callfs fsck --adopt-unclaimed'"
+            )
         yield from self._configuration.warnings()
+        if not (self._source.remote or self._source.scheduled or self._configuration.repository):
+            yield (
+                "no nightly backup with settings was found, so any off-site backups do not resume; afterwards, "
+                f"check BACKUP_KEEP and BACKUP_OPTIONS in {systemd.BACKUP}, and then run 'callfs setup --offsite'"
+            )
         if self.answers.backup_directory is not None:
             yield from disk_warnings(self.config, self.answers.backup_directory, self._source.recovery_file)
         if self._source.is_configured:
@@ -139,6 +147,8 @@ class RestorePlan:
     def _preparation_steps(self) -> Iterator[Step]:
         account, backups = self._installation.account, self.answers.backup_directory
         directories = [] if self._target.is_restored else self._installation.data_directories
+        if self._target.lacks_database:  # the existing ones are adopted once the service has stopped
+            directories = [each for each in directories if not each.exists()]
         if backups is not None:
             directories.append(backups)
         for directory in directories:
@@ -161,7 +171,8 @@ class RestorePlan:
     def _store_steps(self) -> Iterator[Step]:
         yield Step("Stop the service", self._stop)
         if self._target.has_unused_store:
-            yield Step(f"Set aside the store in {self._target.root}, which has no files", self._target.set_aside)
+            place = self.config.metadata_path if self._target.lacks_database else self._target.root
+            yield Step(f"Set aside the store in {place}, which has no files", self._target.set_aside)
         if files := self._configuration.files:
             text = "\n    ".join(["Write these files, and keep any present ones as NAME.old-N:", *map(str, files)])
             yield Step(text, self._configuration.write)
@@ -176,7 +187,7 @@ class RestorePlan:
         systemd.systemctl("disable", "--now", systemd.TIMER)  # it could back up a store that is half restored
         for unit in (systemd.BACKUP, systemd.SERVICE):
             systemd.systemctl("stop", unit)
-        if self._target.is_restored:
+        if self._target.is_restored or self._target.lacks_database:
             self._target.begin()
             for directory in self._installation.data_directories:
                 if not checks.may_access(self._installation.account, "-w", directory):
@@ -198,7 +209,7 @@ class RestorePlan:
         self._target.begin()
         with preserve_ownership(installation.data_directories):  # a killed command leaves files of root
             self.is_complete = installation.run(*arguments) == 0
-        if not self._target.has_backup_store():
+        if not self._target.is_in_place():
             raise CommandFailed("the restore has failed, as shown above")
         shutil.rmtree(self._download, ignore_errors=True)
 
@@ -207,12 +218,9 @@ class RestorePlan:
         source, about, directory = self._source, self._source.about, self.answers.backup_directory
         places = [list(history(directory, about.instance_id, about.store_id).values()) if directory else []]
         places.append(list(source.backups.values()))
-        keep = source.settings.keep if source.settings else 0
-        if (
-            keep
-            and has_settings(source.generation)
-            and all(series[-1].at <= about.at for series in places if series)
-        ):
+        keep = source.scheduled.settings.keep if source.scheduled else 0
+        is_scheduled = source.scheduled is not None and source.scheduled.about == about
+        if is_scheduled and all(series[-1].at <= about.at for series in places if series):
             return Retention(keep, about.periods)
         rules = Retention.of_unit(self._installation.backup.environment).extended(about.periods)
         for series in filter(None, places):
@@ -238,7 +246,7 @@ class RestorePlan:
                 yield Step(*change)
         if self._retention != Retention.of_unit(installation.backup.environment):
             variables["BACKUP_KEEP"] = self._retention.as_options()
-        if self._source.about.includes_s3 and self.config.backend.s3_bucket_name is not None:
+        if self._source.includes_s3 and self.config.backend.s3_bucket_name is not None:
             variables["BACKUP_OPTIONS"] = "--include-s3"
         if variables:
             path, content = systemd.RESTORED_DROP_IN, systemd.environment_text(variables).encode()

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
+from typing import NamedTuple
 
 from callfs.cli.encryption.activation import recorded_fingerprints
 from callfs.cli.files.failures import UsageFailure
@@ -20,14 +21,13 @@ from callfs.cli.setup.installation import Installation
 from callfs.cli.setup.options import Options
 from callfs.cli.setup.prompts import Prompter
 from callfs.encryption.key_file import load_keyring
-from callfs.encryption.keys import Keyring
+from callfs.encryption.keys import Key, Keyring
 from callfs.errors import KeysUnusable
 from callfs.offline.backup.verify import check_origin, verify_backups
 from callfs.offline.catalog import Inventory
 from callfs.offline.generation import (
     About,
     NoBackup,
-    Periods,
     generations,
     history,
     name_for,
@@ -42,6 +42,13 @@ from callfs.offline.saved_secrets import SavedSecrets, read_secrets, secrets_of
 from callfs.offline.saved_settings import SavedSettings, has_settings, read_recovery_key, read_settings
 
 
+class ScheduledBackup(NamedTuple):
+    """A backup that the old server's timer made. Unlike a manual one, it shows the timer's options."""
+
+    about: About
+    settings: SavedSettings
+
+
 class Source:
     """
     A backup whose keys are confirmed. Creating it asks for them if necessary, and changes nothing.
@@ -51,6 +58,7 @@ class Source:
     :ivar remote: the repository and the snapshot, if the backup is off-site.
     :ivar recovery_file: the recovery file that was read, if any.
     :ivar settings: the old server's settings, if they are available.
+    :ivar scheduled: this backup if the timer made it, or else the newest such neighbor with readable settings.
     :ivar secrets: the secrets of ``backup --include-secrets``, or only their fingerprints.
     :ivar is_configured: whether this machine's configuration already has the backup's secrets.
     """
@@ -75,6 +83,7 @@ class Source:
         self.is_configured = not set(present).isdisjoint(self.secrets.link_fingerprints)
         self.recovery_key = read_recovery_key(installation.config_file)
         self.settings = None if options.no_secrets else self._ask_settings()
+        self.scheduled = self._find_scheduled() if self.settings else None
 
     def __str__(self) -> str:
         if self.remote is None:
@@ -91,9 +100,22 @@ class Source:
 
     @property
     def shows_rules(self) -> bool:
-        """Whether the old rules are known. A lone backup that was made by hand has none."""
-        has_periods = any(each.periods != Periods() for each in (self.about, *self.backups.values()))
-        return has_periods or bool(self.settings and self.settings.keep)
+        """Whether the retention rules of the off-site snapshots are known."""
+        return self.remote is not None or bool(self.scheduled and self.scheduled.settings.offsite)
+
+    @property
+    def offsite_files(self) -> dict[str, bytes]:
+        """The saved files that describe the off-site repository, by name."""
+        if self.settings and self.settings.offsite:
+            return self.settings.offsite
+        return self.scheduled.settings.offsite if self.scheduled else {}
+
+    @property
+    def includes_s3(self) -> bool:
+        """Whether the timer saved the content in S3. If that is unknown, any backup with such content counts."""
+        if self.scheduled is not None:
+            return self.scheduled.about.includes_s3
+        return any(each.includes_s3 for each in (self.about, *self.backups.values()))
 
     def age_warnings(self) -> Iterator[str]:
         """Yield what is lost because this backup is not the newest."""
@@ -186,13 +208,24 @@ class Source:
         others = history(self.generation.parent, self.about.instance_id, self.about.store_id)
         return [self.generation, *reversed(others)]
 
-    def _read_settings(self) -> SavedSettings | None:
+    def _settings_keys(self) -> list[Key]:
         keys = list(self.keyring.loaded.values())
         if self.recovery_key is not None:
             keys.append(self.recovery_key)
+        return keys
+
+    def _find_scheduled(self) -> ScheduledBackup | None:
+        for generation in self._series():
+            with suppress(NoBackup):  # a damaged neighbor must not prevent the restore
+                settings = read_settings(generation, self._settings_keys())
+                if settings is not None and settings.keep:  # only the timer saves this number
+                    return ScheduledBackup(read_manifest(generation), settings)
+        return None
+
+    def _read_settings(self) -> SavedSettings | None:
         for generation in self._series():
             try:
-                settings = read_settings(generation, keys)
+                settings = read_settings(generation, self._settings_keys())
             except NoBackup as error:
                 if self._options.allow_damage:
                     continue

@@ -22,6 +22,7 @@ from callfs.metadata.interfaces import StoreUnusable
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.offline.generation import IDENTITY, About
 from callfs.offline.reporting import CommandFailed
+from callfs.offline.saved_settings import SavedSettings
 from callfs.runtime.durable_files import replace_durably, sync_directory
 from callfs.storage.findings import time_text
 
@@ -46,6 +47,8 @@ class Target:
     :param is_chosen: whether this very backup was named, rather than the newest in some place.
     :raises CommandFailed: they are in use.
     :ivar is_restored: whether the data is in place, from an earlier attempt or on a disk that has survived.
+    :ivar lacks_database: whether the data directory has survived without its database. The restore then imports
+        the metadata, and keeps newer blobs as unclaimed.
     :ivar has_unused_store: whether there is a store without files and users, as a new service creates.
     """
 
@@ -64,13 +67,14 @@ class Target:
         with suppress(FileNotFoundError, msgspec.DecodeError):
             earlier = msgspec.json.decode(installation.restore_record.read_bytes(), type=_Attempt)
         self.is_restored = self.has_unused_store = False
+        self.lacks_database = self._has_identity() and not self._has_database()
         if earlier is not None and earlier.store_id == about.store_id:
             # The earlier attempt may have added a backup to the same source.
-            self.is_restored = self.has_backup_store() and (earlier.at == about.at or earlier.source == source)
+            self.is_restored = self.is_in_place() and (earlier.at == about.at or earlier.source == source)
             if self.is_restored or (earlier.at == about.at and (self.root / "restoring").exists()):
                 return
-        has_database = config.metadata_path is None or config.metadata_path.exists()
-        if earlier is None and self.has_backup_store() and has_database and not (is_configured or DROP_IN.exists()):
+        has_survived = self._has_identity() and not self.lacks_database
+        if earlier is None and has_survived and not (is_configured or DROP_IN.exists()):
             self._require_newer(about, is_chosen)
             self.is_restored = True  # only the system was lost, and the data is newer than the backup
             return
@@ -79,16 +83,47 @@ class Target:
         except CommandFailed as error:
             if earlier is not None:
                 error.add_note(f"The restore of {earlier.source} is unfinished. To finish it, name that again.")
-            elif self.has_backup_store():
+            elif has_survived:
                 error.add_note(
                     f"That store is this server's own, and may be newer than the backup. {self._to_keep()}"
                 )
             raise
         self.has_unused_store = any(each.exists() for each in self._store_files())
 
-    def has_backup_store(self) -> bool:
-        """Return whether the data directory has the backup's identity, which a restore writes last."""
+    def is_in_place(self) -> bool:
+        """Return whether the data directory and the database are the backup's store, and no restore is halfway."""
+        return self._has_identity() and self._has_database() and not (self.root / "restoring").exists()
+
+    def _has_identity(self) -> bool:
         return present_store(self._installation.config) == self._attempt.store_id
+
+    def _has_database(self) -> bool:
+        database = self._installation.config.metadata_path
+        return database is None or self._may_be_own(database)
+
+    def _may_be_own(self, database: Path) -> bool:
+        """Return whether a database has the backup's store ID. An unreadable one counts, so that it stays."""
+        if not database.exists():
+            return False
+        try:
+            with acting_as_owner(database), _reader(database) as reader:
+                return (self._attempt.store_id,) in reader.execute("SELECT id FROM store").fetchall()
+        except (OSError, sqlite3.Error, StoreUnusable):
+            return True
+
+    def refuse_other_database(self, saved: SavedSettings | None) -> None:
+        """Refuse to restore the metadata if the newer database may have survived in another place."""
+        paths, places = list(self.root.glob("*.sqlite3")), []
+        if saved is not None:
+            paths += map(Path, saved.listed("metadata_store.sqlite_path"))
+            places += [each for each in saved.listed("metadata_store.type") if each != "sqlite"]
+        places += [str(each) for each in paths if self._may_be_own(each)]
+        if places:
+            raise CommandFailed(
+                f"{self.root} has this server's content, and its database may still be in {places[0]}, so nothing "
+                "was restored. Set metadata_store as it was, and run the command again. If that database is lost, "
+                "see 'Restore a lost database' in the manual"
+            )
 
     def _require_newer(self, about: About, is_chosen: bool) -> None:
         """Refuse to keep an old copy of the data disk, or data that is newer than the state that was asked for."""
@@ -109,6 +144,15 @@ class Target:
         return f"To keep it, run 'chown -R {user}: {self.root}', and then 'callfs setup' without --restore."
 
     def _require_unused(self) -> None:
+        if self.lacks_database:
+            database = self._installation.config.metadata_store.sqlite_path
+            with acting_as_owner(database):
+                if self._has_metadata():
+                    raise CommandFailed(
+                        f"{database} has the files or users of another store than {self.root}, so nothing was "
+                        "restored. Set metadata_store.sqlite_path to this server's database, or to a new file"
+                    )
+            return
         with acting_as_owner(self.root):
             is_used = DataDirectory(self.root, secrets.token_bytes).has_blobs() or self._has_metadata()
         if is_used:
@@ -125,15 +169,16 @@ class Target:
         if not database.exists():
             return False
         try:
-            file = DatabaseFile(database, read_only=True, busy_seconds=_BUSY_SECONDS)
-            with closing(file.reader(may_wait=True)) as reader:
+            with _reader(database) as reader:
                 users = reader.execute(_HAS_USERS, (f"user/{self._installation.administrator}",)).fetchall()
                 return bool(users or reader.execute(HAS_ENTRIES).fetchall())
         except (sqlite3.Error, StoreUnusable):
             return True
 
     def _store_files(self) -> list[Path]:
-        files = [self.root / name for name in (IDENTITY, "scrubbed", "adopt")]
+        files = []
+        if not self.lacks_database:
+            files += [self.root / name for name in (IDENTITY, "scrubbed", "adopt")]
         if (database := self._installation.config.metadata_path) is not None:
             files += [Path(f"{database}{suffix}") for suffix in ("", "-wal", "-shm")]
         return files
@@ -158,3 +203,7 @@ class Target:
     def begin(self) -> None:
         """Record the attempt, so that the same command can finish it."""
         replace_durably(self._installation.restore_record, msgspec.json.encode(self._attempt))
+
+
+def _reader(database: Path) -> closing[sqlite3.Connection]:
+    return closing(DatabaseFile(database, read_only=True, busy_seconds=_BUSY_SECONDS).reader(may_wait=True))
