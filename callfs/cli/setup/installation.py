@@ -120,9 +120,9 @@ class Installation:
                 )
                 raise CommandFailed(f"the new configuration is invalid: {'; '.join(map(str, problems))}") from None
 
-    def run(self, *arguments: str) -> int:
+    def run(self, *arguments: str, module: str = "callfs") -> int:
         """Run a command of CallFS with the service's configuration, and return its exit status."""
-        command = [sys.executable, "-P", "-m", "callfs", *arguments, "--config", str(self.config_file)]
+        command = [sys.executable, "-P", "-m", module, *arguments, "--config", str(self.config_file)]
         environment = {key: value for key, value in os.environ.items() if not key.startswith("CALLFS_")}
         environment |= self.service.environment
         return subprocess.run(command, env=environment, cwd=self.service.directory, check=False).returncode  # nosec B603

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pwd
+import re
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
@@ -140,7 +141,25 @@ def ask_repository(
             variables[name] = os.path.abspath(text)
             if not os.path.isfile(text):
                 raise WrongAnswer(f"{text}, which {name} names, does not exist or is not a file")
-    return Repository(variables)
+    return inherit_keep_all(Repository(variables), present)
+
+
+def inherit_keep_all(repository: Repository, present: Repository | None) -> Repository:
+    """Return a repository that still keeps all snapshots if ``present`` is the same one and does so."""
+    if present is not None and present.keeps_all and _location(present) == _location(repository):
+        return keeping_all(repository)
+    return repository
+
+
+def keeping_all(repository: Repository) -> Repository:
+    """Return a repository that keeps all snapshots, unless its variables explicitly say otherwise."""
+    return Repository({KEEP_ALL: "yes", **repository.variables})
+
+
+def _location(repository: Repository) -> str:
+    if repository.directory is not None:
+        return os.path.realpath(repository.directory)
+    return re.sub(r"(?<=://)[^/]*@", "", repository.variables[ADDRESS]).rstrip("/")  # without the credentials
 
 
 def _with_password(variables: dict[str, str]) -> dict[str, str]:

@@ -4,5 +4,6 @@
 - ``source``: finds the backup, opens its settings, and verifies it
 - ``configuration``: computes and writes the configuration and its files
 - ``target``: decides whether the present store may be replaced, and records an unfinished restore
+- ``store_probe``: looks for the store in PostgreSQL or Redis
 - ``plan``: lists the steps, and runs them
 """

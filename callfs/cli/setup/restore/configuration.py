@@ -135,7 +135,7 @@ class RestoredConfiguration:
             raise CommandFailed("the saved off-site repository is invalid; name another backup")
         self._untrusted = offsite.untrusted_variables(repository, path)
         if not self._untrusted:
-            self.repository = repository
+            self.repository = repository = offsite.inherit_keep_all(repository, offsite.present_repository(path))
             self.files |= {path.with_name(name): content for name, content in files.items()}
             self.files[offsite.repository_file(path)] = repository.as_file()
 

@@ -84,6 +84,7 @@ class Source:
         self.recovery_key = read_recovery_key(installation.config_file)
         self.settings = None if options.no_secrets else self._ask_settings()
         self.scheduled = self._find_scheduled() if self.settings else None
+        self._inherit_keep_all(scratch)
 
     def __str__(self) -> str:
         if self.remote is None:
@@ -151,6 +152,19 @@ class Source:
         if options.snapshot is not None or options.offsite_credentials is not None:
             raise UsageFailure(f"{text} is not a restic repository; omit --snapshot and --offsite-credentials")
         return select_backup(directory, installation.config.instance_discovery.instance_id, time.time_ns() // 1000)
+
+    def _inherit_keep_all(self, scratch: Path) -> None:
+        """Keep all snapshots if the old server or this one did. The owner's credentials may not say so."""
+        if self.remote is None:
+            return
+        repository, snapshot = self.remote
+        config_file = self._installation.config_file
+        copy = offsite.repository_file(scratch / config_file.name)
+        copy.write_bytes(self.offsite_files.get(copy.name, b""))
+        saved = offsite.present_repository(scratch / config_file.name)
+        if saved is not None and saved.keeps_all:  # the address can differ on a new machine
+            repository = offsite.keeping_all(repository)
+        self.remote = offsite.inherit_keep_all(repository, offsite.present_repository(config_file)), snapshot
 
     def _ask_keys(self) -> Keyring:
         def check(text: str) -> Keyring:

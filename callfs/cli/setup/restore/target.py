@@ -16,6 +16,7 @@ from callfs.cli.cluster.unused_store import HAS_ENTRIES
 from callfs.cli.setup import checks
 from callfs.cli.setup.backups import present_store
 from callfs.cli.setup.installation import Installation
+from callfs.cli.setup.restore.store_probe import lacks_store
 from callfs.cli.setup.systemd import DROP_IN
 from callfs.jobs.health.last_backup import read_backups
 from callfs.metadata.interfaces import StoreUnusable
@@ -66,6 +67,8 @@ class Target:
         self._attempt, earlier = _Attempt(about.store_id, about.at, source), None
         with suppress(FileNotFoundError, msgspec.DecodeError):
             earlier = msgspec.json.decode(installation.restore_record.read_bytes(), type=_Attempt)
+        if config.metadata_path is None and self.is_in_place():
+            self._require_server_store()
         self.is_restored = self.has_unused_store = False
         self.lacks_database = self._has_identity() and not self._has_database()
         if earlier is not None and earlier.store_id == about.store_id:
@@ -101,9 +104,19 @@ class Target:
         database = self._installation.config.metadata_path
         return database is None or self._may_be_own(database)
 
+    def _require_server_store(self) -> None:
+        """Refuse PostgreSQL or Redis without the store. A lost database cannot be told from a wrong address."""
+        if lacks_store(self._installation, self._attempt.store_id):
+            raise CommandFailed(
+                f"{self.root} has this server's content, but the database in metadata_store does not have its "
+                "metadata, so nothing was restored. Set metadata_store as it was. If that database is lost, stop "
+                "the service, and fill an empty one with 'callfs restore --no-secrets DIR'; see 'Restore a lost "
+                "database' in the manual. Then run this command again"
+            )
+
     def _may_be_own(self, database: Path) -> bool:
         """Return whether a database has the backup's store ID. An unreadable one counts, so that it stays."""
-        if not database.exists():
+        if _is_missing_or_empty(database):
             return False
         try:
             with acting_as_owner(database), _reader(database) as reader:
@@ -166,7 +179,7 @@ class Target:
         database = self._installation.config.metadata_path
         if database is None:  # "callfs restore" examines a database server
             return (self.root / IDENTITY).exists()
-        if not database.exists():
+        if _is_missing_or_empty(database):
             return False
         try:
             with _reader(database) as reader:
@@ -203,6 +216,10 @@ class Target:
     def begin(self) -> None:
         """Record the attempt, so that the same command can finish it."""
         replace_durably(self._installation.restore_record, msgspec.json.encode(self._attempt))
+
+
+def _is_missing_or_empty(database: Path) -> bool:
+    return not database.exists() or database.stat().st_size == 0
 
 
 def _reader(database: Path) -> closing[sqlite3.Connection]:

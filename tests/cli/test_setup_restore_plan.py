@@ -1,0 +1,234 @@
+"""The decisions of ``callfs setup --restore``, from real backups and without systemd."""
+
+import json
+import os
+import pwd
+import shutil
+import tempfile
+from dataclasses import fields
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from callfs.cli.setup import checks, offsite, systemd
+from callfs.cli.setup.installation import inspect
+from callfs.cli.setup.options import Options
+from callfs.cli.setup.prompts import Prompter
+from callfs.cli.setup.restore import plan, target
+from callfs.cli.setup.settings import Answers
+from callfs.cli.store_job import TERMINAL
+from callfs.encryption.keys import Key
+from callfs.jobs.health.last_backup import LastBackup, record_backup
+from callfs.offline.generation import IDENTITY, MANIFEST, read_manifest
+from callfs.offline.offsite.repository import ADDRESS, KEEP_ALL, PASSWORD, Repository
+from callfs.offline.reporting import CommandFailed
+from callfs.offline.saved_settings import SettingsOrder, format_recovery_key, recovery_key_file
+from tests.cli.backups.test_making import STORE, Node
+from tests.support.postgres import shared_server
+from tests.support.redis import RedisServer
+
+
+class Site:
+    """A server whose data directory has survived without its database."""
+
+    def __init__(self, directory):
+        self.directory, self.config_file = directory, directory / "config.json"
+        self.database, self.offsite_file = directory / "db", offsite.repository_file(self.config_file)
+        self.node = Node(directory, "node-1", directory / "backups")
+        self.node.write("/file", b"content")
+        self.variables = {ADDRESS: f"{directory}/repository", PASSWORD: "password"}
+        self.backend, self.drop_in = {}, ""
+        recovery_key_file(self.config_file).write_bytes(format_recovery_key(Key(1, bytes(32))))
+        self.configure()
+
+    def configure(self, **store):
+        settings = {
+            "server": {"listen_addr": "127.0.0.1:8443", "protocol": "http"},
+            "auth": {
+                "api_keys": ["k" * 32],
+                "admins": ["api-user-0"],
+                "single_use_link_secret": "s" * 32,
+                "internal_proxy_secret": "p" * 32,
+            },
+            "backend": {"localfs_root_path": str(self.node.root), **self.backend},
+            "metadata_store": store or {"sqlite_path": str(self.database)},
+            "instance_discovery": {"instance_id": self.node.name},
+        }
+        self.config_file.write_text(json.dumps(settings))
+        self.installation = inspect(None)
+
+    def backup(self, timer_keeps=0, is_offsite=False, **manifest):
+        generation = self.node.backup()[1]
+        (generation / MANIFEST).write_text(json.dumps(json.loads((generation / MANIFEST).read_text()) | manifest))
+        self.offsite_file.write_bytes(Repository(self.variables).as_file())
+        SettingsOrder(self.installation.load(), self.node.backups, timer_keeps, is_offsite).save(generation, None)
+        self.offsite_file.unlink()
+        shutil.copy(generation / IDENTITY, self.node.root)
+        last = LastBackup(
+            at=read_manifest(generation).at, store_id=STORE, scope="node", destination=str(generation)
+        )
+        record_backup(self.installation.config, last)
+        return generation
+
+    def plan(self, **given):
+        options = dict.fromkeys(each.name for each in fields(Options)) | {"restore": str(self.node.backups)} | given
+        scratch = Path(tempfile.mkdtemp(dir=self.directory))
+        return plan.RestorePlan(Options(**options), self.installation, Prompter(True, True), scratch, TERMINAL)
+
+    def write_settings(self, **given):
+        for step in self.plan(**given).steps:
+            if step.text.startswith("Write"):
+                step.run()
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    unit = SimpleNamespace(
+        is_running=False,
+        pid=0,
+        user=pwd.getpwuid(os.getuid()).pw_name,
+        directory=tmp_path,
+        config_file="config.json",
+        environment={},
+    )
+    monkeypatch.setattr(systemd, "read_unit", lambda _: unit)
+    site = Site(tmp_path)
+
+    def interview(options, *_):
+        answers = Answers(backup_directory=None if options.no_backup else site.node.backups)
+        return SimpleNamespace(restore_answers=lambda *_: answers)
+
+    monkeypatch.setattr(plan, "Interview", interview)
+    monkeypatch.setattr(plan, "write_drop_in", lambda _, content: setattr(site, "drop_in", content.decode()))
+    monkeypatch.setattr(
+        "callfs.cli.setup.restore.configuration.write_file", lambda to, new, *_: to.write_bytes(new)
+    )
+    monkeypatch.setattr(target, "DROP_IN", tmp_path / "setup.conf")
+    monkeypatch.setattr(checks, "may_access", lambda *_: True)
+    monkeypatch.setattr(checks, "check_port", lambda *_: None)
+    return site
+
+
+def test_the_newest_readable_nightly_backup_gives_the_options(site):
+    site.backup(timer_keeps=30)
+    site.backup(timer_keeps=40, is_offsite=True)
+    next(site.backup(timer_keeps=50).glob("settings-*")).write_bytes(b"damaged")
+    site.backup()
+    site.write_settings()
+    assert "--keep 40" in site.drop_in
+    assert Repository.read(site.offsite_file).variables == site.variables
+
+
+@pytest.mark.parametrize(
+    ("timer_keeps", "older", "expected"), [(7, True, True), (7, False, False), (0, True, True)]
+)
+def test_include_s3_follows_the_timer_or_else_any_backup(site, timer_keeps, older, expected):
+    site.backend = {"s3_bucket_name": "bucket", "s3_access_key": "name", "s3_secret_key": "secret"}
+    site.configure()
+    site.backup(timer_keeps, includes_s3=older)
+    site.backup(includes_s3=not older)
+    site.write_settings()
+    assert ("--include-s3" in site.drop_in) == expected
+
+
+@pytest.mark.parametrize("no_backup", [False, True])
+def test_unknown_rules_keep_all_snapshots(site, no_backup):
+    site.backup(is_offsite=True)
+    site.write_settings(no_backup=no_backup)
+    assert Repository.read(site.offsite_file).keeps_all
+
+
+def test_a_lone_backup_by_hand_warns_of_the_offsite_backups(site):
+    site.backup()
+    assert "any off-site backups do not resume" in " ".join(site.plan().warnings())
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+@pytest.mark.parametrize("place", ["backup", "machine", None])
+def test_a_restore_still_keeps_all_snapshots(site, monkeypatch, is_remote, place):
+    credentials, keeping, options = site.directory / "credentials", site.variables | {KEEP_ALL: "yes"}, {}
+    credentials.write_text(f"{PASSWORD}=password")
+    if place == "backup":
+        site.variables = keeping
+    generation = site.backup(timer_keeps=7, is_offsite=True)
+    if place == "machine":
+        site.offsite_file.write_bytes(Repository(keeping).as_file())
+    if is_remote:
+        options = {"restore": f"local:{keeping[ADDRESS]}", "offsite_credentials": str(credentials)}
+        monkeypatch.setattr(offsite, "find_snapshot", lambda *_: "snapshot")
+        monkeypatch.setattr(offsite, "snapshots_like", lambda *_: [])
+        monkeypatch.setattr(
+            offsite, "download_description", lambda *args: shutil.copytree(generation, args[-1], dirs_exist_ok=True)
+        )
+    assert site.plan(**options).answers.repository.keeps_all == bool(place)
+
+
+@pytest.mark.parametrize(
+    ("address", "line", "expected"),
+    [
+        ("rest:https://ann:old@host/a", "", True),
+        ("rest:https://ann:new@host/a/", "", True),
+        ("rest:https://ann:old@host/a", f"{KEEP_ALL}=no", False),
+        ("rest:https://ann:old@host/b", "", False),
+    ],
+)
+def test_new_credentials_still_keep_all_snapshots(tmp_path, address, line, expected):
+    present = Repository({ADDRESS: "rest:https://ann:old@host/a", PASSWORD: "old", KEEP_ALL: "yes"})
+    (tmp_path / "new").write_text(f"{PASSWORD}=new\n{line}")
+    assert offsite.ask_repository(address, f"{tmp_path}/new", present).keeps_all == expected
+
+
+@pytest.mark.parametrize(
+    ("content", "is_lost"), [(None, True), (b"", True), (b"damaged" * 100, False)], ids=range(3)
+)
+def test_only_a_lost_database_is_replaced(site, content, is_lost):
+    site.backup()
+    if content is not None:
+        site.database.write_bytes(content)
+    assert ("--adopt-unclaimed" in " ".join(site.plan().warnings())) == is_lost
+
+
+def test_a_database_that_may_have_survived_elsewhere_is_refused(site):
+    site.backup()
+    site.database.write_bytes(b"damaged" * 100)
+    site.configure(sqlite_path=f"{site.directory}/new")
+    with pytest.raises(CommandFailed, match=f"may still be in {site.database}"):
+        site.plan()
+    site.configure(type="postgres", dsn="postgresql://host/callfs")
+    site.backup()
+    site.configure(sqlite_path=f"{site.directory}/new")
+    with pytest.raises(CommandFailed, match="may still be in postgres"):
+        site.plan()
+
+
+def test_the_database_of_another_store_is_refused(site):
+    other = Node(site.directory, "other", site.directory / "others")
+    other.store = "c" * 32
+    other.write("/file", b"other")
+    assert site.installation.run("metadata", "import", f"{other.backup()[1]}/metadata.jsonl") == 0
+    site.backup()
+    with pytest.raises(CommandFailed, match="files or users of another store"):
+        site.plan()
+
+
+@pytest.fixture(
+    params=[pytest.param("postgres", marks=pytest.mark.postgres), pytest.param("redis", marks=pytest.mark.full)]
+)
+def server_store(request):
+    if request.param == "postgres":
+        yield {"type": "postgres", "dsn": shared_server().new_schema()}
+        return
+    request.getfixturevalue("needs_redis")
+    server = RedisServer().start()
+    yield {"type": "redis", "redis_addr": server.address}
+    server.stop()
+
+
+def test_an_empty_database_server_is_refused_until_the_advice_is_followed(site, server_store):
+    site.configure(**server_store)
+    site.backup()
+    with pytest.raises(CommandFailed, match="callfs restore --no-secrets DIR"):
+        site.plan()
+    assert site.installation.run("restore", "--no-secrets", str(site.node.backups)) == 0
+    assert any(step.text.startswith("Keep and check") for step in site.plan().steps)
