@@ -56,7 +56,7 @@ def connect(
         raise DaemonFailure(f"{url} is not a valid base URL; use the form https://node-1.example:8443")
     if secret is None:
         secret = config.auth.internal_proxy_secret[0].reveal()
-    return DaemonClient(base, secret, timeout_seconds, _tls_context(config, url is None, own_certificate))
+    return DaemonClient(base, secret, timeout_seconds, _tls_context(config, base, url is None, own_certificate))
 
 
 def node_url(config: Config, instance_id: str, url: str) -> str | None:
@@ -77,7 +77,7 @@ def administrator_client(config: Config, timeout_seconds: float | None = None) -
     :raises DaemonFailure: the configured certificate is unusable.
     """
     url = default_base_url(config.server.listen_addr, "https" if config.tls else "http")
-    secret, tls = config.auth.internal_proxy_secret[0].reveal(), _tls_context(config, True, False)
+    secret, tls = config.auth.internal_proxy_secret[0].reveal(), _tls_context(config, url, True, False)
     if timeout_seconds is None:
         return Client(url, secret, tls=tls)
     return Client(url, secret, timeout_seconds=timeout_seconds, patience_seconds=0, tls=tls)
@@ -87,13 +87,15 @@ def administrator_connections(config: Config) -> ConnectionPool:
     """Return keep-alive connections to this configuration's daemon, which send the internal secret."""
     url = default_base_url(config.server.listen_addr, "https" if config.tls else "http")
     headers = {"Authorization": f"Bearer {config.auth.internal_proxy_secret[0].reveal()}"}
-    tls = _tls_context(config, True, False) if config.tls else None
+    tls = _tls_context(config, url, True, False)
     # One request may hash terabytes. TCP keep-alive still detects a dead daemon.
     return ConnectionPool(url, headers, TIMEOUT_SECONDS, tls, mutation_timeout_seconds=7 * 86_400)
 
 
-def _tls_context(config: Config, is_local: bool, own_certificate: bool) -> ssl.SSLContext:
-    """Return the TLS context that verifies the daemon's certificate."""
+def _tls_context(config: Config, url: str, is_local: bool, own_certificate: bool) -> ssl.SSLContext | None:
+    """Return the TLS context that verifies the daemon's certificate, or ``None`` for plain HTTP."""
+    if url.startswith("http://"):
+        return None  # loading the system's certificates takes longer than most commands
     if is_local and (local := local_context(config)) is not None:
         return local
     backend = config.backend

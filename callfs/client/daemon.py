@@ -35,11 +35,11 @@ class DaemonClient:
     :param url: the daemon's base URL.
     :param secret: the internal secret.
     :param timeout_seconds: the socket timeout.
-    :param tls: the trusted certificates.
+    :param tls: the trusted certificates, or ``None`` for the system's.
     :raises DaemonFailure: the secret cannot be sent in a header.
     """
 
-    def __init__(self, url: str, secret: str, timeout_seconds: float, tls: ssl.SSLContext) -> None:
+    def __init__(self, url: str, secret: str, timeout_seconds: float, tls: ssl.SSLContext | None) -> None:
         if _BEARER.fullmatch(secret) is None:
             raise DaemonFailure("the internal secret must consist of visible ASCII characters without spaces")
         self.url = url
