@@ -52,8 +52,10 @@ compile-tests: $(VENV)/.test-installed
 	@output=$$($(PYTEST) --collect-only -qq 2>&1) || { echo "$$output"; exit 1; }
 
 # The test machines discard their bytecode, so their programs would compile these packages at every start.
+# twistd would also import all its plugins.
 compile-system-tests: $(VENV)/.dev-installed servers
 	@$(BIN)/python -m compileall -q callfs tests/support
+	@$(BIN)/twistd --help >/dev/null
 	@$(BIN)/python -c 'import apprise; apprise.Apprise().details()'
 	@output=$$($(PYTEST) --tier system --collect-only -qq 2>&1) || { echo "$$output"; exit 1; }
 
@@ -272,6 +274,7 @@ $(VENV)/constraints.txt: $(LOCK) | $(VENV)/bin/python
 # The installation is editable, so source changes take effect immediately. tests/test_packaging.py checks the wheel.
 # The compat mode puts the source directory on sys.path, where twistd looks for plugins.
 INSTALL := $(BIN)/pip install --quiet --no-compile --config-settings editable_mode=compat -c $(VENV)/constraints.txt
+UV_INSTALL := $(UV) pip install --python $(BIN)/python --config-settings-package callfs:editable_mode=compat
 
 $(VENV)/.run-installed: setup.cfg $(VENV)/constraints.txt
 	$(INSTALL) -e .
@@ -282,8 +285,9 @@ $(VENV)/.test-installed: setup.cfg $(VENV)/constraints.txt
 	$(INSTALL) -e '.[test,lint]'
 	@touch $(VENV)/.run-installed $@
 
-$(VENV)/.dev-installed: setup.cfg $(VENV)/constraints.txt
-	$(INSTALL) -e '.[dev]'
+# pip needs minutes to resolve the tools of the system tests.
+$(VENV)/.dev-installed: setup.cfg $(VENV)/constraints.txt | $(BIN)/uv
+	$(UV_INSTALL) -c $(VENV)/constraints.txt -e '.[dev]'
 	@touch $(VENV)/.run-installed $(VENV)/.test-installed $@
 
 # A variant has the locked dependencies, unless LOWEST or NEWEST selects the lowest or newest that setup.cfg allows.
@@ -299,7 +303,6 @@ endif
 # uv finds compatible versions of the test tools in seconds, where pip would backtrack through hundreds of boto3
 # releases. The file .unlocked tells tests/test_packaging.py that the versions differ on purpose.
 $(VENV)/.variant-installed: setup.cfg $(LOCK) | $(BIN)/uv
-	$(UV) pip install --python $(BIN)/python --config-settings-package callfs:editable_mode=compat \
-	  -e '.[test,test-system,docs]' $(VERSIONS)
+	$(UV_INSTALL) -e '.[test,test-system,docs]' $(VERSIONS)
 	@$(if $(LOWEST)$(NEWEST),touch,rm -f) $(VENV)/.unlocked
 	@touch $@
