@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import functools
 import gc
 import os
 import resource
 from collections.abc import Generator
 
+import _pytest.unittest
 import pytest
 from twisted.logger import globalLogBeginner
+from twisted.trial import _synctest
 
 from callfs.runtime.imports import frozen_imports
 from tests.support.examples import use_profile
@@ -23,6 +26,12 @@ os.environ.pop("PYTHONUNBUFFERED", None)
 
 # Twisted buffers events until logging begins, which it never does here. They keep finished tests alive.
 globalLogBeginner._temporaryObserver.removeObserver(globalLogBeginner._initialBuffer)
+
+# pytest would parse Twisted's package metadata for every test, which takes longer than many tests do.
+_pytest.unittest._get_twisted_version = functools.cache(_pytest.unittest._get_twisted_version)
+
+# Trial would visit thousands of modules for every test. Its change of the filters already resets their registries.
+_synctest._setWarningRegistryToNone = lambda modules: None
 
 _collected_at_kib = 0
 

@@ -56,7 +56,7 @@ def formats(since, until=None, stores=STORES, later=()):
     for archive in archives(since):
         if archive.store in stores and (until is None or archive.number <= until):
             marks = {"sqlite": [], "raft": ["slow"]}.get(archive.store, [archive.store])
-            if archive.variant in later:
+            if (archive.variant or "plain") in later:
                 marks.append("full" if marks else "slow")
             cases.append(
                 pytest.param(archive, id=str(archive), marks=[getattr(pytest.mark, each) for each in marks])

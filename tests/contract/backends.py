@@ -8,6 +8,7 @@ import random
 from collections.abc import Iterable
 from typing import Any, ClassVar
 
+from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from twisted.internet.defer import Deferred, gatherResults
 from zope.interface.verify import verifyObject
 
@@ -37,7 +38,8 @@ def new_id(at: int = START_AT) -> str:
 
 def content(size: int, seed: int = 0) -> bytes:
     """Bytes that don't repeat."""
-    return random.Random(seed).randbytes(size)
+    key = hashlib.sha256(str(seed).encode()).digest()  # a key stream is many times as fast as randbytes
+    return Cipher(algorithms.AES(key), modes.CTR(bytes(16))).encryptor().update(bytes(size))
 
 
 async def put(backend: IBlobBackend, data: bytes, blob_id: str | None = None, chunk_bytes: int = 65536) -> str:

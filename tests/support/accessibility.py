@@ -6,6 +6,10 @@ from tests.support.npm import package_file
 _RUN = """async (more) => (await axe.run({ ...more, preload: false, resultTypes: ["violations"] })).violations
     .filter(({ impact }) => impact === "serious" || impact === "critical")
     .flatMap(({ id, nodes }) => nodes.map(({ html, failureSummary }) => `${id}: ${html}: ${failureSummary}`))"""
+# The results of these rules would be ignored.
+_DISABLE_LESSER_RULES = """() => axe.configure({ rules: axe._audit.rules
+    .filter(({ impact }) => impact === "minor" || impact === "moderate")
+    .map(({ id }) => ({ id, enabled: false })) })"""
 _TOO_WIDE = """() => [document.documentElement, ...document.querySelectorAll("main, dialog > .content")]
     .filter((each) => each.scrollWidth > each.clientWidth).map((each) => each.tagName)"""
 
@@ -14,6 +18,7 @@ def assert_accessible(page):
     """Assert that the page has no serious violation in light or dark mode, and does not scroll sideways."""
     if not page.evaluate("'axe' in window"):
         page.evaluate(package_file("axe-core", "4.14.1", "axe.min.js").read_text())
+        page.evaluate(_DISABLE_LESSER_RULES)
     # The schemes differ only in their colors.
     for scheme, options in (("dark", {"runOnly": ["color-contrast", "link-in-text-block"]}), ("light", {})):
         page.emulate_media(color_scheme=scheme)

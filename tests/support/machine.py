@@ -53,6 +53,9 @@ touch /run/test-machine
 rm -rf /etc/callfs /var/lib/callfs /opt/callfs /usr/lib/callfs /usr/{,local/}bin/callfs /etc/systemd/system/callfs*
 rm -f /etc/hosts /etc/resolv.conf
 echo "127.0.0.1 localhost $HOSTNAME files.example.org" > /etc/hosts
+# No public server is reachable, and every TLS client would spend a tenth of a second on parsing the other CAs.
+sed -i '/END CERTIFICATE/q' /etc/ssl/certs/ca-certificates.crt
+mkfifo -m 666 /run/silent
 mkdir -p "$HOME" && cd
 umask 022
 shopt -s expand_aliases

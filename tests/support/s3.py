@@ -13,6 +13,7 @@ import os
 import socket
 import subprocess
 import sys
+from functools import lru_cache
 from typing import Any
 
 import boto3
@@ -67,14 +68,7 @@ class S3Server:
 
     def client(self) -> Any:
         """A client of another make: what it sees doesn't depend on the code under test."""
-        return boto3.client(
-            "s3",
-            endpoint_url=self.endpoint,
-            region_name=self.region,
-            aws_access_key_id=self.access_key,
-            aws_secret_access_key=self.secret_key,
-            config=botocore.config.Config(s3={"addressing_style": "path"}),
-        )
+        return _client(self.endpoint, self.region, self.access_key, self.secret_key)
 
     def keys(self, prefix: str) -> list[str]:
         """All objects below a prefix."""
@@ -105,6 +99,18 @@ class S3Server:
             what="the S3 server's start",
         )
         assert process.poll() is None, f"the S3 server ended with status {process.returncode}"
+
+
+@lru_cache(maxsize=4)
+def _client(endpoint: str, region: str, access_key: str, secret_key: str) -> Any:
+    return boto3.client(
+        "s3",
+        endpoint_url=endpoint,
+        region_name=region,
+        aws_access_key_id=access_key,
+        aws_secret_access_key=secret_key,
+        config=botocore.config.Config(s3={"addressing_style": "path"}),
+    )
 
 
 def _listens(port: int) -> bool:

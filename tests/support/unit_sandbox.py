@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import functools
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterable
@@ -32,11 +34,17 @@ def system_calls(filters: Iterable[str]) -> set[str]:
     return allowed
 
 
+@functools.cache
+def _groups() -> dict[str, str]:
+    """Return the lines of each group of system calls."""
+    said = subprocess.run(["systemd-analyze", "syscall-filter"], check=True, capture_output=True, text=True)
+    return dict(re.findall(r"^(@\S+)\n((?: .*\n)+)", said.stdout, re.MULTILINE))
+
+
 def _members(name: str) -> set[str]:
     if not name.startswith("@"):
         return {name}
-    said = subprocess.run(["systemd-analyze", "syscall-filter", name], check=True, capture_output=True, text=True)
-    listed = [line.strip() for line in said.stdout.splitlines()[1:]]
+    listed = [line.strip() for line in _groups()[name].splitlines()]
     return set().union(*(_members(each) for each in listed if each and not each.startswith("#")))
 
 

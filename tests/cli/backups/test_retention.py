@@ -64,6 +64,7 @@ def test_a_week_spans_the_new_year():
     assert kept(every(1, 14, "2024-12-21T04:00Z"), Periods(weekly=2)) == ["2024-12-29", "2025-01-03"]
 
 
+@pytest.mark.full_if(nights=3)
 @pytest.mark.parametrize("nights", [1, 3, 45])
 @pytest.mark.parametrize("error_days", [-20_000, -400, -31, 10, 31, 365, 27_000])
 def test_a_wrong_clock_expires_no_earlier_backup(error_days, nights):
