@@ -139,6 +139,26 @@ def test_unknown_rules_keep_all_snapshots(site, no_backup):
     assert Repository.read(site.offsite_file).keeps_all
 
 
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_an_older_backup_does_not_undo_keeping_all_snapshots(site, monkeypatch, is_remote):
+    credentials = site.directory / "credentials"
+    credentials.write_bytes(Repository(site.variables).as_file())
+    older = site.backup(timer_keeps=7, is_offsite=True)
+    site.variables[KEEP_ALL] = "yes"
+    newer = site.backup(timer_keeps=7, is_offsite=True)
+    options = {"restore": str(older)}
+    if is_remote:
+        snapshots = [SimpleNamespace(about=read_manifest(each)) for each in (older, newer)]
+        monkeypatch.setattr(offsite, "is_repository", lambda _: True)
+        monkeypatch.setattr(offsite, "find_snapshot", lambda *_: snapshots[0])
+        monkeypatch.setattr(offsite, "snapshots_like", lambda *_: snapshots)
+        monkeypatch.setattr(
+            offsite, "download_description", lambda *args: shutil.copytree(older, args[-1], dirs_exist_ok=True)
+        )
+        options = {"restore": site.variables[ADDRESS], "offsite_credentials": credentials, "snapshot": "1234"}
+    assert site.plan(**options).answers.repository.keeps_all
+
+
 def test_a_lone_backup_by_hand_warns_of_the_offsite_backups(site):
     site.backup()
     assert "any off-site backups do not resume" in " ".join(site.plan().warnings())

@@ -83,7 +83,7 @@ class Source:
         self.is_configured = not set(present).isdisjoint(self.secrets.link_fingerprints)
         self.recovery_key = read_recovery_key(installation.config_file)
         self.settings = None if options.no_secrets else self._ask_settings()
-        self.scheduled = self._find_scheduled() if self.settings else None
+        self.scheduled = self._find_scheduled(self._series()) if self.settings else None
         self._inherit_keep_all(scratch)
 
     def __str__(self) -> str:
@@ -101,8 +101,13 @@ class Source:
 
     @property
     def shows_rules(self) -> bool:
-        """Whether the retention rules of the off-site snapshots are known."""
-        return self.remote is not None or bool(self.scheduled and self.scheduled.settings.offsite)
+        """Whether the retention rules of the off-site snapshots are known, and have not changed since."""
+        if self.remote is not None:
+            return True
+        if self.scheduled is None or not self.scheduled.settings.offsite:
+            return False
+        newest = self._find_scheduled(self._series()[1:]) or self.scheduled
+        return newest.settings.offsite == self.offsite_files
 
     @property
     def offsite_files(self) -> dict[str, bytes]:
@@ -162,7 +167,9 @@ class Source:
         copy = offsite.repository_file(scratch / config_file.name)
         copy.write_bytes(self.offsite_files.get(copy.name, b""))
         saved = offsite.present_repository(scratch / config_file.name)
-        if saved is not None and saved.keeps_all:  # the address can differ on a new machine
+        # An older snapshot cannot show that the old server was told to keep them all later.
+        is_older = bool(self._options.snapshot) and any(each.at > self.about.at for each in self.backups.values())
+        if is_older or (saved is not None and saved.keeps_all):  # the address can differ on a new machine
             repository = offsite.keeping_all(repository)
         self.remote = offsite.inherit_keep_all(repository, offsite.present_repository(config_file)), snapshot
 
@@ -228,8 +235,8 @@ class Source:
             keys.append(self.recovery_key)
         return keys
 
-    def _find_scheduled(self) -> ScheduledBackup | None:
-        for generation in self._series():
+    def _find_scheduled(self, series: list[Path]) -> ScheduledBackup | None:
+        for generation in series:
             with suppress(NoBackup):  # a damaged neighbor must not prevent the restore
                 settings = read_settings(generation, self._settings_keys())
                 if settings is not None and settings.keep:  # only the timer saves this number
