@@ -230,6 +230,73 @@ class PostgresServer:
         shutil.rmtree(self.folder, ignore_errors=True)
 
 
+class Standby(PostgresServer):
+    """
+    A streaming standby, created from a base backup of a running server. See :func:`standby_of`.
+
+    :param settings: what differs from the primary's settings.
+    """
+
+    def __init__(self, primary: PostgresServer, **settings: object) -> None:
+        self.primary = primary
+        inherited = {key: value for key, value in primary._settings.items() if key != "port"}
+        super().__init__(**(inherited | settings))
+
+    @property
+    def name(self) -> str:
+        """The name by which the primary knows it."""
+        return f"standby_{self.port}"
+
+    def _initialise(self) -> None:
+        self._run(
+            *("pg_basebackup", "-D", str(self.data), "-d", self.primary.dsn(application_name=self.name)),
+            *("--write-recovery-conf", "--checkpoint=fast", "--no-sync", "--no-manifest"),
+        )
+
+    def _replication_state(self) -> list[Any]:
+        query = "SELECT state, sync_state FROM pg_stat_replication WHERE application_name = %s"
+        return self.primary.execute(query, self.name)
+
+    def make_synchronous(self) -> None:
+        """Make the primary's commits wait for this standby. This ends the primary's connections."""
+        self.primary.configure(synchronous_standby_names=self.name)
+        eventually(lambda: self._replication_state() == [("streaming", "sync")], what="synchronous replication")
+
+    def catch_up(self) -> None:
+        """Wait until it has replayed everything that the primary has committed durably."""
+        [(position,)] = self.primary.execute("SELECT pg_current_wal_flush_lsn()::text")
+        query = "SELECT pg_last_wal_replay_lsn() >= %s::pg_lsn"
+        eventually(lambda: self.execute(query, position) == [(True,)], what="the standby's replay")
+
+    def fall_behind(self) -> None:
+        """Catch up and then stop replicating, so that a promotion loses all later commits."""
+        self.catch_up()
+        self.configure(primary_conninfo="")
+        eventually(lambda: not self._replication_state(), what="the end of replication")
+
+    def promote(self) -> None:
+        """Make it a primary, and wait until it accepts writes. The old primary is not stopped."""
+        assert self.execute("SELECT pg_promote()") == [(True,)]
+
+    def failover_dsn(self, **parameters: object) -> str:
+        """Return a connection string that leads to whichever of the two servers accepts writes."""
+        hosts = {"host": "127.0.0.1,127.0.0.1", "port": f"{self.primary.port},{self.port}"}
+        return self.dsn(**(hosts | {"target_session_attrs": "read-write"} | parameters))
+
+
+@contextlib.contextmanager
+def standby_of(primary: PostgresServer, synchronous: bool = False) -> Iterator[Standby]:
+    """Run a standby for the time of a block. To fail over, call ``primary.kill()`` and ``standby.promote()``."""
+    standby = Standby(primary)
+    try:
+        standby.start()
+        if synchronous:
+            standby.make_synchronous()
+        yield standby
+    finally:
+        standby.close()
+
+
 def _text(value: object) -> str:
     return {True: "on", False: "off"}.get(value, str(value)) if isinstance(value, bool) else str(value)
 
