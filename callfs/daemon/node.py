@@ -69,6 +69,7 @@ from callfs.jobs.health.acknowledgments import acknowledge
 from callfs.jobs.health.inspector import Inspector, StatusWatch
 from callfs.jobs.lifecycle import LifecycleJob
 from callfs.jobs.maintenance.janitor import Janitor
+from callfs.jobs.maintenance_lease import MaintenanceLease
 from callfs.jobs.notifications.notifier import Notifier
 from callfs.jobs.older_links import OlderLinksJob
 from callfs.jobs.purge.early_purge import EarlyPurge
@@ -528,6 +529,10 @@ def build(
     clock_watch = ClockWatch(storage, CLOCK)
     jobs = BackgroundJobs()
     jobs.add("the clock check", clock_watch)
+    # Raft nodes poll their own copies, which costs less than a lease unless they share a bucket.
+    if config.metadata_path is None or (config.raft_metadata and bucket is not None):
+        lease = MaintenanceLease(storage, lambda: bucket is not None and bucket.gate.is_open)
+        jobs.add("the maintenance lease", lease, stops_first=True)
     if disk is not None:
         jobs.add("the disk check", disk.watch)
     jobs.add("the janitor", janitor)

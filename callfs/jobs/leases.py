@@ -46,6 +46,7 @@ class _Holder(msgspec.Struct, frozen=True):
 
     holder: str
     renewed_at: int
+    priority: int = 0
 
 
 _HOLDERS = RecordKind("job", _Holder)
@@ -57,7 +58,7 @@ class Lease:
 
     :param name: the name of the record.
     :param lock: the lock that all writers of the record take.
-    :ivar until_seconds: the time before which no other node takes over.
+    :ivar until_seconds: the time before which no other node of the same priority takes over.
     """
 
     def __init__(
@@ -86,15 +87,20 @@ class Lease:
         """Whether a third of the duration has passed since the last renewal."""
         return self._clock.seconds() >= self.until_seconds - 2 * self._seconds / 3
 
-    async def hold(self) -> bool:
-        """Acquire or renew the lease if necessary, and return whether this node holds it."""
+    async def hold(self, priority: int = 0) -> bool:
+        """
+        Acquire or renew the lease if necessary, and return whether this node holds it.
+
+        :param priority: a holder with a lower one is displaced at once, and notices that at its next renewal.
+        """
         if not self.needs_renewal:
             return True
         started = self._clock.seconds()
         stored = await _HOLDERS.read(self._metadata, self._name)
-        if stored and stored.value.holder != self._instance_id and not self._watch.expired([stored], started):
+        must_wait = stored and stored.value.holder != self._instance_id and stored.value.priority >= priority
+        if stored and must_wait and not self._watch.expired([stored], started):
             return False
-        value = _Holder(self._instance_id, self._now())
+        value = _Holder(self._instance_id, self._now(), priority)
         try:
             await self._write(_HOLDERS.create(self._name, value) if stored is None else stored.replace(value))
         except Conflict:

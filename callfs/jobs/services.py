@@ -51,8 +51,13 @@ def new_job(
     work: Callable[[], Awaitable[None]],
     seconds: float,
     overdue_seconds: float | None = None,
+    is_shared: bool = False,
 ) -> PeriodicJob:
-    """Return a job that runs every ``seconds``. A failure is counted for ``component`` and logged as ``event``."""
+    """
+    Return a job that runs every ``seconds``. A failure is counted for ``component`` and logged as ``event``.
+
+    :param is_shared: whether the job works on shared state, and therefore needs the maintenance lease.
+    """
 
     def failed(error: Exception) -> None:
         context.metrics.error(component, type(error).__name__)
@@ -66,4 +71,5 @@ def new_job(
         clock=context.clock,
         metrics=context.metrics,
         on_failure=failed,
+        lease=context.maintenance if is_shared else None,
     )

@@ -29,6 +29,25 @@ class HandledByAnotherNode(RunSkipped):
     """A run was skipped because another node is doing the same work on shared storage."""
 
 
+class LeaseState:
+    """
+    Whether this node holds a lease. A node that has no competitors always does.
+
+    :ivar on_acquired: the functions to call when this node becomes the holder.
+    """
+
+    def __init__(self) -> None:
+        self.is_held = True
+        self.on_acquired: list[Callable[[], None]] = []
+
+    def set_held(self, is_held: bool) -> None:
+        """Record the result of an attempt to hold the lease."""
+        was_held, self.is_held = self.is_held, is_held
+        if is_held and not was_held:
+            for listener in self.on_acquired:
+                listener()
+
+
 class PeriodicJob:
     """
     A job that runs at an interval and on demand, one run at a time.
@@ -43,6 +62,7 @@ class PeriodicJob:
     :param overdue_seconds: the time without progress after which the job is overdue. Defaults to two intervals, but
         at least an hour.
     :param on_failure: logs and counts the exception of a failed run.
+    :param lease: if given, the job runs only while this node holds the lease, and as soon as it acquires it.
     """
 
     def __init__(
@@ -55,7 +75,10 @@ class PeriodicJob:
         metrics: Metrics,
         on_failure: Callable[[Exception], None],
         overdue_seconds: float | None = None,
+        lease: LeaseState | None = None,
     ) -> None:
+        self._lease = lease or LeaseState()
+        self._lease.on_acquired.append(self.trigger)
         self.name = name
         self._work = work
         self._interval_seconds = interval_seconds
@@ -128,13 +151,15 @@ class PeriodicJob:
     def should_stop(self) -> bool:
         """Return whether a long run should stop. Runs call this between steps, and each call counts as progress."""
         self._reset_watchdog()
-        return not self.is_running
+        return not (self.is_running and self._lease.is_held)
 
     @returns_deferred
     async def _run(self) -> None:
         if not self.is_running:
             return
         try:
+            if not self._lease.is_held:
+                raise HandledByAnotherNode
             await self._work()
         except RunSkipped:
             self._reset_watchdog()
@@ -143,7 +168,7 @@ class PeriodicJob:
             if self.is_running:  # errors are expected if resources are closed while the job is stopping
                 self._on_failure(error)
         else:
-            if self.is_running:  # a run that stopped early does not count as finished
+            if not self.should_stop():  # a run that stopped early does not count as finished
                 self._finish()
 
     def _finish(self) -> None:

@@ -22,6 +22,7 @@ from callfs.model import Inode, Instance, LocalPlacement, Placement
 from callfs.paths import ROOT
 from callfs.runtime.deferreds import BackgroundTasks
 from callfs.runtime.failpoints import Failpoint, no_failpoint
+from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import JobRunner, SynchronousRunner
 from callfs.storage.alarms import Alarms
 from callfs.storage.placement.cluster import Cluster
@@ -129,6 +130,7 @@ class StorageContext:
     :param on_replication_queued: called when a command may have given the reconciler work.
     :param has_disk: a function that returns whether the data directory is still the one that the node started with.
     :param keys: the encryption keys, which the backends share.
+    :param maintenance: whether this node does the periodic work on shared state; see ``jobs.maintenance_lease``.
     """
 
     metadata: IMetadataStore
@@ -153,6 +155,7 @@ class StorageContext:
     alarms: Alarms = field(default_factory=Alarms)
     quotas: QuotaSettings = field(default_factory=QuotaSettings)
     keys: Keyring = field(default_factory=Keyring)
+    maintenance: LeaseState = field(default_factory=LeaseState)
 
     @cached_property
     def recent(self) -> StorageContext:

@@ -1,0 +1,66 @@
+"""
+The lease whose holder does the periodic work on shared state. Jobs ask ``context.maintenance.is_held``.
+
+The lease only avoids duplicate work, so each job must be safe if two nodes run it. Older releases ignore the lease,
+and a node that is cut off from the store considers itself the holder until it learns otherwise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, OutcomeUnknown
+from callfs.jobs.leases import Lease
+from callfs.jobs.services import new_job
+from callfs.metadata.features import Feature
+from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.periodic_job import PeriodicService
+from callfs.storage.context import StorageContext
+
+LEASE_SECONDS = 18.0
+POLL_SECONDS = 2.0
+
+
+class MaintenanceLease(PeriodicService):
+    """
+    The service that competes for the lease, and sets ``context.maintenance``. Without it, a node does all the work.
+
+    :param has_bucket: returns whether this node can use the bucket. Such a node takes over from one that cannot.
+    """
+
+    def __init__(self, context: StorageContext, has_bucket: Callable[[], bool]) -> None:
+        super().__init__(new_job(context, "janitor", "maintenance_lease", "janitor_failed", self.poll, POLL_SECONDS))
+        self._context = context
+        self._has_bucket = has_bucket
+        self._lease = Lease(
+            context.metadata,
+            context.settings.instance_id,
+            context.now,
+            context.clock,
+            name="maintenance",
+            lock="maintenance",
+            seconds=LEASE_SECONDS,
+        )
+        context.maintenance.set_held(False)
+
+    async def poll(self) -> None:
+        """Acquire or renew the lease if possible."""
+        context = self._context
+        try:
+            has_leases = context.metadata.supports(Feature.FORMAT_3)
+            is_held = not has_leases or await self._lease.hold(priority=int(self._has_bucket()))
+        except InsufficientStorage:
+            is_held = True  # a full store cannot record a holder, and maintenance is what frees it
+        except (MetadataUnavailable, OutcomeUnknown):
+            return  # the store logs its own outages
+        context.maintenance.set_held(is_held)
+
+    @returns_deferred
+    async def stopService(self) -> None:
+        """Release the lease, so that another node need not wait."""
+        await super().stopService()
+        if self._context.maintenance.is_held:
+            self._context.maintenance.set_held(False)
+            with suppress(CallFSError):
+                await self._lease.release()
