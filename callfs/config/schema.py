@@ -216,6 +216,7 @@ class BackendConfig:
     s3_server_side_encryption: Annotated[str, Choice("AES256", "aws:kms", "")] = ""
     s3_acl: Annotated[str, Text(empty=True)] = ""
     s3_kms_key_id: OptionalText = None
+    s3_labels: Flag = False
     internal_proxy_skip_tls_verify: Flag = False
     internal_proxy_ca_file: ReadableFile = None
 

@@ -211,6 +211,7 @@ def build_shared_bucket(
         clock=reactor,
         random=random.SystemRandom().random,
         on_recovered=recovered,
+        keyring=keys,
     )
     gate = StartupGate(bucket)
     encrypted = encrypted_backend(gate.blobs, keys or Keyring(), ThreadRunner(reactor, pool))

@@ -145,6 +145,8 @@ backend:
   #s3_server_side_encryption: ""
   #s3_acl: ""
   #s3_kms_key_id: null
+  # Store each file's path and writer with its object, so that it can be recovered by name
+  #s3_labels: false
   # TLS verification of other nodes
   #internal_proxy_skip_tls_verify: false
   #internal_proxy_ca_file: null

@@ -23,26 +23,30 @@ from callfs.backends.interfaces import (
     IStagedBlob,
 )
 from callfs.backends.localfs.disk import no_space_error
+from callfs.backends.localfs.labels import Label
 from callfs.backends.s3.bucket_identity import ReferencesBlobs, S3Identity
 from callfs.backends.s3.client import S3Client
 from callfs.backends.s3.errors import Cause, S3Fault, S3Refusal, advice
+from callfs.backends.s3.labels import ObjectLabel, parse_label
 from callfs.backends.s3.multipart_requests import S3Copier, S3Multipart
 from callfs.backends.s3.objects import LIST_PAGE_SIZE, OpenObject, S3Objects
 from callfs.backends.s3.parts import MAX_LARGE_BUDGETS_BYTES, CopyLimits, large_budget_bytes
 from callfs.backends.s3.quarantine import S3Quarantine
 from callfs.backends.s3.reader import FIRST_REQUEST_BYTES, S3BlobReader
+from callfs.backends.s3.request import content_of
 from callfs.backends.s3.settings import S3Keys, S3Settings
 from callfs.backends.s3.sidecar_objects import S3Sidecars
 from callfs.backends.s3.upload import S3StagedBlob
 from callfs.backends.s3.xml import ListedObject
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.backends.whole_blobs import store_in_steps
-from callfs.encryption.keys import Fingerprints
+from callfs.encryption.keys import Fingerprints, Keyring
 from callfs.errors import CallFSError, InternalError, PeerUnavailable, ServiceUnavailable
 from callfs.ids import is_blob_id, key_number
 from callfs.model import encrypted_size
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
+from callfs.runtime.written_file import current_file
 
 _SAMPLE_SIZE = 100
 _MAX_SAMPLES = 6
@@ -97,6 +101,7 @@ class S3Backend:
     :param random: returns a random number from 0 to 1, for retry jitter.
     :param on_recovered: called when S3 responds again after a request failed because it was unavailable.
     :param copy_limits: S3's size limits for server-side copies.
+    :param keyring: the keys for labels. Content is encrypted by :mod:`callfs.backends.encrypted`.
     :ivar client: the client that sends all requests.
     :ivar staged_elsewhere: returns the IDs of the blobs that other processes of this node are writing.
     """
@@ -114,7 +119,9 @@ class S3Backend:
         random: Callable[[], float],
         on_recovered: Callable[[], None] = lambda: None,
         copy_limits: CopyLimits = CopyLimits(),
+        keyring: Keyring | None = None,
     ) -> None:
+        self._keyring = keyring or Keyring()
         self._settings = settings
         self._now = now
         self._keys = S3Keys(settings.key_prefix)
@@ -165,7 +172,8 @@ class S3Backend:
         :raises callfs.errors.S3Unusable: the bucket cannot be read.
         :raises callfs.errors.PeerUnavailable: S3 is unavailable.
         """
-        return await self._identity.owner()
+        marker = await self._identity.marker()
+        return None if marker is None else marker.store_id
 
     @returns_deferred
     async def verify(self, store_id: str, store_was_empty: bool) -> None:
@@ -188,6 +196,38 @@ class S3Backend:
         :raises callfs.errors.PeerUnavailable: S3 is unavailable.
         """
         await self._identity.mark_encrypted(recorded, candidate)
+
+    @returns_deferred
+    async def fingerprints(self) -> Fingerprints:
+        """Return the keys that blobs may be encrypted with. Raises the errors of :meth:`owner`."""
+        marker = await self._identity.marker()
+        return {} if marker is None else marker.fingerprints
+
+    @returns_deferred
+    async def read_label(self, blob_id: str) -> Label | None:
+        """Return the label of a blob, or ``None`` if it has none."""
+        headers = await self._translate_read("stat", blob_id, self._objects.headers(self._keys.blob(blob_id)))
+        return parse_label(headers, blob_id, self._keyring)
+
+    async def read_witness(self) -> bytes | None:
+        """
+        Return the content of the ``callfs-witness`` object, or ``None`` if it does not exist.
+
+        :raises callfs.errors.PeerUnavailable: S3 did not respond, or rejected the request.
+        """
+        try:
+            return await self._objects.read(self._keys.witness)
+        except S3Fault as error:
+            if isinstance(error, S3Refusal) and error.is_missing:
+                return None
+            raise PeerUnavailable(advice(error, self._settings)) from error
+
+    async def write_witness(self, data: bytes) -> None:
+        """Replace the ``callfs-witness`` object. Raises the errors of :meth:`read_witness`."""
+        try:
+            await self._objects.put(self._keys.witness, content_of([data]), policy=self.client.check_policy)
+        except S3Fault as error:
+            raise PeerUnavailable(advice(error, self._settings)) from error
 
     @returns_deferred
     async def check(self) -> None:
@@ -243,6 +283,7 @@ class S3Backend:
             self._keys.blob(blob_id),
             declared_size,
             hashers,
+            label=self._new_label(blob_id),
             objects=self._objects,
             multipart=self._multipart,
             jobs=self._jobs,
@@ -344,6 +385,10 @@ class S3Backend:
             reader.close()
         await self.client.close()
 
+    def _new_label(self, blob_id: str) -> ObjectLabel:
+        """Return the label for a blob of the file that the caller is writing."""
+        return ObjectLabel(blob_id, current_file() if self._settings.labels else None, self._keyring)
+
     def _unregister(self, blob_id: str) -> None:
         self._staged.pop(blob_id, None)
 
@@ -403,7 +448,8 @@ class S3Backend:
     async def _copy(self, from_blob_id: str, to_blob_id: str) -> BlobStat:
         self._copy_targets.add(to_blob_id)
         try:
-            copied = await self._copier.copy(self._keys.blob(from_blob_id), self._keys.blob(to_blob_id))
+            label = self._new_label(to_blob_id)
+            copied = await self._copier.copy(self._keys.blob(from_blob_id), self._keys.blob(to_blob_id), label)
             if copied.size > CHUNK_BYTES:
                 await self._sidecars.copy(from_blob_id, to_blob_id)
             return _stat(to_blob_id, copied)

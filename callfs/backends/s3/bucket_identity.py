@@ -83,19 +83,18 @@ class S3Identity:
             text = advice(error, self._settings)
             raise (PeerUnavailable(text) if error.is_transient else S3Unusable(text)) from error
 
-    async def owner(self) -> str | None:
+    async def marker(self) -> StoreMark | None:
         """
-        Return the ID of the metadata store that owns the prefix, or ``None`` if it is unclaimed. Writes nothing.
+        Return the marker of the prefix, or ``None`` if it is unclaimed. Writes nothing.
 
         :raises S3Unusable: the bucket cannot be read.
         :raises callfs.errors.PeerUnavailable: S3 is unavailable.
         """
         try:
-            marker = await self._read()
+            return await self._read()
         except S3Fault as error:
             text = advice(error, self._settings)
             raise (PeerUnavailable(text) if error.is_transient else S3Unusable(text)) from error
-        return None if marker is None else marker.store_id
 
     async def verify(self, store_id: str, store_was_empty: bool) -> None:
         """

@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred, DeferredList, DeferredSemaphore, Fi
 from twisted.logger import Logger
 
 from callfs.backends.s3.errors import Cause, IncompleteListing, S3Fault, S3Refusal, S3Unreachable
+from callfs.backends.s3.labels import NO_LABEL, ObjectLabel
 from callfs.backends.s3.objects import S3Objects, body_parser, check_empty, stored_etag
 from callfs.backends.s3.parts import MIN_PART_BYTES, CopyLimits, copy_ranges
 from callfs.backends.s3.reader import SequentialRead
@@ -45,13 +46,13 @@ class S3Multipart:
         self._jobs = jobs
         self._can_copy_parts = True
 
-    async def create(self, key: str, *, checksums: bool = True) -> str:
+    async def create(self, key: str, *, checksums: bool = True, label: ObjectLabel = NO_LABEL) -> str:
         """
         Start a multipart upload, and return its ID.
 
         :param checksums: whether each part will be sent with its SHA-256.
         """
-        headers = self._settings.write_headers()
+        headers = self._settings.write_headers() | label.headers()
         if checksums:
             headers["x-amz-checksum-algorithm"] = "SHA256"
         request = S3Request(
@@ -113,22 +114,30 @@ class S3Multipart:
             return False
         return True
 
-    async def copy(self, source: str, target: str, size: int, limits: CopyLimits) -> None:
+    async def copy(
+        self, source: str, target: str, size: int, limits: CopyLimits, label: ObjectLabel = NO_LABEL
+    ) -> None:
         """Copy an object of any size in parts: server-side if supported, and through this node otherwise."""
         if self._can_copy_parts:
             try:
-                await self._copy(source, target, size, copy_ranges(size, limits), self._copy_part)
+                await self._copy(source, target, size, copy_ranges(size, limits), self._copy_part, label)
                 return
             except S3Refusal as error:
                 if error.operation != "UploadPartCopy" or not _is_unsupported(error):
                     raise
                 self._can_copy_parts = False
-        await self._copy(source, target, size, copy_ranges(size, _RELAY_LIMITS), self._relay_part)
+        await self._copy(source, target, size, copy_ranges(size, _RELAY_LIMITS), self._relay_part, label)
 
     async def _copy(
-        self, source: str, target: str, size: int, ranges: Sequence[tuple[int, int]], copy_part: _CopyPart
+        self,
+        source: str,
+        target: str,
+        size: int,
+        ranges: Sequence[tuple[int, int]],
+        copy_part: _CopyPart,
+        label: ObjectLabel,
     ) -> None:
-        upload_id = await self.create(target, checksums=copy_part == self._relay_part)
+        upload_id = await self.create(target, checksums=copy_part == self._relay_part, label=label)
         semaphore = DeferredSemaphore(_MAX_CONCURRENT_COPIES)
         copies: list[Deferred[UploadedPart]] = [
             semaphore.run(copy_part, source, target, upload_id, number, part)
@@ -261,7 +270,7 @@ class S3Copier:
         self._multipart = multipart
         self._limits = limits
 
-    async def copy(self, source: str, target: str) -> ListedObject:
+    async def copy(self, source: str, target: str, label: ObjectLabel = NO_LABEL) -> ListedObject:
         """
         Copy an object, and return the server's metadata for the copy.
 
@@ -269,9 +278,9 @@ class S3Copier:
         """
         size = (await self._objects.head(source)).size
         if size > self._limits.max_bytes:
-            await self._multipart.copy(source, target, size, self._limits)
+            await self._multipart.copy(source, target, size, self._limits, label)
         else:
-            await self._objects.copy(source, target)
+            await self._objects.copy(source, target, label)
         copied = await self._objects.head(target)
         if copied.size != size:
             raise S3Unreachable(f"the copy has {copied.size} bytes instead of {size}")

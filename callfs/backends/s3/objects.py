@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
 from typing import TypeVar
 
 from callfs.backends.s3.client import S3Client, read_all
 from callfs.backends.s3.errors import ForeignReply, IncompleteListing, S3Refusal, S3Unreachable
+from callfs.backends.s3.labels import NO_LABEL, ObjectLabel
 from callfs.backends.s3.request import Content, RetryPolicy, S3Request, S3Response, has_s3_headers
 from callfs.backends.s3.settings import S3Settings
 from callfs.backends.s3.transport import StreamingResponse
@@ -64,6 +65,7 @@ class S3Objects:
         *,
         only_new: bool = False,
         encrypted: bool = True,
+        label: ObjectLabel = NO_LABEL,
         policy: RetryPolicy | None = None,
     ) -> str:
         """
@@ -76,6 +78,7 @@ class S3Objects:
         """
         headers = {
             **self._settings.write_headers(encrypted=encrypted),
+            **label.headers(content.sha256),
             "x-amz-checksum-sha256": content.checksum,
         }
         if only_new:
@@ -138,6 +141,11 @@ class S3Objects:
                 return listed
         raise S3Refusal("HeadObject", 404, "NoSuchKey")
 
+    async def headers(self, key: str) -> Mapping[str, str]:
+        """Return the response headers of an object, which include its metadata."""
+        request = S3Request(operation="HeadObject", method="HEAD", key=key)
+        return await self.client.request(request, self.client.read_policy, lambda response: response.headers)
+
     async def delete(self, key: str, policy: RetryPolicy | None = None) -> None:
         """
         Delete an object. A missing object is not an error.
@@ -151,10 +159,11 @@ class S3Objects:
             if not error.is_missing:
                 raise
 
-    async def copy(self, source: str, target: str) -> None:
+    async def copy(self, source: str, target: str, label: ObjectLabel = NO_LABEL) -> None:
         """Copy an object of at most 5 GiB on the server, applying the settings for new objects."""
         headers = {
             **self._settings.write_headers(),
+            **label.headers(),
             "x-amz-copy-source": self.client.address.copy_source(source),
             "x-amz-metadata-directive": "REPLACE",
             "x-amz-checksum-algorithm": "SHA256",

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 
 from callfs.backends.interfaces import Hasher
+from callfs.backends.s3.labels import ObjectLabel
 from callfs.backends.s3.multipart_requests import S3Multipart
 from callfs.backends.s3.request import Chunks, content_of
 from callfs.backends.s3.xml import UploadedPart
@@ -52,10 +53,13 @@ class PartUploader:
     :ivar failure: the first error. Once it is set, the upload cannot succeed.
     """
 
-    def __init__(self, key: str, *, multipart: S3Multipart, hashing: HashQueue, jobs: ThreadRunner) -> None:
+    def __init__(
+        self, key: str, label: ObjectLabel, *, multipart: S3Multipart, hashing: HashQueue, jobs: ThreadRunner
+    ) -> None:
         self.bytes_in_flight = 0
         self.failure: Exception | None = None
         self._key = key
+        self._label = label
         self._multipart = multipart
         self._hashing = hashing
         self._jobs = jobs
@@ -148,7 +152,7 @@ class PartUploader:
                 # Fail fast. Otherwise every part would wait just as long for an unresponsive server.
                 raise self._creation_failure
             if self._upload_id is None:
-                self._upload_id = await self._multipart.create(self._key)
+                self._upload_id = await self._multipart.create(self._key, label=self._label)
             return self._upload_id
         except Exception as error:
             self._creation_failure = error

@@ -29,6 +29,7 @@ class S3Settings:
     server_side_encryption: str = ""
     acl: str = ""
     kms_key_id: str | None = None
+    labels: bool = False
     timeout_seconds: float = 10.0
 
     @classmethod
@@ -51,6 +52,7 @@ class S3Settings:
             server_side_encryption=backend.s3_server_side_encryption,
             acl=backend.s3_acl,
             kms_key_id=backend.s3_kms_key_id,
+            labels=backend.s3_labels,
             timeout_seconds=timeout_seconds,
         )
 
@@ -88,6 +90,7 @@ class S3Keys:
     def __init__(self, prefix: str) -> None:
         self.identity = f"{prefix}callfs-store"
         self.probe = f"{prefix}callfs-probe"
+        self.witness = f"{prefix}callfs-witness"
         self.blobs = f"{prefix}blobs/"
         self.quarantine = f"{prefix}aside/"
         self.sidecars = f"{prefix}sums/"
@@ -111,7 +114,7 @@ class S3Keys:
         blob_id = key.rpartition("/")[2]
         if is_blob_id(blob_id):
             return key in (self.blob(blob_id), self.sidecar(blob_id))
-        return key in (self.identity, self.probe) or self.parse_quarantine_key(key) is not None
+        return key in (self.identity, self.probe, self.witness) or self.parse_quarantine_key(key) is not None
 
     def quarantine_key(self, blob_id: str, at: int) -> str:
         """Return the key of a blob that was quarantined at the timestamp ``at``."""

@@ -11,6 +11,7 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import CommittedBlob, Hasher, IStagedBlob
 from callfs.backends.s3.errors import S3Fault
+from callfs.backends.s3.labels import ObjectLabel
 from callfs.backends.s3.multipart_requests import S3Multipart
 from callfs.backends.s3.objects import S3Objects
 from callfs.backends.s3.part_uploader import HashQueue, PartUploader
@@ -41,6 +42,7 @@ class S3StagedBlob:
         declared_size: int | None,
         hashers: Sequence[Hasher],
         *,
+        label: ObjectLabel,
         objects: S3Objects,
         multipart: S3Multipart,
         jobs: ThreadRunner,
@@ -50,6 +52,7 @@ class S3StagedBlob:
         is_ciphertext: bool = False,
     ) -> None:
         self._key = key
+        self._label = label
         self._declared_size = declared_size
         self.large_budget_bytes = large_budget_bytes(declared_size)
         self._sha256 = hashlib.sha256()
@@ -64,7 +67,7 @@ class S3StagedBlob:
         self._parts = 0
         self._bytes_in_parts = 0
         hashing = HashQueue(() if is_ciphertext else (self._sha256, *self._extra_hashers), jobs)
-        self._uploader = PartUploader(key, multipart=multipart, hashing=hashing, jobs=jobs)
+        self._uploader = PartUploader(key, label, multipart=multipart, hashing=hashing, jobs=jobs)
         self._part_bytes = part_bytes(1, 0, declared_size)
         self._failure: Exception | None = None
         self._closed = False
@@ -145,7 +148,7 @@ class S3StagedBlob:
         chunks = self._buffer.take()
         hashed = HashQueue(self._extra_hashers, self._jobs).feed(chunks)
         content = await self._jobs.run(content_of, chunks)
-        await self._objects.put(self._key, content)
+        await self._objects.put(self._key, content, label=self._label)
         await hashed
         return CommittedBlob(size=content.size, sha256=content.sha256)
 
