@@ -120,6 +120,7 @@ KNOW_THE_UPGRADE_LEVEL = {
     ),
     "background work must not start": (
         "fs.accounts.registry",
+        "jobs.maintenance_lease",
         "jobs.redundancy.reconciler",
         "jobs.redundancy.scrubber",
         "jobs.stored_alarms",

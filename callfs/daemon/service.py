@@ -57,6 +57,7 @@ from callfs.errors import (
 from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.notifications.notifier import startup_problem
 from callfs.jobs.notifications.without_daemon import report_once
+from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.storage.topology import NodeReport
 from callfs.runtime.clock import system_clock
 from callfs.runtime.deferreds import returns_deferred
@@ -367,7 +368,10 @@ class NodeService(Service):
         def report() -> NodeReport:
             usage = None if node.disk is None else node.disk.watch.usage
             free, used, reclaimable = (None, 0, 0) if usage is None else usage
-            return NodeReport(free, used, node.scrubber.is_checked, node.reconciler.failing_count, reclaimable)
+            state = free, used, node.scrubber.is_checked, node.reconciler.failing_count, reclaimable
+            if self._config.raft_metadata:
+                return NodeReport(*state)
+            return NodeReport(*state, level=COMMAND_VERSION, active_level=node.store.version)
 
         if node.disk is not None:
             node.disk.presence.expected = identity

@@ -30,7 +30,7 @@ def _is_similar(new: NodeReport, old: NodeReport | None) -> bool:
     if old is None:
         return False
     pairs = zip(astuple(new), astuple(old), strict=True)
-    return all(math.isclose(one or 0, other or 0, rel_tol=0.01) for one, other in pairs)
+    return all(one == other or math.isclose(one or 0, other or 0, rel_tol=0.01) for one, other in pairs)
 
 
 class Heartbeat(Service):

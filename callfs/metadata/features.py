@@ -1,4 +1,4 @@
-"""Features that a Raft cluster can use only once all its nodes support them."""
+"""Features that a cluster can use only once all its nodes support them."""
 
 from __future__ import annotations
 

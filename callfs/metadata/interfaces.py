@@ -101,12 +101,14 @@ class IMetadataStore(Interface):
     store_id: str = Attribute("The store's random ID, 32 hex digits. Available once the store is open.")
     was_empty: bool = Attribute("Whether :meth:`open` created the store or found only the root in it.")
 
+    version: int = Attribute("The latest command version that all nodes support.")
+
     rules: int = Attribute("The rules version that commands follow; see :mod:`callfs.metadata.decisions.facts`.")
 
     enforces_mode: bool = Attribute("Whether ``mode`` restricts access, which it does from rules version 2.")
 
     def supports(feature: Feature) -> bool:
-        """Return whether a feature is available. It is not while a Raft cluster includes nodes that predate it."""
+        """Return whether a feature is available. It is not while the cluster includes nodes that predate it."""
 
     def open(importing: bool = False, expected_id: str | None = None) -> Deferred[None]:
         """
@@ -292,7 +294,7 @@ class IMetadataStore(Interface):
         """Return the replication backlog per node. Nodes without a backlog are omitted."""
 
     def instances() -> Deferred[Sequence[Instance]]:
-        """Return all nodes that have ever registered."""
+        """Return the registered nodes."""
 
     def count_garbage() -> Deferred[int]:
         """Return the length of the garbage queue. The cost does not depend on the number of files."""

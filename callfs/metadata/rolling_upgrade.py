@@ -1,7 +1,7 @@
 """
-Adapts commands to a Raft cluster that still has members of an older release.
+Adapts commands to a cluster that still has members of an older release.
 
-Callers always build the newest form of a command. Until the last member is upgraded, the Raft store passes it to
+Callers always build the newest form of a command. Until the last member is upgraded, the store passes it to
 :func:`apply_compatibly`, which lowers it to a form that every member can apply, or refuses it with 503.
 
 A field or a command may be dropped only if the older release does without it, and no client is promised its effect.

@@ -110,7 +110,9 @@ class WorkerProcessModel(ProcessModel):
     def store(self, config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics) -> IMetadataStore | None:
         """See :class:`ProcessModel`."""
         if uses_database_server(config):
-            return build_store(config, reactor, pool, metrics, opened=self._shared.opened)
+            store = build_store(config, reactor, pool, metrics, opened=self._shared.opened)
+            store.version = self._shared.version
+            return store
         if config.raft_metadata:
             return replicated_store(self._channel, config, reactor, pool, metrics)
         return SharedSqliteStore(

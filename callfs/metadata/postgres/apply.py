@@ -7,6 +7,7 @@ server knows the outcome. If the response is lost, the outcome is looked up by c
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -54,6 +55,7 @@ class CommandExecutor:
 
     :param scheduler: decides when each command may run.
     :param lock_key: distinguishes this store's advisory locks from those of other stores.
+    :param rules: returns the rules version that all nodes support.
     :param token_bytes: generates attempt IDs.
     :param failpoint: called on a pool thread at the named steps of a commit.
     """
@@ -66,6 +68,7 @@ class CommandExecutor:
         scheduler: CommandScheduler,
         *,
         lock_key: str,
+        rules: Callable[[], int],
         token_bytes: TokenBytes,
         observer: Metrics,
         failpoint: Failpoint,
@@ -73,6 +76,7 @@ class CommandExecutor:
         self._attempts = attempts
         self._scheduler = scheduler
         self._lock_key = lock_key
+        self._rules = rules
         self._token_bytes = token_bytes
         self._observer = observer
         self._failpoint = failpoint
@@ -173,6 +177,7 @@ class CommandExecutor:
             command=pending.command,
             command_id=command_id,
             lock_key=self._lock_key,
+            rules=self._rules(),
             seconds_left=self._attempts.seconds_left(pending.deadline),
             failpoint=self._failpoint,
             after_doubt=self._last_commit_was_in_doubt,

@@ -30,7 +30,7 @@ from callfs.metadata.postgres.migrations import Opened, migrations, prepare
 from callfs.metadata.postgres.pool import Attempt, ConnectionPool
 from callfs.metadata.postgres.pooler_check import check_sessions
 from callfs.metadata.postgres.retry import AttemptRunner, retry_delays
-from callfs.metadata.reads import StoreReads
+from callfs.metadata.server_store import ServerStore
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint, no_failpoint
@@ -44,7 +44,7 @@ _PRUNE_BATCH_SIZE = 10_000
 
 
 @implementer(IMetadataStore)
-class PostgresStore(StoreReads):
+class PostgresStore(ServerStore):
     """
     A metadata store in one schema of a PostgreSQL database.
 
@@ -149,10 +149,12 @@ class PostgresStore(StoreReads):
             attempts,
             CommandScheduler(max(1, self._pool_size - max(1, self._pool_size // 4))),
             lock_key=opened.schema,
+            rules=lambda: self.rules,
             token_bytes=self._token_bytes,
             observer=self._observer,
             failpoint=self._failpoint,
         )
+        await self._follow_level(is_known=self._shared is not None)
         if self._shared is None:
             self._prune_job.start()
             if not self._read_only:
@@ -185,6 +187,7 @@ class PostgresStore(StoreReads):
     @returns_deferred
     async def close(self) -> None:
         """Wait for in-flight commands, abort reads, and close the connections."""
+        self._stop_following_level()
         pool, self._pool = self._pool, None
         executor, self._executor = self._executor, None
         attempts, self._attempts = self._attempts, None
@@ -205,7 +208,7 @@ class PostgresStore(StoreReads):
         """
         return self._threaded(queries.probe)
 
-    def apply(self, command: Command[R]) -> Deferred[R]:
+    def _apply(self, command: Command[R]) -> Deferred[R]:
         """
         Apply a command. The change is durable when the Deferred fires.
 

@@ -125,7 +125,7 @@ def initial_locks(command: Command[Any]) -> tuple[str, ...]:
     return (paths.ROOT,) if isinstance(command, Condemn) else command.locks()
 
 
-def decide(connection: Connection, command: Command[Any], locks: Sequence[str]) -> Change:
+def decide(connection: Connection, command: Command[Any], locks: Sequence[str], rules: int) -> Change:
     """
     Decide a command in the open transaction, which holds ``locks``.
 
@@ -137,6 +137,7 @@ def decide(connection: Connection, command: Command[Any], locks: Sequence[str]) 
         return Change(handler(connection, command), ())
     both = (command.source, command.destination) if isinstance(command, Move) else None
     facts = PostgresFacts(connection, both, _new_blobs(command))
+    facts.rules = rules
     decision = DECISIONS[type(command)](command, facts)
     _check_locks(decision.effects, locks)
     for path in facts.needed_locks:

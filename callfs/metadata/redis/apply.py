@@ -95,6 +95,7 @@ class CommandExecutor:
     The executor of metadata commands.
 
     :param key: the prefix of all keys.
+    :param rules: returns the rules version that all nodes support.
     :param token_bytes: generates command IDs.
     :param report_fault: reports a fault that changed nothing to the operator, and returns the error for the caller.
     """
@@ -102,9 +103,16 @@ class CommandExecutor:
     _log = Logger()
 
     def __init__(
-        self, pool: RedisPool, key: str, store_id: str, token_bytes: TokenBytes, report_fault: FaultReporter
+        self,
+        pool: RedisPool,
+        key: str,
+        store_id: str,
+        token_bytes: TokenBytes,
+        report_fault: FaultReporter,
+        rules: Callable[[], int],
     ) -> None:
         self._pool = pool
+        self._rules = rules
         self._keys = (key,)
         self._store_id = store_id
         self._token_bytes = token_bytes
@@ -173,6 +181,7 @@ class CommandExecutor:
             if view is None:
                 return None
             facts = PrefetchedFacts(view.facts_by_query)
+            facts.rules = self._rules()
             try:
                 decision = DECISIONS[type(command)](command, facts)
                 facts.guard(decision.effects)

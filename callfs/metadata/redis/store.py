@@ -22,7 +22,6 @@ from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command
 from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable, UnfinishedImport, WrongStore
-from callfs.metadata.reads import StoreReads
 from callfs.metadata.redis.apply import CommandExecutor
 from callfs.metadata.redis.lua import OPEN
 from callfs.metadata.redis.queries import RedisQueries
@@ -34,6 +33,7 @@ from callfs.metadata.redis.server_settings import (
     warn_of_weak_persistence,
 )
 from callfs.metadata.redis.upgrade import FORMAT, UPGRADED_MARKER, upgrade
+from callfs.metadata.server_store import ServerStore
 from callfs.model import ROOT_INODE
 from callfs.redis.access import RedisAccess, UnusableCAFile
 from callfs.redis.errors import RedisFault, Refused, translate_fault
@@ -48,7 +48,7 @@ _AUTH_ERROR_CODES = frozenset(["NOAUTH", "WRONGPASS", "NOPERM"])
 
 
 @implementer(IMetadataStore)
-class RedisStore(StoreReads):
+class RedisStore(ServerStore):
     """
     A metadata store in one Redis server.
 
@@ -86,6 +86,7 @@ class RedisStore(StoreReads):
         self.store_id = opened
         self.was_empty = False
         self._is_shared = bool(opened)
+        self._clock = reactor if clock is None else clock
         self._token_bytes = token_bytes
         self._read_only = read_only
         self._observer = Metrics() if observer is None else observer
@@ -134,7 +135,10 @@ class RedisStore(StoreReads):
             raise
         self._pool = pool
         self._reader = RedisQueries(pool, self._key, self.store_id, self._report_fault)
-        self._commands = CommandExecutor(pool, self._key, self.store_id, self._token_bytes, self._report_fault)
+        self._commands = CommandExecutor(
+            pool, self._key, self.store_id, self._token_bytes, self._report_fault, lambda: self.rules
+        )
+        await self._follow_level(is_known=self._is_shared)
         if not (self._is_shared or self._read_only):
             await activate_or_close(self)
 
@@ -146,6 +150,7 @@ class RedisStore(StoreReads):
     @returns_deferred
     async def close(self) -> None:
         """Wait for in-flight commands, then disconnect."""
+        self._stop_following_level()
         self._commands = None
         if self._in_flight:
             await DeferredList([_when_done(each) for each in self._in_flight])
@@ -154,7 +159,7 @@ class RedisStore(StoreReads):
             await pool.stop()
 
     @returns_deferred
-    async def apply(self, command: Command[R]) -> R:
+    async def _apply(self, command: Command[R]) -> R:
         """
         Apply a command. The change is stored when the Deferred fires.
 

@@ -1,0 +1,109 @@
+"""
+The feature level of a store on a database server, which nodes of several releases may share.
+
+Each node reports the level that it supports and the level that it uses. The store's level is the highest that all
+nodes support, or that one already uses. A process polls the reports only until it has reached its own level.
+"""
+
+from __future__ import annotations
+
+import math
+from abc import abstractmethod
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from callfs.errors import CallFSError
+from callfs.metadata.commands import Command, CreateFile, ForgetInstance, Move, PutFile, RegisterInstance
+from callfs.metadata.features import COMMAND_VERSION, Feature
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.older_saves import apply_after_upgrade
+from callfs.metadata.reads import StoreReads
+from callfs.metadata.rolling_upgrade import apply_compatibly
+from callfs.metadata.storage.topology import NODE_REPORTS, NodeReport
+from callfs.metadata.vacancies import REFILL_TIME
+from callfs.runtime.deferreds import returns_deferred
+
+R = TypeVar("R")
+
+POLL_SECONDS = 1.0
+
+
+def supported_level(report: NodeReport) -> int:
+    """Return the level that a node supports. Releases before format 5 do not report one."""
+    return report.level if isinstance(report.level, int) else int(Feature.FORMAT_4)
+
+
+def common_level(reports: Sequence[NodeReport]) -> int:
+    """Return the level to use. A registration without a report comes from an import, and holds nothing back."""
+    supported = min(map(supported_level, reports), default=COMMAND_VERSION)
+    in_use = [each.active_level for each in reports if isinstance(each.active_level, int)]
+    return min(COMMAND_VERSION, max([supported, *in_use]))
+
+
+class ServerStore(StoreReads):
+    """A base class that lowers or refuses the commands whose results an older node would not understand."""
+
+    _clock: IReactorTime
+    _next_poll: IDelayedCall | None = None
+    _upgraded_seconds = -math.inf
+
+    @abstractmethod
+    def _apply(self, command: Command[R]) -> Deferred[R]:
+        """Apply a command as it is."""
+
+    def apply(self, command: Command[R]) -> Deferred[R]:
+        """Apply a command in a form that all nodes support."""
+        if self.version < COMMAND_VERSION:
+            return self._apply_compatibly(command)
+        is_recent = self._clock.seconds() - self._upgraded_seconds < REFILL_TIME / 1e6 + POLL_SECONDS
+        if is_recent and isinstance(command, CreateFile | PutFile | Move) and command.save_began is not None:
+            return Deferred.fromCoroutine(apply_after_upgrade(IMetadataStore(self), command, self._apply))
+        return self._apply(command)
+
+    @returns_deferred
+    async def _apply_compatibly(self, command: Command[R]) -> R:
+        result = await apply_compatibly(IMetadataStore(self), command, None, self._apply)
+        if isinstance(command, RegisterInstance | ForgetInstance):
+            await self._raise_level()
+        return result
+
+    async def _follow_level(self, is_known: bool) -> None:
+        """
+        Start to follow the level of the open store, and close the store if that fails.
+
+        :param is_known: whether ``version`` comes from another process of this node, so that no read is needed.
+        """
+        try:
+            if not is_known:
+                self.version = await self._read_level()
+        except BaseException:
+            await IMetadataStore(self).close()
+            raise
+        self._schedule_poll()
+
+    def _stop_following_level(self) -> None:
+        call, self._next_poll = self._next_poll, None
+        if call is not None and call.active():
+            call.cancel()
+
+    def _schedule_poll(self) -> None:
+        if self.version < COMMAND_VERSION:
+            self._next_poll = self._clock.callLater(POLL_SECONDS, self._poll)
+
+    @returns_deferred
+    async def _poll(self) -> None:
+        await self._raise_level()
+        if self._next_poll is not None:
+            self._schedule_poll()
+
+    async def _raise_level(self) -> None:
+        with suppress(CallFSError):  # the store logs its own outages, and the next poll follows soon
+            if (level := await self._read_level()) > self.version:
+                self.version, self._upgraded_seconds = level, self._clock.seconds()
+
+    async def _read_level(self) -> int:
+        return common_level([each.value async for each in NODE_REPORTS.read_all(self)])
