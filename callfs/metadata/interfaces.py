@@ -107,6 +107,10 @@ class IMetadataStore(Interface):
 
     enforces_mode: bool = Attribute("Whether ``mode`` restricts access, which it does from rules version 2.")
 
+    may_rewind: bool = Attribute(
+        "Whether the store is on a database server, whose failover or restore can undo acknowledged commands."
+    )
+
     def supports(feature: Feature) -> bool:
         """Return whether a feature is available. It is not while the cluster includes nodes that predate it."""
 

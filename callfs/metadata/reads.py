@@ -35,6 +35,7 @@ class StoreReads(ABC):
 
     queries: Any
     version = COMMAND_VERSION
+    may_rewind = False
 
     @property
     def rules(self) -> int:

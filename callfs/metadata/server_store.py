@@ -22,6 +22,7 @@ from callfs.metadata.features import COMMAND_VERSION, Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.older_saves import apply_after_upgrade
 from callfs.metadata.reads import StoreReads
+from callfs.metadata.receipts import Receipts
 from callfs.metadata.rolling_upgrade import apply_compatibly
 from callfs.metadata.storage.topology import NODE_REPORTS, NodeReport
 from callfs.metadata.vacancies import REFILL_TIME
@@ -47,9 +48,16 @@ def common_level(reports: Sequence[NodeReport]) -> int:
 class ServerStore(StoreReads):
     """A base class that lowers or refuses the commands whose results an older node would not understand."""
 
+    may_rewind = True
+    receipts: Receipts
     _clock: IReactorTime
     _next_poll: IDelayedCall | None = None
     _upgraded_seconds = -math.inf
+
+    @property
+    @abstractmethod
+    def connections_opened(self) -> int:
+        """A number that changes whenever this process may have reached another server."""
 
     @abstractmethod
     def _apply(self, command: Command[R]) -> Deferred[R]:

@@ -9,6 +9,7 @@ pipelines requests on shared connections, which works because Redis replies in o
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -27,6 +28,8 @@ from callfs.telemetry.outage import OutageLog
 
 _BUSY_RETRY_SECONDS = 0.05
 _UNANSWERED_RETRY_SECONDS = 0.01
+
+OnSend = Callable[[Connection], None] | None
 
 
 @dataclass(frozen=True)
@@ -75,6 +78,7 @@ class RedisPool:
         self.clock = IReactorTime(reactor) if clock is None else clock
         self.op_timeout_seconds = op_timeout_seconds
         self.component = component
+        self.connections_opened = 0
         self._access = access
         self._server = f"the Redis server at {access.address}"
         self._db = db
@@ -118,14 +122,17 @@ class RedisPool:
         """Return the deadline for a request that starts now, in seconds on the clock."""
         return self.clock.seconds() + self.op_timeout_seconds
 
-    async def send_request(self, *request: Argument, deadline: float) -> Any:
+    async def send_request(self, *request: Argument, deadline: float, on_send: OnSend = None) -> Any:
         """
         Wait for a connection, then send one request and return its reply.
 
         :param deadline: the deadline on the pool's clock.
+        :param on_send: called with the connection that carries the request.
         :raises callfs.redis.errors.RedisFault: the request was not sent, got no reply or was rejected.
         """
         connection = await self._connection(deadline)
+        if on_send is not None:
+            on_send(connection)
         try:
             return await connection.send_request(request, deadline - self.clock.seconds())
         except Unanswered:
@@ -138,7 +145,9 @@ class RedisPool:
                 connection.transport.loseConnection()
             raise
 
-    async def run(self, script: Script, keys: tuple[str, ...], *arguments: Argument, deadline: float) -> Any:
+    async def run(
+        self, script: Script, keys: tuple[str, ...], *arguments: Argument, deadline: float, on_send: OnSend = None
+    ) -> Any:
         """
         Run a script, loading it into the server on first use. Retry while the server is loading or busy.
 
@@ -147,7 +156,7 @@ class RedisPool:
         request = ("EVALSHA", script.digest, len(keys), *keys, *arguments)
         while True:
             try:
-                return await self.send_request(*request, deadline=deadline)
+                return await self.send_request(*request, deadline=deadline, on_send=on_send)
             except Refused as refusal:
                 if refusal.code == "NOSCRIPT":
                     await self.send_request("SCRIPT", "LOAD", script.body, deadline=deadline)
@@ -229,6 +238,7 @@ class RedisPool:
         if connection in self._all:
             self._rejections, self._last_rejection, self._last_actionable_message = 0, None, ""
             self._ready.append(connection)
+            self.connections_opened += 1
             self._outage.end()
             self._notify_waiters(None)
 

@@ -28,6 +28,7 @@ from callfs.metadata.postgres.commit import (
 from callfs.metadata.postgres.errors import Cancelled, is_write_conflict, lost_connection
 from callfs.metadata.postgres.pool import Attempt
 from callfs.metadata.postgres.retry import AttemptRunner, TimedOut, retry_delays
+from callfs.metadata.receipts import Receipt, Receipts
 from callfs.runtime.deferreds import with_timeout
 from callfs.runtime.failpoints import Failpoint
 from callfs.telemetry.metrics import Metrics
@@ -54,6 +55,7 @@ class CommandExecutor:
     The executor of metadata commands. All methods must be called on the reactor thread.
 
     :param scheduler: decides when each command may run.
+    :param receipts: must receive every acknowledged command.
     :param lock_key: distinguishes this store's advisory locks from those of other stores.
     :param rules: returns the rules version that all nodes support.
     :param token_bytes: generates attempt IDs.
@@ -67,6 +69,7 @@ class CommandExecutor:
         attempts: AttemptRunner,
         scheduler: CommandScheduler,
         *,
+        receipts: Receipts,
         lock_key: str,
         rules: Callable[[], int],
         token_bytes: TokenBytes,
@@ -75,6 +78,7 @@ class CommandExecutor:
     ) -> None:
         self._attempts = attempts
         self._scheduler = scheduler
+        self._receipts = receipts
         self._lock_key = lock_key
         self._rules = rules
         self._token_bytes = token_bytes
@@ -152,12 +156,14 @@ class CommandExecutor:
                 attempt_error = error
             else:
                 self._last_commit_was_in_doubt = False
+                self._receipts.add(pending.command, attempt.ran_on, Receipt(command_id, attempt.server_began))
                 return applied
             if attempt.committing:
                 self._last_commit_was_in_doubt = True
                 # The COMMIT may have reached the server, so the outcome is unknown whatever the error says.
                 result = await self._look_up_outcome(pending.command, command_id, attempt.server_began)
                 if result is not None:
+                    self._receipts.add(pending.command, command_id, Receipt(command_id, attempt.server_began))
                     return decode_result(pending.command, result)
             if isinstance(attempt_error, TimedOut):
                 raise self._attempts.deadline_error(attempt, connection_error)

@@ -90,6 +90,7 @@ class Attempt:
     :ivar connecting: whether a new connection is being established for the attempt.
     :ivar committing: whether the COMMIT has been sent. From then on, only the server knows the outcome.
     :ivar server_began: the start time in seconds on the server's clock. It is set before ``committing``.
+    :ivar ran_on: the connection that the attempt used, only as an identity.
     """
 
     def __init__(self) -> None:
@@ -99,6 +100,7 @@ class Attempt:
         self.connecting = False
         self.committing = False
         self.server_began = 0.0
+        self.ran_on: object = None
         self._started = False
 
     def prepare(self, connection: Connection) -> None:
@@ -122,7 +124,7 @@ class Attempt:
             if self.abandoned:
                 raise Cancelled
             self._started = True
-            self._connection = connection
+            self._connection = self.ran_on = connection
 
     def begin_commit(self) -> None:
         """
@@ -194,6 +196,7 @@ class ConnectionPool:
         size: int,
         op_timeout_seconds: float,
     ) -> None:
+        self.connections_opened = 0
         self._dsn = dsn
         self._clock = clock
         self._op_timeout_seconds = op_timeout_seconds
@@ -270,6 +273,7 @@ class ConnectionPool:
             attempt.connecting = True
             self._local.connection = connection = self.connect(attempt)
             self._open.add(connection)
+            self.connections_opened += 1
             attempt.connecting = False
         return self._local.connection
 

@@ -45,6 +45,8 @@ LINK = adapt_sql(sql.LINK)
 LINKS_OF = adapt_sql(sql.LINKS_OF)
 LINKS_TO = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM callfs_links
     WHERE inode_id = ANY(%s)"""
+_APPLIED_COMMANDS = """SELECT extract(epoch FROM now())::float8,
+    ARRAY(SELECT id FROM callfs_outcomes WHERE id = ANY(%s) AND result IS NOT NULL)"""
 GARBAGE_OF_INSTANCE = _GARBAGE.format(instance="instance_id = %s")
 GARBAGE_OF_ALL = _GARBAGE.format(instance="instance_id IS NULL")
 NAMED_BLOBS = f"""SELECT blob_id FROM callfs_blobs WHERE blob_id = ANY(%(ids)s) AND kind <> '{ERASURE_KIND}'
@@ -209,6 +211,12 @@ def replication_backlog(connection: Connection) -> Sequence[ReplicationBacklog]:
 def instances(connection: Connection) -> Sequence[Instance]:
     """Return all nodes that have ever registered."""
     return [instance_from_row(row) for row in connection.execute(adapt_sql(sql.INSTANCES)).fetchall()]
+
+
+def applied_commands(connection: Connection, command_ids: Sequence[bytes]) -> tuple[float, Sequence[bytes]]:
+    """See :data:`callfs.metadata.receipts.LookUp`."""
+    ((server_seconds, applied),) = connection.execute(_APPLIED_COMMANDS, (list(command_ids),)).fetchall()
+    return server_seconds, applied
 
 
 def count_garbage(connection: Connection) -> int:

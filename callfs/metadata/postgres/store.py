@@ -30,6 +30,7 @@ from callfs.metadata.postgres.migrations import Opened, migrations, prepare
 from callfs.metadata.postgres.pool import Attempt, ConnectionPool
 from callfs.metadata.postgres.pooler_check import check_sessions
 from callfs.metadata.postgres.retry import AttemptRunner, retry_delays
+from callfs.metadata.receipts import Receipts
 from callfs.metadata.server_store import ServerStore
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import returns_deferred
@@ -89,6 +90,7 @@ class PostgresStore(ServerStore):
         self.opened = self._shared = opened
         self.store_id = ""
         self.was_empty = False
+        self.receipts = Receipts(lambda ids: self._threaded(queries.applied_commands, ids))
         self._dsn = dsn
         self._reactor = reactor
         self._token_bytes = token_bytes
@@ -148,6 +150,7 @@ class PostgresStore(ServerStore):
         self._executor = CommandExecutor(
             attempts,
             CommandScheduler(max(1, self._pool_size - max(1, self._pool_size // 4))),
+            receipts=self.receipts,
             lock_key=opened.schema,
             rules=lambda: self.rules,
             token_bytes=self._token_bytes,
@@ -199,6 +202,11 @@ class PostgresStore(ServerStore):
         await prune_job_stopped
         if pool is not None:
             await pool.close()
+
+    @property
+    def connections_opened(self) -> int:
+        """See :class:`ServerStore`."""
+        return 0 if self._pool is None else self._pool.connections_opened
 
     def check(self) -> Deferred[None]:
         """

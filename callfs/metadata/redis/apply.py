@@ -27,9 +27,9 @@ clock, so the server rejects a request that waited too long in its socket while 
 raised only if the outcome cannot be looked up in time. Even then, the command has either been applied by that
 deadline or never will be.
 
-A later command deletes the IDs whose replies have arrived, and all other IDs expire after an hour. A process that
-was paused for that long (SIGSTOP, a suspended machine) is told that the outcome has expired. The server's clock
-decides this, because the process's own clock may have been paused too.
+A later command deletes the IDs whose replies have arrived, unless they serve as receipts. All other IDs expire
+after an hour. A process that was paused for that long (SIGSTOP, a suspended machine) is told that the outcome has
+expired. The server's clock decides this, because the process's own clock may have been paused too.
 """
 
 from __future__ import annotations
@@ -47,6 +47,7 @@ from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command, TakeApart
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.table import DECISIONS
+from callfs.metadata.receipts import Receipt, Receipts
 from callfs.metadata.redis.effects import (
     ScriptArgs,
     encode_effects,
@@ -98,6 +99,7 @@ class CommandExecutor:
     :param rules: returns the rules version that all nodes support.
     :param token_bytes: generates command IDs.
     :param report_fault: reports a fault that changed nothing to the operator, and returns the error for the caller.
+    :param receipts: must receive every acknowledged command.
     """
 
     _log = Logger()
@@ -110,7 +112,9 @@ class CommandExecutor:
         token_bytes: TokenBytes,
         report_fault: FaultReporter,
         rules: Callable[[], int],
+        receipts: Receipts,
     ) -> None:
+        self._receipts = receipts
         self._pool = pool
         self._rules = rules
         self._keys = (key,)
@@ -158,7 +162,9 @@ class CommandExecutor:
         if maintenance is not None:
             view = await self._view((), token, deadline)
             effects = (*script_options(command, ()), maintenance)
-            results = None if view is None else await self._apply_effects(view, (), effects, token, deadline)
+            results = (
+                None if view is None else await self._apply_effects(command, view, (), effects, token, deadline)
+            )
             return None if results is None else (maintenance_result(command, results),)
         decided = await self._decide(command, token, deadline)
         if decided is None:
@@ -168,7 +174,7 @@ class CommandExecutor:
             await self._end_turn(token, deadline)
             return (decision.result,)
         effects = (*script_options(command, decision.effects), *encode_effects(decision.effects))
-        results = await self._apply_effects(view, used, effects, token, deadline)
+        results = await self._apply_effects(command, view, used, effects, token, deadline)
         return None if results is None else (decision.result,)
 
     async def _decide(
@@ -211,7 +217,13 @@ class CommandExecutor:
                 await self._pool.run_idempotent(END_TURN, self._keys, self._store_id, token, deadline=deadline)
 
     async def _apply_effects(
-        self, view: _View, used: tuple[FactQuery, ...], effects: tuple[ScriptArgs, ...], token: str, deadline: float
+        self,
+        command: Command[Any],
+        view: _View,
+        used: tuple[FactQuery, ...],
+        effects: tuple[ScriptArgs, ...],
+        token: str,
+        deadline: float,
     ) -> list[bytes] | None:
         """
         Apply the effects if all facts that the decision used are unchanged.
@@ -224,9 +236,13 @@ class CommandExecutor:
         acks = [self._acknowledged.popleft() for _ in range(min(_MAX_ACKS_PER_COMMAND, len(self._acknowledged)))]
         request = (self._store_id, command_id, server_deadline, token)
         counted = (len(used), *guards, len(effects), *effect_args, len(acks), *acks)
+        connections: list[object] = []
         try:
-            reply = await self._pool.run(APPLY, self._keys, *request, *counted, deadline=deadline)
+            reply = await self._pool.run(
+                APPLY, self._keys, *request, *counted, deadline=deadline, on_send=connections.append
+            )
         except Unanswered:
+            connections.append(command_id)  # its order among the connection's other commands is lost
             reply = await self._look_up_outcome(
                 command_id, view.server_time + _MAX_OUTCOME_AGE_MICROSECONDS, deadline
             )
@@ -234,7 +250,9 @@ class CommandExecutor:
             raise self._report_fault(fault) from fault
         status, *results = decode_reply(reply)
         if status == b"done":
-            self._acknowledged.append(command_id)
+            receipt = Receipt(command_id.encode(), view.server_time / 1_000_000)
+            if unneeded := self._receipts.add(command, connections[-1], receipt):
+                self._acknowledged.append(unneeded.command_id.decode())
             return results
         self._acknowledged.extend(acks)
         return None

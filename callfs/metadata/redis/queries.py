@@ -218,6 +218,11 @@ class RedisQueries:
         found = [instance_from(key.decode(), record) for key, record in zip(parts[::2], parts[1::2], strict=True)]
         return sorted(found, key=lambda node: node.id)
 
+    async def applied_commands(self, command_ids: Sequence[bytes]) -> tuple[float, Sequence[bytes]]:
+        """See :data:`callfs.metadata.receipts.LookUp`."""
+        server_time, *applied = decode_reply(await self._run_script(POINT, "applied", *command_ids))
+        return int(server_time) / 1_000_000, applied
+
     async def count_garbage(self) -> int:
         """Return the length of the garbage queue."""
         return (await self.statistics()).garbage

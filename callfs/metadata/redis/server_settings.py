@@ -30,19 +30,36 @@ LOST_DATA_ADVICE = (
 )
 """Advice for the case that a node has files but the server is empty."""
 
+SENTINEL_MESSAGE = (
+    "metadata_store.redis_addr is the address of a Redis Sentinel, which CallFS does not support: set it to the "
+    "Redis server itself, or use PostgreSQL if the store must fail over"
+)
+
 _log = Logger()
 
 
 async def check_server(pool: RedisPool, deadline: float) -> None:
     """
-    Reject a server that is too old, or that evicts arbitrary keys when its memory is full.
+    Reject a Sentinel, and a server that is too old or evicts arbitrary keys when its memory is full.
 
     :raises StoreUnusable: the server is unsuitable. The message gives the reason.
     :raises callfs.redis.errors.RedisFault: the server could not be queried.
     """
     info = await _server_info(pool, deadline)
+    if "sentinel_masters" in info:
+        raise StoreUnusable(SENTINEL_MESSAGE)
     _check_version(info.get("redis_version", ""))
-    _check_eviction(info.get("maxmemory_policy", "noeviction"), info.get("maxmemory", "0"))
+    _check_eviction(_eviction_policy(info))
+
+
+async def eviction_policy(pool: RedisPool, deadline: float) -> str | None:
+    """Return the policy by which the server evicts keys, or ``None`` if it never does."""
+    return _eviction_policy(await _server_info(pool, deadline))
+
+
+def _eviction_policy(info: Mapping[str, str]) -> str | None:
+    policy = info.get("maxmemory_policy", "noeviction")
+    return None if policy == "noeviction" or info.get("maxmemory", "0") == "0" else policy
 
 
 async def memory_usage(pool: RedisPool, deadline: float) -> tuple[int, int]:
@@ -69,9 +86,9 @@ def _check_version(version: str) -> None:
         )
 
 
-def _check_eviction(policy: str, limit: str) -> None:
+def _check_eviction(policy: str | None) -> None:
     """Check the eviction policy, because evicting keys would lose files."""
-    if policy == "noeviction" or limit == "0":
+    if policy is None:
         return
     if policy.startswith("allkeys"):
         raise StoreUnusable(

@@ -22,13 +22,16 @@ from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command
 from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable, UnfinishedImport, WrongStore
+from callfs.metadata.receipts import Receipts
 from callfs.metadata.redis.apply import CommandExecutor
 from callfs.metadata.redis.lua import OPEN
 from callfs.metadata.redis.queries import RedisQueries
 from callfs.metadata.redis.records import LATEST_FORMAT, decode_reply, inode_record
 from callfs.metadata.redis.server_settings import (
     LOST_DATA_ADVICE,
+    SENTINEL_MESSAGE,
     check_server,
+    eviction_policy,
     memory_usage,
     warn_of_weak_persistence,
 )
@@ -85,6 +88,7 @@ class RedisStore(ServerStore):
     ) -> None:
         self.store_id = opened
         self.was_empty = False
+        self.receipts = Receipts(lambda ids: self._threaded(RedisQueries.applied_commands, ids))
         self._is_shared = bool(opened)
         self._clock = reactor if clock is None else clock
         self._token_bytes = token_bytes
@@ -136,7 +140,7 @@ class RedisStore(ServerStore):
         self._pool = pool
         self._reader = RedisQueries(pool, self._key, self.store_id, self._report_fault)
         self._commands = CommandExecutor(
-            pool, self._key, self.store_id, self._token_bytes, self._report_fault, lambda: self.rules
+            pool, self._key, self.store_id, self._token_bytes, self._report_fault, lambda: self.rules, self.receipts
         )
         await self._follow_level(is_known=self._is_shared)
         if not (self._is_shared or self._read_only):
@@ -184,17 +188,29 @@ class RedisStore(ServerStore):
             self._in_flight.discard(done)
             done.callback(None)
 
+    @property
+    def connections_opened(self) -> int:
+        """See :class:`ServerStore`."""
+        return 0 if self._pool is None else self._pool.connections_opened
+
     def check(self) -> Deferred[None]:
         """Check that the server responds and holds this store."""
         return self._threaded(RedisQueries.check)
 
-    @returns_deferred
-    async def memory_usage(self) -> tuple[int, int]:
+    def memory_usage(self) -> Deferred[tuple[int, int]]:
         """Return the bytes that the server uses, and its limit, which is 0 if there is none."""
+        return self._ask_server(memory_usage)
+
+    def eviction_policy(self) -> Deferred[str | None]:
+        """Return the policy by which the server evicts keys, or ``None`` if it never does."""
+        return self._ask_server(eviction_policy)
+
+    @returns_deferred
+    async def _ask_server(self, question: Callable[[RedisPool, float], Coroutine[Any, Any, R]]) -> R:
         if self._pool is None:
             raise MetadataUnavailable("the metadata store isn't open")
         try:
-            return await memory_usage(self._pool, self._pool.deadline())
+            return await question(self._pool, self._pool.deadline())
         except RedisFault as fault:
             raise translate_fault(fault) from fault
 
@@ -309,6 +325,8 @@ def _open_error(error: Refused) -> Exception:
         )
     if error.code == "DAMAGED":
         return StoreUnusable("the metadata in Redis is damaged: the store's identity is missing; restore a backup")
+    if "unknown command" in error.text and "SELECT" in error.text:  # it precedes the check of the server
+        return StoreUnusable(SENTINEL_MESSAGE)
     if "DB index" in error.text:
         return StoreUnusable("the Redis server has no database with this number: check metadata_store.redis_db")
     if error.code == "OOM":

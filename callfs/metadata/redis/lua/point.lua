@@ -10,6 +10,18 @@ function reads.check()
   return frame({})
 end
 
+-- Return the time, followed by those of the given command IDs that have been applied.
+function reads.applied(...)
+  local found, withdrawn = {string.format('%.0f', now())}, frame({'withdrawn'})
+  for _, id in ipairs({...}) do
+    local reply = redis.call('GET', RESULT .. id)
+    if reply and reply ~= withdrawn then
+      found[#found + 1] = id
+    end
+  end
+  return frame(found)
+end
+
 function reads.get(path)
   local id = id_at(path)
   return frame(id and {id, redis.call('GET', INODE .. id)} or {})

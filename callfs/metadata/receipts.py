@@ -1,0 +1,85 @@
+"""
+The evidence by which a process notices that a database server has lost commands that it had acknowledged.
+
+The server records the outcome of each command for an hour, and can lose only the end of its log. One connection
+leads to one server and commits in order, so its latest command stands for all earlier ones. A command on another
+connection does not, because that may already lead to the server's successor.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
+from typing import Any, NamedTuple
+
+from callfs.metadata.commands import (
+    Command,
+    ConsumeLink,
+    IssueLink,
+    Relocate,
+    RevokeLink,
+    SetEncryption,
+    SettleClaim,
+    WriteRecords,
+)
+
+WITNESSED_SECONDS = 60.0
+"""The age at which a receipt is no longer needed, because the witnesses cover its command."""
+RELIABLE_SECONDS = 1800.0
+"""The age up to which a missing outcome proves a loss: half the time for which the server keeps outcomes."""
+
+LookUp = Callable[[Sequence[bytes]], Awaitable[tuple[float, Collection[bytes]]]]
+"""Takes command IDs, and returns the server's time in seconds and the IDs of the commands that it has applied."""
+
+
+def bypasses_feed(command: Command[Any]) -> bool:
+    """Return whether a command changes access, or where content is, without appending to the change feed."""
+    if isinstance(command, WriteRecords):
+        return command.lock == "accounts"
+    return isinstance(command, IssueLink | RevokeLink | ConsumeLink | SettleClaim | Relocate | SetEncryption)
+
+
+class Receipt(NamedTuple):
+    """An acknowledged command, with the time on the server's clock at which it began."""
+
+    command_id: bytes
+    server_seconds: float
+
+
+class Receipts:
+    """The latest acknowledged command of each connection. Heartbeats and other bookkeeping are ignored."""
+
+    def __init__(self, look_up: LookUp) -> None:
+        self._look_up = look_up
+        self._latest: dict[Hashable, Receipt] = {}
+
+    def add(self, command: Command[Any], connection: Hashable, receipt: Receipt) -> Receipt | None:
+        """
+        Record an acknowledgment, and return the receipt that is not needed any more, if there is one.
+
+        :param connection: identifies the connection on which the server confirmed the command.
+        """
+        if getattr(command, "principal", None) is None and not bypasses_feed(command):
+            return receipt
+        superseded = self._latest.get(connection)
+        self._latest[connection] = receipt
+        return superseded
+
+    async def find_loss(self) -> bool:
+        """
+        Return whether the server lacks an acknowledged command. Each loss is reported once.
+
+        :raises callfs.errors.MetadataUnavailable: the server is unavailable. The receipts are kept.
+        """
+        if not (asked := dict(self._latest)):
+            return False
+        server_seconds, applied = await self._look_up([each.command_id for each in asked.values()])
+        has_lost = False
+        for connection, receipt in asked.items():
+            if self._latest.get(connection) is not receipt:
+                continue  # its outcome may have been deleted before the lookup
+            age = server_seconds - receipt.server_seconds
+            is_missing = receipt.command_id not in applied
+            if is_missing or age >= WITNESSED_SECONDS:
+                del self._latest[connection]
+            has_lost |= is_missing and age < RELIABLE_SECONDS
+        return has_lost
