@@ -10,6 +10,8 @@ from twisted.internet.defer import Deferred
 from callfs.backends.interfaces import (
     IBlobBackend,
     ICopyingBackend,
+    IJoiningBackend,
+    IRangeBackend,
     ISidecarBackend,
     IStagedBlob,
     IStagedFile,
@@ -23,7 +25,7 @@ T = TypeVar("T")
 Observe = Callable[[str, str, float], None]
 """Callback that receives the backend name, the operation and its duration in seconds, on success and on failure."""
 
-_OPERATIONS = {"list_blobs": "list", "store": "commit", "sync": "commit"}
+_OPERATIONS = {"list_blobs": "list", "store": "commit", "sync": "commit", "open_range": "open", "join": "copy"}
 """Metric labels for the methods that are not reported under their own name."""
 
 # Individual writes are too small and too frequent to be worth measuring. Sidecars belong to other operations.
@@ -59,5 +61,13 @@ def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: C
         return make_proxy(staged, call, IStagedFile, IStagedBlob)
 
     return make_proxy(
-        backend, call, IBlobBackend, ICopyingBackend, ILabelingBackend, ISidecarBackend, ISyncingBackend
+        backend,
+        call,
+        IBlobBackend,
+        ICopyingBackend,
+        IJoiningBackend,
+        IRangeBackend,
+        ILabelingBackend,
+        ISidecarBackend,
+        ISyncingBackend,
     )

@@ -16,6 +16,7 @@ from zope.interface import Attribute, Interface, implementer
 
 from callfs.backends.sidecars import Checksums
 from callfs.errors import PeerUnavailable
+from callfs.model import ByteRange
 
 
 class Hasher(Protocol):
@@ -162,6 +163,13 @@ async def prepare_read(reader: IBlobReader, offset: int, length: int) -> None:
         await reader.prepare(offset, length)
 
 
+class IRangeReader(IBlobReader):
+    """A reader that fetches ahead of its reads, unless it knows where they will end."""
+
+    def announce(span: ByteRange) -> None:
+        """Declare the range that the next reads cover. Reads outside it still work."""
+
+
 class ICachedReader(IBlobReader):
     """A reader of a file, parts of which may be in the page cache."""
 
@@ -300,6 +308,27 @@ class ICopyingBackend(Interface):
         :raises callfs.errors.InsufficientStorage: there is not enough free space.
         :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
         """
+
+
+class IJoiningBackend(Interface):
+    """A backend that can concatenate plaintext blobs without transferring the content through this process."""
+
+    def join(sources: Sequence[tuple[str, int]], to_blob_id: str) -> Deferred[bool]:
+        """
+        Create a durable blob without a sidecar. The caller must verify it. This call must not be cancelled.
+
+        :param sources: the ID and size of each blob.
+        :return: false if nothing was created, because a source is missing or the backend refuses these sources.
+        :raises callfs.errors.InsufficientStorage: there is not enough free space.
+        :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
+        """
+
+
+class IRangeBackend(Interface):
+    """A backend in which opening a blob already transfers content."""
+
+    def open_range(blob_id: str, span: ByteRange) -> Deferred[IBlobReader]:
+        """Like :meth:`IBlobBackend.open`, but fetch only a range, which is not empty. The rest stays readable."""
 
 
 class ISyncingBackend(Interface):

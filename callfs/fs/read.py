@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import NoReturn
 
-from callfs.backends.interfaces import ContentReader
+from msgspec.structs import replace
+
+from callfs.backends.interfaces import ContentReader, IBlobReader
 from callfs.errors import ContentLost, FileNotFound, NotADirectory, PeerUnavailable
 from callfs.fs.access import access_to, find_readable, readable_or_waypoint
 from callfs.fs.context import FileContext
 from callfs.fs.types import OpenFile
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import Inode, Level, Principal
+from callfs.model import ByteRange, Inode, Level, Principal
+from callfs.storage.content.on_demand import OnDemandReader, opens_on_demand
 from callfs.storage.content.one_copy import intact_inline
 from callfs.storage.content.one_copy import open_copy as open_copy
 from callfs.storage.content.read import AllCopiesMissing, Unreadable, open_blob, report_unreadable, require_blob
@@ -88,6 +93,8 @@ async def open_with_retry(context: FileContext, find: Callable[[], Awaitable[Sto
     """
     Open the file that ``find`` returns. Repeat the lookup if its copies change before the first byte is read.
 
+    Large content in the bucket is opened by the first use of the reader, which then raises these errors.
+
     :param find: a function that looks up the inode and may also return its inline content. Its errors propagate.
     :raises callfs.errors.NotAFile: the inode is a directory.
     :raises callfs.errors.PeerUnavailable: the content is temporarily unreadable. This is never reported as "not
@@ -99,14 +106,38 @@ async def open_with_retry(context: FileContext, find: Callable[[], Awaitable[Sto
         inode, blob = found.inode, require_blob(found.inode)
         if found.content is not None and (content := intact_inline(context, found.content, blob)) is not None:
             return OpenFile(inode, ContentReader(content))
+        if opens_on_demand(context, blob):
+            return OpenFile(inode, OnDemandReader(blob.size, partial(_open_range, context, inode)))
         try:
             return OpenFile(inode, await open_blob(context, inode.path, blob, damaged_ids(inode)))
         except Unreadable as unreadable:
             failure = unreadable
         found = await find()
         if found.inode.blob == blob:
-            report_unreadable(context, found.inode.path, blob, failure)
-            if isinstance(failure, AllCopiesMissing):
-                raise ContentLost(f"the content of {found.inode.path} is lost")
-            raise PeerUnavailable(f"the content of {found.inode.path} is temporarily unavailable")
+            _raise_unreadable(context, found.inode, failure)
     raise PeerUnavailable(f"{found.inode.path} is being replaced faster than it can be opened")
+
+
+async def _open_range(context: FileContext, inode: Inode, span: ByteRange) -> IBlobReader:
+    """Open the content that a file had when it was looked up, even if it has been relocated since."""
+    path = inode.path
+    for _ in range(MAX_LOOKUP_ATTEMPTS):
+        blob = require_blob(inode)
+        try:
+            return await open_blob(context, path, blob, damaged_ids(inode), span=span)
+        except Unreadable as unreadable:
+            failure = unreadable
+        current = await context.metadata.get_by_id(inode.id)
+        if current is None or require_blob(current).sha256 != blob.sha256:
+            break
+        if current.blob == blob:
+            _raise_unreadable(context, inode, failure)
+        inode = replace(current, path=path)  # the reader may not be allowed to know a new path
+    raise PeerUnavailable(f"{path} changed while it was being opened; try again")
+
+
+def _raise_unreadable(context: FileContext, inode: Inode, failure: Unreadable) -> NoReturn:
+    report_unreadable(context, inode.path, require_blob(inode), failure)
+    if isinstance(failure, AllCopiesMissing):
+        raise ContentLost(f"the content of {inode.path} is lost")
+    raise PeerUnavailable(f"the content of {inode.path} is temporarily unavailable")

@@ -12,7 +12,14 @@ from callfs.fs import access, namespace, read, write_locks
 from callfs.fs.actions import actions_in
 from callfs.fs.context import FileContext
 from callfs.fs.copies import live
-from callfs.fs.copies.copy_file import CopyReaders, copy_content, copy_file, must_be_private_below
+from callfs.fs.copies.copy_file import (
+    ContentDigests,
+    CopyReaders,
+    copy_content,
+    copy_file,
+    copy_natively,
+    must_be_private_below,
+)
 from callfs.fs.copies.copy_tree import CopyOptions
 from callfs.fs.history_items import Item
 from callfs.fs.listing import Listing, list_page, open_listing
@@ -141,6 +148,12 @@ class Session(msgspec.Struct, frozen=True):
         return copy_content(
             Write(Publisher(self._context, self.principal, path, spec, self.recheck)), opened, max_size
         )
+
+    def copy_natively(
+        self, source: Inode, path: str, spec: WriteSpec, digests: ContentDigests | None
+    ) -> Operation[Written | None]:
+        """Copy a readable file without opening it. See :func:`callfs.fs.copies.copy_file.copy_natively`."""
+        return copy_natively(Publisher(self._context, self.principal, path, spec, self.recheck), source, digests)
 
     def is_copy_private(self, top: str, source: Inode, path: str, version_of: str | None) -> Operation[bool]:
         """See :func:`callfs.fs.copies.copy_file.must_be_private_below`."""

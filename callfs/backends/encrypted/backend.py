@@ -19,13 +19,14 @@ from callfs.backends.interfaces import (
     Hasher,
     IBlobBackend,
     IBlobReader,
+    IRangeReader,
     IStagedBlob,
 )
 from callfs.backends.labels import ShardLabel
 from callfs.encryption.keys import Key, Keyring
-from callfs.encryption.messages import context_of, encrypt, encryptor, plaintext_size
+from callfs.encryption.messages import HEADER_BYTES, context_of, encrypt, encryptor, plaintext_size
 from callfs.ids import key_number
-from callfs.model import encrypted_size
+from callfs.model import ByteRange, encrypted_size
 from callfs.runtime.deferreds import BackgroundTasks, returns_deferred
 from callfs.runtime.threads import JobRunner
 
@@ -99,6 +100,15 @@ class _EncryptedBackend:
         except BaseException:
             stored.close()
             raise
+
+    @returns_deferred
+    async def open_range(self, blob_id: str, span: ByteRange) -> IBlobReader:
+        if not key_number(blob_id):
+            return cast(IBlobReader, await self._backend.open_range(blob_id, span))
+        reader = await self._open(blob_id, self._backend.open_range(blob_id, ByteRange(0, HEADER_BYTES)))
+        if IRangeReader.providedBy(reader):
+            reader.announce(span)
+        return reader
 
     def stat(self, blob_id: str) -> Deferred[BlobStat]:
         found: Deferred[BlobStat] = self._backend.stat(blob_id)

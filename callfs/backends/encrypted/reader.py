@@ -8,7 +8,14 @@ from twisted.internet.defer import Deferred, fail, succeed
 from zope.interface import implementer
 
 from callfs.backends import sidecars
-from callfs.backends.interfaces import BlobDamaged, ContentReader, IBlobReader, ICachedReader, ILazyReader
+from callfs.backends.interfaces import (
+    BlobDamaged,
+    ContentReader,
+    IBlobReader,
+    ICachedReader,
+    ILazyReader,
+    IRangeReader,
+)
 from callfs.encryption.keys import Key
 from callfs.encryption.messages import (
     CHUNK_BYTES,
@@ -19,6 +26,7 @@ from callfs.encryption.messages import (
     plaintext_size,
     stored_range,
 )
+from callfs.model import ByteRange
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.threads import JobRunner
 
@@ -44,7 +52,7 @@ async def open_message(stored: IBlobReader, key: Key, context: bytes, jobs: JobR
     return _DecryptingReader(stored, size, key, context, jobs)
 
 
-@implementer(ICachedReader, ILazyReader)
+@implementer(ICachedReader, ILazyReader, IRangeReader)
 class _DecryptingReader:
     """A reader that authenticates the chunks that each read touches, and raises :class:`BlobDamaged` otherwise."""
 
@@ -111,6 +119,10 @@ class _DecryptingReader:
         end = min(offset + length, offset - offset % sidecars.CHUNK_BYTES + sidecars.CHUNK_BYTES)
         data = await self.read(offset, end + -end % CHUNK_BYTES - offset)
         self._last_start, self._last = offset, data
+
+    def announce(self, span: ByteRange) -> None:
+        if IRangeReader.providedBy(self._stored):
+            self._stored.announce(ByteRange(*stored_range(span.start, span.end, self.size)))
 
     def fileno(self) -> int | None:
         return None

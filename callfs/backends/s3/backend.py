@@ -19,6 +19,8 @@ from callfs.backends.interfaces import (
     IBlobBackend,
     IBlobReader,
     ICopyingBackend,
+    IJoiningBackend,
+    IRangeBackend,
     ISidecarBackend,
     IStagedBlob,
 )
@@ -43,7 +45,7 @@ from callfs.backends.whole_blobs import store_in_steps
 from callfs.encryption.keys import Fingerprints, Keyring
 from callfs.errors import CallFSError, InternalError, PeerUnavailable, ServiceUnavailable
 from callfs.ids import is_blob_id, key_number
-from callfs.model import encrypted_size
+from callfs.model import ByteRange, encrypted_size
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
 from callfs.runtime.written_file import current_file
@@ -90,7 +92,7 @@ def _log_error(error: S3Fault, settings: S3Settings, operation: str, blob_id: st
 T = TypeVar("T")
 
 
-@implementer(IBlobBackend, ICopyingBackend, ISidecarBackend)
+@implementer(IBlobBackend, ICopyingBackend, IJoiningBackend, IRangeBackend, ISidecarBackend)
 class S3Backend:
     """
     A backend that stores each blob as an object, under a prefix shared by all nodes of one metadata store.
@@ -304,9 +306,16 @@ class S3Backend:
 
     def open(self, blob_id: str) -> Deferred[IBlobReader]:
         """See :meth:`IBlobBackend.open`. This also starts downloading the beginning of the blob."""
+        first_bytes = FIRST_REQUEST_BYTES
+        if is_blob_id(blob_id) and key_number(blob_id):
+            first_bytes = encrypted_size(first_bytes)
+        return self.open_range(blob_id, ByteRange(0, first_bytes))
+
+    def open_range(self, blob_id: str, span: ByteRange) -> Deferred[IBlobReader]:
+        """See :meth:`IRangeBackend.open_range`."""
         if not is_blob_id(blob_id):
             return fail(BlobMissing(blob_id))
-        return release_if_cancelled(self._open(blob_id), lambda reader: reader.close())
+        return release_if_cancelled(self._open(blob_id, span), lambda reader: reader.close())
 
     @returns_deferred
     async def read_sidecar(self, blob_id: str) -> bytes | None:
@@ -367,6 +376,12 @@ class S3Backend:
             return fail(ValueError(f"invalid or duplicate ID for a new blob: {to_blob_id!r}"))
         return shielded(self._translate_write("copy", from_blob_id, self._copy(from_blob_id, to_blob_id)))
 
+    def join(self, sources: Sequence[tuple[str, int]], to_blob_id: str) -> Deferred[bool]:
+        """See :meth:`IJoiningBackend.join`."""
+        if not is_blob_id(to_blob_id) or to_blob_id in self.staged:
+            return fail(ValueError(f"invalid or duplicate ID for a new blob: {to_blob_id!r}"))
+        return shielded(self._translate_write("copy", to_blob_id, self._join(sources, to_blob_id)))
+
     def abort(self) -> None:
         """
         Immediately fail all in-flight and future operations, including commits.
@@ -393,10 +408,9 @@ class S3Backend:
         self._staged.pop(blob_id, None)
 
     @returns_deferred
-    async def _open(self, blob_id: str) -> IBlobReader:
+    async def _open(self, blob_id: str, span: ByteRange) -> IBlobReader:
         key = self._keys.blob(blob_id)
-        first_bytes = encrypted_size(FIRST_REQUEST_BYTES) if key_number(blob_id) else FIRST_REQUEST_BYTES
-        opened = await self._translate_read("open", blob_id, self._open_object(key, first_bytes))
+        opened = await self._translate_read("open", blob_id, self._open_object(key, span))
         reader = S3BlobReader(
             self._objects,
             key,
@@ -407,11 +421,13 @@ class S3Backend:
         self._readers.add(reader)
         return reader
 
-    async def _open_object(self, key: str, first_bytes: int) -> OpenObject | None:
-        """Open an object at offset 0. Return ``None`` for an empty object, for which S3 rejects every range."""
+    async def _open_object(self, key: str, span: ByteRange) -> OpenObject | None:
+        """Open a range of an object. Return ``None`` for an empty object, for which S3 rejects every range."""
         try:
-            return await self._objects.open(key, 0, first_bytes)
+            return await self._objects.open(key, span.start, span.end)
         except S3Refusal as error:
+            if error.code == "InvalidRange" and span.start:
+                return await self._open_object(key, ByteRange(0, 1))  # its size shows that it is truncated
             if error.code != "InvalidRange" or (await self._objects.head(key)).size:
                 raise
             return None
@@ -457,6 +473,14 @@ class S3Backend:
             if error.is_missing:
                 raise BlobMissing(from_blob_id) from error
             raise
+        finally:
+            self._copy_targets.discard(to_blob_id)
+
+    async def _join(self, sources: Sequence[tuple[str, int]], to_blob_id: str) -> bool:
+        objects = [(self._keys.blob(blob_id), size) for blob_id, size in sources]
+        self._copy_targets.add(to_blob_id)
+        try:
+            return await self._copier.join(objects, self._keys.blob(to_blob_id), self._new_label(to_blob_id))
         finally:
             self._copy_targets.discard(to_blob_id)
 

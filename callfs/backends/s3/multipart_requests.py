@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredList, DeferredSemaphore, FirstError, gatherResults
 from twisted.logger import Logger
@@ -10,7 +11,7 @@ from twisted.logger import Logger
 from callfs.backends.s3.errors import Cause, IncompleteListing, S3Fault, S3Refusal, S3Unreachable
 from callfs.backends.s3.labels import NO_LABEL, ObjectLabel
 from callfs.backends.s3.objects import S3Objects, body_parser, check_empty, stored_etag
-from callfs.backends.s3.parts import MIN_PART_BYTES, CopyLimits, copy_ranges
+from callfs.backends.s3.parts import MAX_PARTS, MIN_PART_BYTES, CopyLimits, copy_ranges, even_ranges
 from callfs.backends.s3.reader import SequentialRead
 from callfs.backends.s3.request import Content, S3Request, content_of
 from callfs.backends.s3.settings import S3Settings
@@ -31,7 +32,18 @@ from callfs.runtime.threads import ThreadRunner
 _MAX_CONCURRENT_COPIES = 4
 _MARKERS = ("key-marker", "upload-id-marker")
 _RELAY_LIMITS = CopyLimits(part_bytes=MIN_PART_BYTES)
-_CopyPart = Callable[[str, str, str, int, tuple[int, int]], Deferred[UploadedPart]]
+
+
+class _SourceRange(NamedTuple):
+    """The range of an object that becomes one part. ``size`` is that of the whole object."""
+
+    key: str
+    size: int
+    start: int
+    end: int
+
+
+_CopyPart = Callable[[_SourceRange, str, str, int], Deferred[UploadedPart]]
 
 
 class S3Multipart:
@@ -120,37 +132,52 @@ class S3Multipart:
         """Copy an object of any size in parts: server-side if supported, and through this node otherwise."""
         if self._can_copy_parts:
             try:
-                await self._copy(source, target, size, copy_ranges(size, limits), self._copy_part, label)
+                ranges = [_SourceRange(source, size, *each) for each in copy_ranges(size, limits)]
+                await self._copy(ranges, target, self._copy_part, label)
                 return
             except S3Refusal as error:
                 if error.operation != "UploadPartCopy" or not _is_unsupported(error):
                     raise
                 self._can_copy_parts = False
-        await self._copy(source, target, size, copy_ranges(size, _RELAY_LIMITS), self._relay_part, label)
+        ranges = [_SourceRange(source, size, *each) for each in copy_ranges(size, _RELAY_LIMITS)]
+        await self._copy(ranges, target, self._relay_part, label)
+
+    async def join(
+        self, sources: Sequence[tuple[str, int]], target: str, limits: CopyLimits, label: ObjectLabel
+    ) -> bool:
+        """Concatenate objects, given as keys and sizes, on the server. Return false if the server refuses."""
+        ranges = [_SourceRange(key, size, *each) for key, size in sources for each in even_ranges(size, limits)]
+        if not self._can_copy_parts or len(ranges) > MAX_PARTS:
+            return False
+        try:
+            await self._copy(ranges, target, self._copy_part, label)
+        except S3Fault as error:
+            if error.is_transient or (isinstance(error, S3Refusal) and error.cause is Cause.FULL):
+                raise
+            # A refusal is not remembered, because it can depend on the sources. R2 needs parts of equal size.
+            return False
+        return True
 
     async def _copy(
         self,
-        source: str,
+        ranges: Sequence[_SourceRange],
         target: str,
-        size: int,
-        ranges: Sequence[tuple[int, int]],
         copy_part: _CopyPart,
         label: ObjectLabel,
     ) -> None:
         upload_id = await self.create(target, checksums=copy_part == self._relay_part, label=label)
         semaphore = DeferredSemaphore(_MAX_CONCURRENT_COPIES)
         copies: list[Deferred[UploadedPart]] = [
-            semaphore.run(copy_part, source, target, upload_id, number, part)
-            for number, part in enumerate(ranges, 1)
+            semaphore.run(copy_part, source, target, upload_id, number) for number, source in enumerate(ranges, 1)
         ]
         try:
             try:
                 parts = await gatherResults(copies, consumeErrors=True)
             except FirstError as error:
                 error.subFailure.raiseException()
-            await self.complete(target, upload_id, parts, size)
+            await self.complete(target, upload_id, parts, sum(each.end - each.start for each in ranges))
         except BaseException:
-            for copy in copies:
+            for copy in reversed(copies):  # the waiting ones first, or each would start when another ends
                 copy.cancel()
             try:
                 # A part that is still in flight would survive the abort.
@@ -216,27 +243,24 @@ class S3Multipart:
         return max(times, default=None)
 
     @returns_deferred
-    async def _copy_part(
-        self, source: str, target: str, upload_id: str, number: int, part: tuple[int, int]
-    ) -> UploadedPart:
+    async def _copy_part(self, source: _SourceRange, target: str, upload_id: str, number: int) -> UploadedPart:
+        headers = {"x-amz-copy-source": self._client.address.copy_source(source.key)}
+        if source.end - source.start < source.size:  # S3 refuses any range of a small object
+            headers["x-amz-copy-source-range"] = f"bytes={source.start}-{source.end - 1}"
         request = S3Request(
             operation="UploadPartCopy",
             method="PUT",
             key=target,
             query=[("partNumber", str(number)), ("uploadId", upload_id)],
-            headers={
-                "x-amz-copy-source": self._client.address.copy_source(source),
-                "x-amz-copy-source-range": f"bytes={part[0]}-{part[1] - 1}",
-            },
+            headers=headers,
         )
         etag = await self._client.request(request, self._client.assembly_policy, body_parser(parse_copied_etag))
         return UploadedPart(number, etag)
 
     @returns_deferred
-    async def _relay_part(
-        self, source: str, target: str, upload_id: str, number: int, part: tuple[int, int]
-    ) -> UploadedPart:
-        data = await SequentialRead(self._objects, source, "", *part).read(part[1] - part[0])
+    async def _relay_part(self, source: _SourceRange, target: str, upload_id: str, number: int) -> UploadedPart:
+        reader = SequentialRead(self._objects, source.key, "", source.start, source.end)
+        data = await reader.read(source.end - source.start)
         return await self.send(target, upload_id, number, await self._jobs.run(content_of, [data]))
 
     async def _exists(self, key: str, size: int) -> bool:
@@ -285,3 +309,7 @@ class S3Copier:
         if copied.size != size:
             raise S3Unreachable(f"the copy has {copied.size} bytes instead of {size}")
         return copied
+
+    async def join(self, sources: Sequence[tuple[str, int]], target: str, label: ObjectLabel) -> bool:
+        """See :meth:`S3Multipart.join`."""
+        return await self._multipart.join(sources, target, self._limits, label)

@@ -7,16 +7,17 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred, DeferredLock, DeferredSemaphore, fail, succeed
 from zope.interface import implementer
 
-from callfs.backends.interfaces import IBlobReader
+from callfs.backends.interfaces import IRangeReader
 from callfs.backends.s3.errors import S3Fault, S3Unreachable
 from callfs.backends.s3.objects import OpenObject, S3Objects
 from callfs.errors import PeerUnavailable
+from callfs.model import ByteRange
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.response_body import BodyFailed
 
 FIRST_REQUEST_BYTES = 1 << 20
 """
-The size of the first request at any offset.
+How far sequential reads get before all the rest of the blob is requested, unless their range is known.
 
 It covers a small blob completely, and wastes little if only a range of a large blob is read.
 """
@@ -33,6 +34,7 @@ class SequentialRead:
     :param end: the offset just past the last byte that will be read.
     :param opened: the first response, if it is already open.
     :ivar next_offset: the offset at which the next read starts.
+    :ivar announced: the range that will be read, which is empty if it is unknown.
     """
 
     def __init__(
@@ -46,7 +48,8 @@ class SequentialRead:
         self._end = end
         self._opened = opened
         self._order = DeferredLock()
-        self._requests = 0 if opened is None else 1
+        self._start = start
+        self.announced = ByteRange(0, 0)
         self._closed = False
 
     @property
@@ -106,7 +109,7 @@ class SequentialRead:
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     async def _current_response(self, max_bytes: int) -> OpenObject:
-        """Return the response that holds the next byte. Once the first one is exhausted, request all the rest."""
+        """Return the response that holds the next byte."""
         if self._closed:
             raise S3Unreachable("the reader is closed")
         if self._opened is not None and self._position < self._opened.end:
@@ -114,8 +117,7 @@ class SequentialRead:
         if self._opened is not None:
             # A server that sends more than it announced would otherwise be left blocked.
             self._opened.body.abort()
-        end = self._end if self._requests else min(self._position + max(max_bytes, FIRST_REQUEST_BYTES), self._end)
-        self._requests += 1
+        end = min(max(self._position + max_bytes, self._read_ahead_end()), self._end)
         # The blob is open, so a client may already have received part of it and can no longer be sent an error.
         policy = self._objects.client.resume_policy
         opened = await self._objects.open(self._key, self._position, end, self._etag, policy)
@@ -125,8 +127,18 @@ class SequentialRead:
         self._opened = opened
         return opened
 
+    def _read_ahead_end(self) -> int:
+        """Return where the next request should end. An unknown range counts as short until it proves long."""
+        if self.announced.start <= self._position < self.announced.end:
+            return self.announced.end
+        if self._position == self._start:
+            return self._position
+        if self._position < self._start + FIRST_REQUEST_BYTES:
+            return self._start + FIRST_REQUEST_BYTES
+        return self._end
 
-@implementer(IBlobReader)
+
+@implementer(IRangeReader)
 class S3BlobReader:
     """
     A reader for a blob in S3.
@@ -134,7 +146,7 @@ class S3BlobReader:
     Sequential reads, as in a download, share one response, and a seek starts a new one. A read at another offset
     while reads are in flight gets its own request.
 
-    :param opened: the response to the first request, starting at offset 0, or ``None`` for an empty blob.
+    :param opened: the response to the first request, or ``None`` for an empty blob.
     :param translate: logs an S3 error and returns the error to raise to the caller.
     """
 
@@ -153,7 +165,8 @@ class S3BlobReader:
         self._etag = "" if opened is None else opened.etag
         self._translate = translate
         self._on_closed = on_closed
-        self._run: SequentialRead | None = None if opened is None else self._new_run(0, opened)
+        self._run: SequentialRead | None = None if opened is None else self._new_run(opened.start, opened)
+        self._announced = ByteRange(0, 0)
         self._parallel = DeferredSemaphore(_MAX_PARALLEL_READS)
         self._parallel_runs: set[SequentialRead] = set()
         self._closed = False
@@ -165,6 +178,9 @@ class S3BlobReader:
         if length == 0:
             return succeed(b"")
         return self._read(offset, length)
+
+    def announce(self, span: ByteRange) -> None:
+        self._announced = span
 
     def fileno(self) -> int | None:
         return None
@@ -197,6 +213,7 @@ class S3BlobReader:
             raise self._translate(error) from error
 
     async def _read_sequential(self, run: SequentialRead, length: int) -> bytes:
+        run.announced = self._announced
         try:
             return await run.read(length)
         except BaseException:

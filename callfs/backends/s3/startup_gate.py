@@ -12,7 +12,13 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred, fail
 
-from callfs.backends.interfaces import IBlobBackend, ICopyingBackend, ISidecarBackend
+from callfs.backends.interfaces import (
+    IBlobBackend,
+    ICopyingBackend,
+    IJoiningBackend,
+    IRangeBackend,
+    ISidecarBackend,
+)
 from callfs.errors import PeerUnavailable
 from callfs.runtime.interface_proxies import make_proxy
 
@@ -32,7 +38,9 @@ class StartupGate:
     def __init__(self, backend: IBlobBackend) -> None:
         self.is_open = False
         self.on_opened: Callable[[], None] = lambda: None
-        self.blobs = make_proxy(backend, self._call, IBlobBackend, ICopyingBackend, ISidecarBackend)
+        self.blobs = make_proxy(
+            backend, self._call, IBlobBackend, ICopyingBackend, IJoiningBackend, IRangeBackend, ISidecarBackend
+        )
 
     def open_gate(self) -> None:
         """Allow operations from now on. Call this when the bucket's identity has been verified."""

@@ -7,7 +7,7 @@ the two, the directory is listed as a key until the client repeats the delete.
 
 - ``service``: buckets, their settings, directory markers, and deletes that prune directories
 - ``keys``, ``pages``: listings in key order, and their grouping into pages
-- ``multipart``: multipart uploads
+- ``multipart``, ``parts``: multipart uploads, and the writes of their parts and of their result
 - ``versions``, ``version_listing``: versions, delete markers and object lock
 - ``lifecycle``: lifecycle rules, which :mod:`callfs.jobs.lifecycle` applies
 - ``summary``: the settings and versions as part of a directory's policy and usage

@@ -11,36 +11,26 @@ the upload ID, so a repeated request finds its result.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import AsyncGenerator, Awaitable, Sequence
-from contextlib import aclosing, closing
-from dataclasses import dataclass
-from functools import partial
-from typing import Any
+from collections.abc import Sequence
 from weakref import WeakValueDictionary
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock
 
 from callfs import paths
-from callfs.backends.interfaces import BlobDamaged
-from callfs.errors import BadRequest, ContentLost, PeerUnavailable, QuotaExceeded, RateLimited, ResourceLocked
+from callfs.errors import RateLimited
 from callfs.fs.access import access_to
 from callfs.fs.buckets.keys import check_listable
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
+from callfs.fs.buckets.parts import Completion, MultipartUpload, PartPublisher, publish_joined
 from callfs.fs.context import FileContext
 from callfs.fs.open_multipart import UnfinishedMultipart
-from callfs.fs.quotas import Guard, check_part, check_size
-from callfs.fs.read import open_with_retry
-from callfs.fs.uploads.unfinished import MAX_OPEN_UPLOADS
 from callfs.fs.write.pipeline import Write
-from callfs.fs.write.publisher import Admission, Publisher
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.buckets.multipart import (
     MAX_PARTS,
     AbortUpload,
     BeginUpload,
-    CompleteUpload,
-    PutPart,
     UploadState,
     check_may_continue,
     check_may_inspect,
@@ -49,126 +39,22 @@ from callfs.metadata.buckets.multipart import (
     may_inspect,
     part_name,
     part_number,
-    state_of,
     upload_path,
 )
 from callfs.metadata.buckets.publishing import acl_request
-from callfs.metadata.decisions.buckets.multipart import check_total
-from callfs.metadata.history.items import ITEM_DEPTH, UPLOADS, retained_of, upload_name
-from callfs.metadata.interfaces import StoredFile
-from callfs.metadata.quotas import quotas_along
+from callfs.metadata.history.items import UPLOADS, retained_of, upload_name
 from callfs.metadata.records import SEPARATOR, prefix_range, truncated
 from callfs.metadata.rolling_upgrade import require_part_mode
 from callfs.metadata.system_attributes import PUBLIC
 from callfs.model import Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access, check_scope
-from callfs.storage.content.read import require_blob
 from callfs.storage.context import microseconds
+
+MAX_OPEN_UPLOADS = 1000
+"""Maximum number of unfinished multipart uploads per user."""
 
 _PAGE_SIZE = 1000
 _UPLOADS_PER_READ = 100
-
-
-@dataclass(frozen=True)
-class MultipartUpload:
-    """
-    An unfinished upload, as it was when it was looked up.
-
-    :param path: the path of its object.
-    :param item: the directory of its parts.
-    """
-
-    path: str
-    item: Inode
-
-    @property
-    def id(self) -> str:
-        """The upload ID."""
-        return paths.name(self.item.path)
-
-    @property
-    def state(self) -> UploadState:
-        """The options and progress."""
-        return state_of(self.item)
-
-
-class _Part(Publisher):
-    """The publisher of a part, which its upload admits instead of the permissions of its hidden path."""
-
-    upload: MultipartUpload
-    max_total: int
-    expiry_seconds: float
-    _accounts: Sequence[str] = ()
-    """The directories above the object that have a quota."""
-
-    async def admit(self) -> Admission:
-        self.check_options()
-        admission = await self._admit(self.size or 0)
-        if not state_of(admission.chain[-1]).parts.files:
-            await self._check_object()
-        return admission
-
-    async def _check_object(self) -> None:
-        """Refuse the first part of an upload that could not be completed, such as one file too many."""
-        try:
-            await Publisher(self.context, self.principal, self.upload.path, WriteSpec()).admit()
-        except ResourceLocked:
-            return  # the lock may end before the upload does
-        except QuotaExceeded:
-            # A concurrent part may have been stored meanwhile, and then the upload was counted twice.
-            item = await self.context.metadata.get(self.upload.item.path)
-            if item is None or not state_of(item).parts.files:
-                raise
-
-    def final_path(self) -> str:
-        return self.upload.path
-
-    def guard(self, size: int, /) -> Guard | None:
-        # Other parts may have been stored while this one arrived.
-        return Guard(self._accounts, partial(self._admit, size)) if self._accounts else None
-
-    async def _admit(self, size: int) -> Admission:
-        context, upload = self.context, self.upload
-        hidden = await context.metadata.get_chain(self.path)
-        chain = await context.metadata.get_chain(upload.path)
-        item = find_upload(hidden, upload.id, chain, upload.path)
-        total = state_of(item).parts.bytes + size - hidden[-1].size
-        check_total(total, self.max_total)
-        # The parts are charged to their user. They must also fit into the object's directory.
-        await check_part(context, self.principal, upload.path, size, hidden[-1].size)
-        self._accounts = [part[-1].id for part, _ in quotas_along(chain)]
-        existing = chain[-1] if chain[-1].path == upload.path else None
-        reserved = await UnfinishedMultipart(context).reserved(chain, upload.id)
-        try:
-            await check_size(context, replace(self.principal, quota=None), chain, existing, total, reserved)
-        except QuotaExceeded as error:
-            if not reserved:
-                raise
-            raise QuotaExceeded(
-                f"{error.message}; unfinished uploads count too, see 'callfs upload list'"
-            ) from None
-        return Admission(hidden[: ITEM_DEPTH + 1], None)
-
-    def command(self, **fields: Any) -> PutPart:
-        return PutPart(
-            **asdict(super().command(**fields)),
-            object_path=self.upload.path,
-            max_total=self.max_total,
-            expires_at=self.context.now() + microseconds(self.expiry_seconds),
-        )
-
-
-class _Completion(Publisher):
-    """The publisher of the joined parts, which also removes the upload."""
-
-    upload: MultipartUpload
-
-    def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> Awaitable[int | None]:
-        # The parts are already charged to the user, so the user's total does not grow.
-        return check_size(self.context, replace(self.principal, quota=None), chain, existing, size)
-
-    def command(self, **fields: Any) -> CompleteUpload:
-        return CompleteUpload(**asdict(super().command(**fields)), upload_id=self.upload.id)
 
 
 class MultipartUploads:
@@ -262,7 +148,7 @@ class MultipartUploads:
         path = paths.join(upload.item.path, part_name(number))
         if upload.state.must_encrypt:
             spec = replace(spec, must_encrypt=True)
-        part = _Part(self._context, principal, path, spec)
+        part = PartPublisher(self._context, principal, path, spec)
         part.upload, part.max_total, part.expiry_seconds = upload, max_total, expiry_seconds
         if isinstance(source.body, bytes):
             # The pipeline leaves a small body's checks to the command, which does not know directory quotas.
@@ -292,6 +178,7 @@ class MultipartUploads:
             headers = headers | {PUBLIC: acl_request(context.users.managers_may_publish)}
         spec = WriteSpec(
             preconditions=preconditions,
+            size=size,
             content_type=state.content_type,
             headers=state.headers | headers,
             # A part is private if it was copied from a private file.
@@ -299,32 +186,12 @@ class MultipartUploads:
             content_id=_content_id(upload.id),
             must_encrypt=must_encrypt or state.must_encrypt,
         )
-        completion = _Completion(context, principal, upload.path, spec)
+        completion = Completion(context, principal, upload.path, spec)
         completion.upload = upload
-        write = Write(completion)
-        async with self._joins.setdefault(upload.id, DeferredLock()), aclosing(self._joined(write, parts)) as body:
-            written = await write.store(Source(body, size, size))
+        async with self._joins.setdefault(upload.id, DeferredLock()):
+            written = await publish_joined(completion, parts)
         context.on_garbage_queued()
         return written.inode
-
-    async def _joined(self, write: Write, parts: Sequence[Inode]) -> AsyncGenerator[bytes, None]:
-        for part in parts:
-            try:
-                opened = await open_with_retry(self._context, partial(self._same_part, part))
-                with closing(opened.reader):
-                    async for chunk in write.chunks_of(opened, is_whole=len(parts) == 1):
-                        yield chunk
-            except (ContentLost, BlobDamaged):
-                raise _invalid_part(part, "is lost; upload it again") from None
-            except PeerUnavailable:
-                raise PeerUnavailable(f"part {part_number(part)} is temporarily unavailable") from None
-
-    async def _same_part(self, part: Inode) -> StoredFile:
-        """Look up a part again, because it may have been relocated or sent again."""
-        found = await self._context.metadata.get_with_content(part.path)
-        if found is None or require_blob(found.inode).sha256 != require_blob(part).sha256:
-            raise _invalid_part(part, "was replaced or removed while the upload was being completed")
-        return found
 
     async def result(self, principal: Principal, path: str, upload_id: str) -> Inode | None:
         """Return the object at ``path`` if it is readable and an upload with this ID wrote its content."""
@@ -403,7 +270,3 @@ class _UploadCursor:
 def _content_id(upload_id: str) -> str:
     """Return the content ID of an upload's object, by which a repeated request finds its result."""
     return upload_id + "0" * 8
-
-
-def _invalid_part(part: Inode, problem: str) -> BadRequest:
-    return BadRequest(f"part {part_number(part)} {problem}", s3_code="InvalidPart")

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import aclosing, closing
-from functools import partial
+from typing import Protocol
 
 import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
 from callfs.backends.interfaces import BlobMissing, ICopyingBackend
-from callfs.errors import ChecksumMismatch, PeerUnavailable
+from callfs.errors import ChecksumMismatch, InternalError, PeerUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.read import open_file, stat
 from callfs.fs.types import OpenFile
@@ -26,10 +26,21 @@ from callfs.metadata.system_attributes import of_content
 from callfs.model import FILE_MODE, BlobRef, Inode, Principal
 from callfs.permissions import is_copy_private
 from callfs.sharing import Intent, closed, intent_of_copy, is_private
+from callfs.storage.content.joining import verify_or_discard
 from callfs.storage.content.read import require_blob
 from callfs.storage.discard import discard
 from callfs.storage.marks import log_corrupt
 from callfs.storage.placement.rules import backend_type
+
+
+class ContentDigests(Protocol):
+    """Digests that a copy stores, but that its source lacks."""
+
+    def update(self, data: bytes, /) -> None:
+        """Add the next chunk of the content. This is called in a thread."""
+
+    def attributes(self) -> dict[str, str]:
+        """Return the stored headers that hold the digests."""
 
 
 class CopyReaders(msgspec.Struct, frozen=True):
@@ -110,9 +121,8 @@ async def _copy(
 ) -> Written:
     inode = await stat(context, principal, source)
     if _may_copy_natively(context, inode):  # saves opening the content
-        write = Write(Publisher(context, principal, path, await spec_for(inode)))
-        if (written := await write.adopt(partial(_copy_natively, context, inode))) is not None:
-            context.metrics.file_operation("read", backend_type(inode))
+        publisher = Publisher(context, principal, path, await spec_for(inode))
+        if (written := await copy_natively(publisher, inode)) is not None:
             return written
     opened = await open_file(context, principal, source)
     with closing(opened.reader):
@@ -128,6 +138,33 @@ async def copy_content(write: Write, opened: OpenFile, max_size: int) -> Written
     except ChecksumMismatch:
         log_corrupt(write.context.metrics, opened.inode.path, require_blob(opened.inode))
         raise PeerUnavailable(f"the content of {opened.inode.path} is corrupt") from None
+
+
+async def copy_natively(
+    publisher: Publisher, source: Inode, digests: ContentDigests | None = None
+) -> Written | None:
+    """
+    Let the backend copy a file that the writer may read. The specification must have its size.
+
+    :param digests: if given, the copy is read once to compute them.
+    :return: ``None`` if nothing was written, and the content must be streamed instead.
+    """
+    context = publisher.context
+    if source.blob is None or not _may_copy_natively(context, source):
+        return None
+
+    async def make_copy(locations: Collection[str]) -> BlobRef | None:
+        copy = await _copy_natively(context, source, locations)
+        if copy is None or digests is None:
+            return copy
+        if not await verify_or_discard(context, copy, [copy], digests.update):
+            return None
+        publisher.spec = replace(publisher.spec, headers=(publisher.spec.headers or {}) | digests.attributes())
+        return copy
+
+    if (written := await Write(publisher).adopt(make_copy)) is not None:
+        context.metrics.file_operation("read", backend_type(source))
+    return written
 
 
 def _may_copy_natively(context: FileContext, inode: Inode) -> bool:
@@ -149,7 +186,7 @@ async def _copy_natively(context: FileContext, inode: Inode, locations: Collecti
         return None  # a message is bound to its blob ID
     try:
         result = await ICopyingBackend(backend).copy(blob.id, copy.id)
-    except BlobMissing:
+    except (BlobMissing, InternalError):  # a bucket that refuses to copy may still accept the content
         return None
     if result.size == copy.size:
         return copy

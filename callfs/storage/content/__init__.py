@@ -9,12 +9,14 @@ from an outage.
 - ``writers``: stores new content in several locations at once
 - ``publishing``: decides from a command's outcome whether its blobs may be deleted
 - ``read``: opens a blob
+- ``on_demand``: opens a blob in the bucket once the range to read is known
 - ``failover``: reads from whichever copy responds with intact data
 - ``one_copy``: opens one copy, wherever it is stored, and reports its damage
 - ``verified``: verifies a copy against its checksums, and builds missing ones
 - ``shard``: reads a single shard of an erasure-coded file
 - ``inline``, ``inline_repair``: read inline content, and recover it from other nodes
 - ``copy_blob``: copies a blob to another location and verifies it
+- ``joining``: joins blobs inside the bucket and verifies the result
 - ``executor``: changes a file's layout
 - ``healing``: gives a lost file its content back
 """

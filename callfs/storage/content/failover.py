@@ -27,7 +27,7 @@ from callfs.backends.interfaces import (
 )
 from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, Checksums
 from callfs.errors import CallFSError, ContentLost, PeerUnavailable
-from callfs.model import BlobRef, LocalPlacement, S3Placement
+from callfs.model import BlobRef, ByteRange, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import Signal, is_settled, returns_deferred
 from callfs.storage.content.one_copy import open_copy, report_corrupt
 from callfs.storage.content.verified import CopyReader, store_sidecar
@@ -165,18 +165,22 @@ class FailoverReader:
         self._unusable: dict[str, BlobDamaged | BlobMissing] = {}
         self._lock = DeferredLock()
         self._is_full_download = False
+        self._span: ByteRange | None = None  # the range that is being read, unless that is everything
         self._hash: _InFlightHash | None = None
         self._prepared = 0, b""
         self._closed = False
 
-    async def open(self, is_whole: bool = False) -> None:
+    async def open(self, is_whole: bool = False, span: ByteRange | None = None) -> None:
         """
         Open the first available copy. Call this first.
 
         :param is_whole: whether the caller will read everything in order, without calling :meth:`prepare`.
+        :param span: the range that will be read first, if it is known.
         :raises NoCopy: no copy could be opened.
         """
         self._is_full_download = is_whole
+        if span is not None:
+            self._announce(span)
         copy, _ = await first_success(self._context, self._blob, self._copies, self._reader_of)
         self._prefer(copy)
 
@@ -188,7 +192,15 @@ class FailoverReader:
             raise self._lost_error()
         if not self._is_full_download and not self._current.is_verified:
             self._prepared = 0, b""
+        self._announce(ByteRange(offset, offset + length))
         self._prepared = offset, await self.read(offset, min(length, CHUNK_BYTES))
+
+    def _announce(self, span: ByteRange) -> None:
+        # Players and mounts announce the whole content, but often read only its start.
+        self._span = span if 0 < span.length < self.size else None
+        if self._span is not None:
+            for reader in self._readers.values():
+                reader.announce(span)
 
     def read(self, offset: int, length: int) -> Deferred[bytes]:
         """
@@ -331,7 +343,7 @@ class FailoverReader:
             raise self._unusable[copy.id]
         try:
             reader = await open_copy(
-                self._context, self._path, copy, self._context.settings.file_op_timeout_seconds
+                self._context, self._path, copy, self._context.settings.file_op_timeout_seconds, self._span
             )
         except (BlobDamaged, BlobMissing) as error:
             self._unusable[copy.id] = error
@@ -342,6 +354,8 @@ class FailoverReader:
             raise PeerUnavailable("the read was aborted")
         if not reader.is_verified:  # the checksums of one copy apply to all
             reader.checksums = next((each.checksums for each in self._readers.values() if each.checksums), None)
+        if self._span is not None:
+            reader.announce(self._span)
         self._readers[copy.id] = reader
         return reader
 

@@ -18,13 +18,14 @@ from callfs.backends.interfaces import (
     IBatchingBackend,
     IBlobBackend,
     IBlobReader,
+    IRangeBackend,
     IVerifyingBackend,
 )
 from callfs.backends.sidecars import CHUNK_BYTES, Checksums
 from callfs.encryption.inline import from_stored
 from callfs.errors import KeyUnavailable, PeerUnavailable
 from callfs.ids import key_number
-from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement, S3Placement
+from callfs.model import BlobRef, ByteRange, ErasurePlacement, InlinePlacement, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import is_settled, release_if_cancelled, returns_deferred, with_timeout
 from callfs.storage.content.inline import decrypt_inline
 from callfs.storage.content.inline_repair import recover
@@ -38,12 +39,15 @@ _log = Logger()
 T = TypeVar("T")
 
 
-def open_copy(context: StorageContext, path: str, copy: BlobRef, timeout_seconds: float) -> Deferred[IBlobReader]:
+def open_copy(
+    context: StorageContext, path: str, copy: BlobRef, timeout_seconds: float, span: ByteRange | None = None
+) -> Deferred[IBlobReader]:
     """
     Open one copy of a blob. Any damage that is found, now or by the reader, is logged and reported.
 
     :param path: the file's path, for logging.
     :param timeout_seconds: how long to wait for the backend or node that holds the copy.
+    :param span: the range that will be read first, if it is only a part of the blob.
     :return: a reader of erasure-coded content, a ``ContentReader`` if the content is inline or a single chunk, and
         a :class:`CopyReader` otherwise.
     :raises callfs.backends.interfaces.BlobMissing: the copy does not exist.
@@ -54,7 +58,7 @@ def open_copy(context: StorageContext, path: str, copy: BlobRef, timeout_seconds
     started = None if own is None else own.open(copy.id)
     if started is not None and is_settled(started) and _is_intact(context, started.result, copy):
         return started  # the hot path of small files, where a coroutine would cost more than the verification
-    opening = _open(context, path, copy, started)
+    opening = _open(context, path, copy, started, span)
     if is_settled(opening):
         return opening
     claim = release_if_cancelled(opening, lambda reader: reader.close())
@@ -65,7 +69,7 @@ def open_copy(context: StorageContext, path: str, copy: BlobRef, timeout_seconds
 
 @returns_deferred
 async def _open(
-    context: StorageContext, path: str, copy: BlobRef, started: Deferred[IBlobReader] | None
+    context: StorageContext, path: str, copy: BlobRef, started: Deferred[IBlobReader] | None, span: ByteRange | None
 ) -> IBlobReader:
     """Open and verify a copy. ``started`` is the backend's open call, if it has already been made."""
     if isinstance(copy.placement, ErasurePlacement):
@@ -76,7 +80,7 @@ async def _open(
     on_damaged = partial(report_corrupt, context, path, copy)
     try:
         if copy.size > CHUNK_BYTES:
-            return await _open_chunked(context, path, copy, backend)
+            return await _open_chunked(context, path, copy, backend, span)
         content = None
         if IBatchingBackend.providedBy(backend):
             content = await IBatchingBackend(backend).read_batched(copy.id, copy.size)
@@ -141,14 +145,19 @@ def is_intact_content(context: StorageContext, content: bytes, blob: BlobRef) ->
     return len(content) == blob.size
 
 
-async def _open_chunked(context: StorageContext, path: str, copy: BlobRef, backend: IBlobBackend) -> CopyReader:
+async def _open_chunked(
+    context: StorageContext, path: str, copy: BlobRef, backend: IBlobBackend, span: ByteRange | None
+) -> CopyReader:
     on_damaged = partial(report_corrupt, context, path, copy)
     if not context.settings.verify_reads:
-        reader, is_trusted = await _reporting(on_damaged, backend.open(copy.id)), True
+        reader, is_trusted = await _reporting(on_damaged, _open_range(backend, copy, span)), True
     elif IVerifyingBackend.providedBy(backend):
         reader, is_trusted = await backend.open_verified(copy.id, copy.size, copy.sha256)
     else:
-        reader, is_trusted = await _reporting(on_damaged, backend.open(copy.id)), bool(key_number(copy.id))
+        is_trusted = bool(key_number(copy.id))
+        if span is not None and not is_trusted:  # a sidecar verifies only whole chunks
+            span = ByteRange(*Checksums(copy.size, b"").covering(span.start, span.end))
+        reader = await _reporting(on_damaged, _open_range(backend, copy, span))
     _check_size(context, path, copy, reader)
     try:
         checksums = None if is_trusted else await _checksums(context, copy, backend, reader)
@@ -158,6 +167,12 @@ async def _open_chunked(context: StorageContext, path: str, copy: BlobRef, backe
             on_damaged()
         raise
     return CopyReader(reader, checksums, is_trusted, on_damaged, partial(report_read_failure, context, copy.id))
+
+
+def _open_range(backend: IBlobBackend, copy: BlobRef, span: ByteRange | None) -> Deferred[IBlobReader]:
+    if span is None or not IRangeBackend.providedBy(backend):
+        return backend.open(copy.id)
+    return IRangeBackend(backend).open_range(copy.id, span)
 
 
 async def _checksums(

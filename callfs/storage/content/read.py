@@ -11,7 +11,7 @@ from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import NotAFile, PeerUnavailable
 from callfs.metadata.storage.layout import location_of
 from callfs.metadata.storage.topology import topology_of
-from callfs.model import BlobRef, Inode, LocalPlacement, S3Placement
+from callfs.model import BlobRef, ByteRange, Inode, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import is_settled, returns_deferred, with_timeout
 from callfs.storage.cluster_state import recent_root
 from callfs.storage.content.failover import FailoverReader, NoCopy, first_success, peer_of
@@ -43,7 +43,12 @@ def readable_copies(context: StorageContext, blob: BlobRef) -> tuple[BlobRef, ..
 
 
 async def open_blob(
-    context: StorageContext, path: str, blob: BlobRef, marked: Collection[str] = (), is_whole: bool = False
+    context: StorageContext,
+    path: str,
+    blob: BlobRef,
+    marked: Collection[str] = (),
+    is_whole: bool = False,
+    span: ByteRange | None = None,
 ) -> IBlobReader:
     """
     Open the first available copy of a blob.
@@ -51,6 +56,7 @@ async def open_blob(
     :param path: the file's path, for logging.
     :param marked: the IDs of the copies that are marked as damaged. They are tried last.
     :param is_whole: whether the caller will read everything in order, so that the SHA-256 can verify it.
+    :param span: the range that will be read first, if it is known.
     :return: a reader that verifies the content, and fails over to the other copies.
     :raises AllCopiesMissing: every copy is known to be missing, or damaged as a whole.
     :raises Unreadable: no copy could be opened within ``file_op_timeout``.
@@ -59,7 +65,7 @@ async def open_blob(
     try:
         if not blob.replicas and not _is_chunked(blob):
             return await open_copy(context, path, blob, timeout_seconds)
-        opening = _open_any_copy(context, path, blob, marked, is_whole)
+        opening = _open_any_copy(context, path, blob, marked, is_whole, span)
         if not is_settled(opening):
             opening = with_timeout(opening, timeout_seconds, context.clock, Unreadable)
         return await opening
@@ -79,12 +85,17 @@ def _is_chunked(blob: BlobRef) -> bool:
 
 @returns_deferred
 async def _open_any_copy(
-    context: StorageContext, path: str, blob: BlobRef, marked: Collection[str], is_whole: bool
+    context: StorageContext,
+    path: str,
+    blob: BlobRef,
+    marked: Collection[str],
+    is_whole: bool,
+    span: ByteRange | None,
 ) -> IBlobReader:
     copies = await _ranked_copies(context, blob, marked)
     if _is_chunked(blob):
         failover = FailoverReader(context, path, blob, copies, marked)
-        await failover.open(is_whole)
+        await failover.open(is_whole, span)
         return failover
     timeout_seconds = context.settings.file_op_timeout_seconds
     _, reader = await first_success(

@@ -24,6 +24,7 @@ from callfs.backends.interfaces import (
     IBlobReader,
     ICachedReader,
     ILazyReader,
+    IRangeReader,
     ISidecarBackend,
     ISocketReader,
     IVerifyingReader,
@@ -31,7 +32,7 @@ from callfs.backends.interfaces import (
 )
 from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, Checksums, parse_sidecar
 from callfs.errors import PeerUnavailable
-from callfs.model import BlobRef
+from callfs.model import BlobRef, ByteRange
 from callfs.runtime.deferreds import Signal, gather_all, returns_deferred
 from callfs.runtime.threads import JobRunner
 from callfs.storage.context import do_nothing
@@ -46,7 +47,7 @@ Pace = Callable[[int], Awaitable[object]]
 """A function that is awaited with the number of bytes after each read, to limit the rate."""
 
 
-@implementer(ILazyReader, ISocketReader, IVerifyingReader)
+@implementer(ILazyReader, IRangeReader, ISocketReader, IVerifyingReader)
 class CopyReader:
     """
     A reader for one copy, which reads and verifies the whole chunks that each read touches.
@@ -130,6 +131,13 @@ class CopyReader:
             await self.read(offset, 1)
         else:
             await prepare_read(self._reader, offset, length)
+
+    def announce(self, span: ByteRange) -> None:
+        """See :meth:`IRangeReader.announce`."""
+        if self.checksums is not None:
+            span = ByteRange(*self.checksums.covering(span.start, span.end))
+        if IRangeReader.providedBy(self._reader):
+            self._reader.announce(span)
 
     def fileno(self) -> int | None:
         """See :meth:`IBlobReader.fileno`."""

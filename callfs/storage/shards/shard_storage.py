@@ -7,10 +7,11 @@ from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 
-from callfs.backends.interfaces import IBlobReader, ISeekingBackend, IStagedBlob
+from callfs.backends.interfaces import IBlobReader, IRangeBackend, ISeekingBackend, IStagedBlob
+from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import PeerUnavailable
 from callfs.ids import new_shard_ids, with_key_number
-from callfs.model import BlobPlacement, BlobRef, Shard
+from callfs.model import BlobPlacement, BlobRef, ByteRange, Shard
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout
 from callfs.storage.context import StorageContext
 from callfs.storage.discard import discard
@@ -47,6 +48,8 @@ class BackendShardStorage:
     @returns_deferred
     async def _open(self, shard: Shard, offset: int) -> IBlobReader:
         blobs = await self._context.backend_at(shard.placement)
+        if offset and IRangeBackend.providedBy(blobs):
+            return await IRangeBackend(blobs).open_range(shard.id, ByteRange(offset, offset + CHUNK_BYTES))
         seeking = ISeekingBackend(blobs, None) if offset else None
         return await (blobs.open(shard.id) if seeking is None else seeking.open_at(shard.id, shard.size, offset))
 

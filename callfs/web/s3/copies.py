@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
 from contextlib import aclosing, closing
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -24,11 +26,13 @@ from callfs.web.s3.attributes import ObjectAttributes
 from callfs.web.s3.content import Digests
 from callfs.web.s3.errors import S3Error, invalid_argument
 from callfs.web.s3.keep_alive import respond_when_done
-from callfs.web.s3.lookup import ObjectName, open_object
+from callfs.web.s3.lookup import ObjectName, open_object, stat_object
 from callfs.web.s3.objects import put_directory
 from callfs.web.s3.operations import OBJECT, Operations
 from callfs.web.s3.request import S3Request
 from callfs.web.s3.xml import element, timestamp, xml_response
+
+T = TypeVar("T")
 
 OPERATIONS = Operations()
 
@@ -38,6 +42,17 @@ _HEADER_NAMES = ("content-type", *(name.lower() for name in attributes.STORED_HE
 
 async def open_source(request: S3Request) -> tuple[ObjectName, OpenFile]:
     """Open the source of a copy, and check its conditions. The caller must close the reader."""
+    name = await _source_name(request)
+    opened = await _as_source(open_object(request, name))
+    try:
+        _check_source(request, opened.inode)
+    except PreconditionFailed:
+        opened.reader.close()
+        raise
+    return name, opened
+
+
+async def _source_name(request: S3Request) -> ObjectName:
     text = request.headers[_SOURCE]
     location, _, query = text.partition("?")
     bucket, _, key = keys.decode(location).removeprefix("/").partition("/")
@@ -48,19 +63,22 @@ async def open_source(request: S3Request) -> tuple[ObjectName, OpenFile]:
     request.audit.source = f"/{bucket}/{key}"
     if (owner := request.headers.get("x-amz-source-expected-bucket-owner")) is not None:
         await acl.check_owner(request, bucket, owner)
+    return name
+
+
+async def _as_source(lookup: Awaitable[T]) -> T:
+    """Wait for the lookup of a source. Its errors lose their headers, which would describe the destination."""
     try:
-        opened = await open_object(request, name)
+        return await lookup
     except S3Error as error:
         if error.s3_code == "MethodNotAllowed":
             raise S3Error("InvalidRequest", "the source of a copy cannot be a delete marker") from None
         raise S3Error(error.s3_code, error.message, None, error.status, **error.fields) from None
-    try:
-        if attributes.is_not_modified(request.headers, opened.inode, _SOURCE + "-"):
-            raise PreconditionFailed("the source has not changed")
-    except PreconditionFailed:
-        opened.reader.close()
-        raise
-    return name, opened
+
+
+def _check_source(request: S3Request, source: Inode) -> None:
+    if attributes.is_not_modified(request.headers, source, _SOURCE + "-"):
+        raise PreconditionFailed("the source has not changed")
 
 
 async def mode_of_copy(request: S3Request, name: ObjectName, source: Inode, path: str) -> int | None:
@@ -90,21 +108,27 @@ async def _copy(request: S3Request, path: str) -> Response:
     given = await attributes.attributes_from(request, path, request.headers)
     requested = request.headers.get("x-amz-checksum-algorithm")
     algorithm = None if requested is None else checksums.parse_algorithm(requested)
-    name, opened = await open_source(request)
-    with closing(opened.reader):
-        source = opened.inode
-        new = _attributes_of_copy(request, source, given)
-        is_in_place = name == ObjectName(request.bucket, request.key) and algorithm is None
-        changes_storage = must_encrypt or "x-amz-storage-class" in request.headers
-        if is_in_place and not _replaces(request, "metadata") and not changes_storage:
-            raise S3Error("InvalidRequest", "copying an object to itself needs x-amz-metadata-directive: REPLACE")
-        if request.key.endswith("/"):
-            if source.size:
-                raise S3Error("InvalidRequest", "a key that ends with '/' is a directory, and cannot have content")
-            inode = await put_directory(request, path, new)
-        elif is_in_place and not await _needs_new_content(request, source, new):
-            inode = await _replace_attributes(request, source, new)
-        else:
+    name = await _source_name(request)
+    source = await _as_source(stat_object(request, name))
+    _check_source(request, source)
+    new = _attributes_of_copy(request, source, given)
+    is_in_place = name == ObjectName(request.bucket, request.key) and algorithm is None
+    changes_storage = must_encrypt or "x-amz-storage-class" in request.headers
+    if is_in_place and not _replaces(request, "metadata") and not changes_storage:
+        raise S3Error("InvalidRequest", "copying an object to itself needs x-amz-metadata-directive: REPLACE")
+    if request.key.endswith("/"):
+        if source.size:
+            raise S3Error("InvalidRequest", "a key that ends with '/' is a directory, and cannot have content")
+        inode = await put_directory(request, path, new)
+    elif is_in_place and not await _needs_new_content(request, source, new):
+        inode = await _replace_attributes(request, source, new)
+    elif (copied := await _copy_natively(request, path, name, source, new, algorithm)) is not None:
+        inode = copied
+    else:
+        _, opened = await open_source(request)
+        with closing(opened.reader):
+            source = opened.inode  # it may have been replaced
+            new = _attributes_of_copy(request, source, given)
             inode = await _copy_content(request, path, name, opened, new, algorithm)
     checksum, expiration = checksums.checksum_of(inode), await lifecycle.expiration_headers(request, inode)
     return xml_response(
@@ -164,12 +188,12 @@ async def _replace_attributes(request: S3Request, inode: Inode, new: ObjectAttri
         raise S3Error("ConditionalRequestConflict", "the object was replaced during the copy; retry") from None
 
 
-async def _copy_content(
-    request: S3Request, path: str, name: ObjectName, opened: OpenFile, new: ObjectAttributes, algorithm: str | None
-) -> Inode:
-    source, checksum = opened.inode, checksums.checksum_of(opened.inode)
+async def _plan_copy(
+    request: S3Request, path: str, name: ObjectName, source: Inode, new: ObjectAttributes, algorithm: str | None
+) -> tuple[WriteSpec, Digests | None]:
+    """Return the specification of a copy, and the digests to compute if the source lacks any."""
+    checksum = checksums.checksum_of(source)
     algorithm = algorithm or (None if checksum is None else checksum.algorithm)
-    max_size = request.services.settings.max_upload_bytes
     spec = WriteSpec(
         preconditions=attributes.write_conditions(request.headers),
         size=source.size,
@@ -180,9 +204,27 @@ async def _copy_content(
         must_encrypt=encryption.HEADER in request.headers,
     )
     if (stored := _stored_digests(source, algorithm)) is not None:
-        spec = replace(spec, headers=new.headers | stored)
+        return replace(spec, headers=new.headers | stored), None
+    return spec, Digests(algorithm)
+
+
+async def _copy_natively(
+    request: S3Request, path: str, name: ObjectName, source: Inode, new: ObjectAttributes, algorithm: str | None
+) -> Inode | None:
+    if source.size > request.services.settings.max_upload_bytes:
+        return None  # the write refuses it
+    spec, digests = await _plan_copy(request, path, name, source, new, algorithm)
+    written = await request.session.copy_natively(source, path, spec, digests)
+    return None if written is None else written.inode
+
+
+async def _copy_content(
+    request: S3Request, path: str, name: ObjectName, opened: OpenFile, new: ObjectAttributes, algorithm: str | None
+) -> Inode:
+    source, max_size = opened.inode, request.services.settings.max_upload_bytes
+    spec, digests = await _plan_copy(request, path, name, source, new, algorithm)
+    if digests is None:
         return (await request.session.copy_content(opened, path, spec, max_size)).inode
-    digests = Digests(algorithm)
     async with aclosing(opened.chunks()) as chunks:
         body = digests.hashed(chunks, request.services.jobs)
         try:

@@ -64,9 +64,9 @@ async def open_object(request: S3Request, name: ObjectName | None = None) -> Ope
         raise await _missing(request, name, path) from None
 
 
-async def stat_object(request: S3Request) -> Inode:
+async def stat_object(request: S3Request, name: ObjectName | None = None) -> Inode:
     """Like :func:`find_object`, but also return an object that is only public."""
-    name = name_of(request)
+    name = name or name_of(request)
     path = _path(request, name)
     if path is None or name.key.endswith("/") or name.version_id is not None:
         return await find_object(request, name)

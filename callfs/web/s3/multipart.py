@@ -11,7 +11,7 @@ from urllib.parse import quote
 from msgspec.structs import replace
 
 from callfs.errors import CallFSError
-from callfs.fs.buckets.multipart import MultipartUpload
+from callfs.fs.buckets.parts import MultipartUpload
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.buckets.multipart import MAX_PARTS, UploadState, no_such_upload, part_number
 from callfs.metadata.buckets.objects import etag_of

@@ -166,6 +166,8 @@ async def _send_blob(stream: ResponseStream, head: ResponseHead, body: BlobBody)
         elif part.length <= SMALL_BODY_BYTES:
             stream.write(await _read(body.reader, part))
         else:
+            if len(body.parts) > 1:
+                await prepare_read(body.reader, part.start, part.length)
             await _send_range(stream, body.reader, part)
         await _wait_for_drain(stream)
 

@@ -1,0 +1,189 @@
+"""The writes of a multipart upload: that of a part, and that of the joined parts."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import aclosing, closing
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from msgspec.structs import asdict, replace
+
+from callfs import paths
+from callfs.backends.interfaces import BlobDamaged
+from callfs.errors import BadRequest, ContentLost, PeerUnavailable, QuotaExceeded, ResourceLocked
+from callfs.fs.context import FileContext
+from callfs.fs.open_multipart import UnfinishedMultipart
+from callfs.fs.quotas import Guard, check_part, check_size
+from callfs.fs.read import open_with_retry
+from callfs.fs.types import OpenFile
+from callfs.fs.write.pipeline import Write
+from callfs.fs.write.publisher import Admission, Publisher
+from callfs.fs.write.spec import Source, WriteSpec
+from callfs.metadata.buckets.multipart import (
+    CompleteUpload,
+    PutPart,
+    UploadState,
+    find_upload,
+    part_number,
+    state_of,
+)
+from callfs.metadata.commands import Written
+from callfs.metadata.decisions.buckets.multipart import check_total
+from callfs.metadata.history.items import ITEM_DEPTH
+from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.quotas import quotas_along
+from callfs.model import Inode
+from callfs.storage.content.joining import join_in_bucket, may_join
+from callfs.storage.content.read import require_blob
+from callfs.storage.context import microseconds
+
+
+@dataclass(frozen=True)
+class MultipartUpload:
+    """
+    An unfinished upload, as it was when it was looked up.
+
+    :param path: the path of its object.
+    :param item: the directory of its parts.
+    """
+
+    path: str
+    item: Inode
+
+    @property
+    def id(self) -> str:
+        """The upload ID."""
+        return paths.name(self.item.path)
+
+    @property
+    def state(self) -> UploadState:
+        """The options and progress."""
+        return state_of(self.item)
+
+
+class PartPublisher(Publisher):
+    """The publisher of a part, which its upload admits instead of the permissions of its hidden path."""
+
+    upload: MultipartUpload
+    max_total: int
+    expiry_seconds: float
+    _accounts: Sequence[str] = ()
+    """The directories above the object that have a quota."""
+
+    async def admit(self) -> Admission:
+        self.check_options()
+        admission = await self._admit(self.size or 0)
+        if not state_of(admission.chain[-1]).parts.files:
+            await self._check_object()
+        return admission
+
+    async def _check_object(self) -> None:
+        """Refuse the first part of an upload that could not be completed, such as one file too many."""
+        try:
+            await Publisher(self.context, self.principal, self.upload.path, WriteSpec()).admit()
+        except ResourceLocked:
+            return  # the lock may end before the upload does
+        except QuotaExceeded:
+            # A concurrent part may have been stored meanwhile, and then the upload was counted twice.
+            item = await self.context.metadata.get(self.upload.item.path)
+            if item is None or not state_of(item).parts.files:
+                raise
+
+    def final_path(self) -> str:
+        return self.upload.path
+
+    def guard(self, size: int, /) -> Guard | None:
+        # Other parts may have been stored while this one arrived.
+        return Guard(self._accounts, partial(self._admit, size)) if self._accounts else None
+
+    async def _admit(self, size: int) -> Admission:
+        context, upload = self.context, self.upload
+        hidden = await context.metadata.get_chain(self.path)
+        chain = await context.metadata.get_chain(upload.path)
+        item = find_upload(hidden, upload.id, chain, upload.path)
+        total = state_of(item).parts.bytes + size - hidden[-1].size
+        check_total(total, self.max_total)
+        # The parts are charged to their user. They must also fit into the object's directory.
+        await check_part(context, self.principal, upload.path, size, hidden[-1].size)
+        self._accounts = [part[-1].id for part, _ in quotas_along(chain)]
+        existing = chain[-1] if chain[-1].path == upload.path else None
+        reserved = await UnfinishedMultipart(context).reserved(chain, upload.id)
+        try:
+            await check_size(context, replace(self.principal, quota=None), chain, existing, total, reserved)
+        except QuotaExceeded as error:
+            if not reserved:
+                raise
+            raise QuotaExceeded(
+                f"{error.message}; unfinished uploads count too, see 'callfs upload list'"
+            ) from None
+        return Admission(hidden[: ITEM_DEPTH + 1], None)
+
+    def command(self, **fields: Any) -> PutPart:
+        return PutPart(
+            **asdict(super().command(**fields)),
+            object_path=self.upload.path,
+            max_total=self.max_total,
+            expires_at=self.context.now() + microseconds(self.expiry_seconds),
+        )
+
+
+class Completion(Publisher):
+    """The publisher of the joined parts, which also removes the upload."""
+
+    upload: MultipartUpload
+
+    def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> Awaitable[int | None]:
+        # The parts are already charged to the user, so the user's total does not grow.
+        return check_size(self.context, replace(self.principal, quota=None), chain, existing, size)
+
+    def command(self, **fields: Any) -> CompleteUpload:
+        return CompleteUpload(**asdict(super().command(**fields)), upload_id=self.upload.id)
+
+
+async def publish_joined(completion: Completion, parts: Sequence[Inode]) -> Written:
+    """
+    Write the content of parts as one file. The bucket joins them if it can. The specification must have the size.
+
+    :raises callfs.errors.BadRequest: a part has been replaced or lost.
+    :raises callfs.errors.PeerUnavailable: a part is on a node that is unavailable.
+    """
+    context, blobs = completion.context, [require_blob(part) for part in parts]
+    if may_join(context, blobs):
+        await _same_part(context, parts[0])  # the blobs outlive an upload that another request has completed
+        if (written := await Write(completion).adopt(partial(join_in_bucket, context, blobs))) is not None:
+            return written
+    write, size = Write(completion), sum(part.size for part in parts)
+    async with aclosing(read_parts(context, parts, partial(write.chunks_of, is_whole=len(parts) == 1))) as body:
+        return await write.store(Source(body, size, size))
+
+
+async def read_parts(
+    context: FileContext,
+    parts: Sequence[Inode],
+    chunks_of: Callable[[OpenFile], AsyncIterator[bytes]] = OpenFile.chunks,
+) -> AsyncGenerator[bytes, None]:
+    """Yield the content of parts. Raises the errors of :func:`publish_joined`."""
+    for part in parts:
+        try:
+            opened = await open_with_retry(context, partial(_same_part, context, part))
+            with closing(opened.reader):
+                async for chunk in chunks_of(opened):
+                    yield chunk
+        except (ContentLost, BlobDamaged):
+            raise _invalid_part(part, "is lost; upload it again") from None
+        except PeerUnavailable:
+            raise PeerUnavailable(f"part {part_number(part)} is temporarily unavailable") from None
+
+
+async def _same_part(context: FileContext, part: Inode) -> StoredFile:
+    """Look up a part again, because it may have been relocated or sent again."""
+    found = await context.metadata.get_with_content(part.path)
+    if found is None or require_blob(found.inode).sha256 != require_blob(part).sha256:
+        raise _invalid_part(part, "was replaced or removed while the upload was being completed")
+    return found
+
+
+def _invalid_part(part: Inode, problem: str) -> BadRequest:
+    return BadRequest(f"part {part_number(part)} {problem}", s3_code="InvalidPart")
