@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar, cast
 
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import Conflict
+from callfs.errors import Conflict, QuotaExceeded
 from callfs.fs.context import FileContext, locked
 from callfs.fs.history_allowance import check_write
+from callfs.fs.usage.bounds import Bound
 from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.reader import Accuracy, Reading
 from callfs.fs.usage.records import Area
@@ -21,7 +23,7 @@ from callfs.metadata.buckets.multipart import CompleteUpload, PutPart
 from callfs.metadata.commands import Command, CreateFile, Move, PutFile, Restore
 from callfs.metadata.decisions.history.unfinished import KeepUnfinished
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS, check_demands, part_demands, write_demands
-from callfs.metadata.quotas import NO_QUOTA, NOTHING, Totals, Usage, limits_of, own_quota, user_account
+from callfs.metadata.quotas import NO_QUOTA, NOTHING, USER_PREFIX, Totals, Usage, limits_of, own_quota, user_account
 from callfs.model import Inode, Principal, Quota
 
 R = TypeVar("R")
@@ -81,6 +83,12 @@ async def _attempt_in_turn(
     context: FileContext, command: _Limited, accounts: Collection[str], attempt: Callable[[Any], Awaitable[Any]]
 ) -> Any:
     """Attempt a command with the totals. Near a limit, wait for the other commands, so that their growth counts."""
+    if isinstance(command, CreateFile | PutFile):
+        quotas = await _quotas_of(context, command.principal, accounts)
+        if (bounds := await _ample_bounds(context, quotas, command.blob.size)) is not None:
+            # The quota may just have been lowered. Only exact totals may refuse a write.
+            with suppress(QuotaExceeded):
+                return await attempt(replace(command, usage=bounds))
     completed_id = command.upload_id if isinstance(command, CompleteUpload) else ""
     read = partial(_read, context, command.principal, accounts, completed_id)
     reading = await read()
@@ -94,12 +102,47 @@ async def _tight_accounts(context: FileContext, command: _Limited, reading: Read
     """Return the accounts whose quotas the command could exceed together with concurrent ones."""
     if not isinstance(command, CreateFile | PutFile):
         return list(reading.totals)
-    room, tight = Totals(_UNLOCKED_WRITES, _UNLOCKED_WRITES * command.blob.size), []
-    for account, used in reading.totals.items():
-        quota = command.principal.quota if account in reading.users else await _quota_of(context, account)
-        if any(getattr(used + room, unit) > limit for unit, limit in limits_of(quota or NO_QUOTA).items()):
-            tight.append(account)
-    return tight
+    quotas = await _quotas_of(context, command.principal, reading.totals)
+    return [each for each, used in reading.totals.items() if not _has_room(used, quotas[each], command.blob.size)]
+
+
+def _has_room(used: Totals, quota: Quota, size: int, multiple: int = 1) -> bool:
+    """Return whether many more files of a size fit into a multiple of a quota."""
+    total = used + Totals(_UNLOCKED_WRITES, _UNLOCKED_WRITES * size)
+    return all(getattr(total, unit) <= multiple * limit for unit, limit in limits_of(quota).items())
+
+
+async def _ample_bounds(context: FileContext, quotas: Mapping[str, Quota], size: int) -> Usage | None:
+    """Return upper bounds of the accounts' totals, if those show that a write is far from every limit."""
+
+    def are_ample(bounds: Mapping[str, Bound]) -> bool:
+        for account, bound in bounds.items():
+            if not _has_room(bound.charged, quotas[account], size):
+                return False
+            if context.quotas.protects_fresh_history and not _has_room(
+                bound.with_history, quotas[account], size, 2
+            ):
+                return False
+        return True
+
+    # Near a limit, the previous bounds already fail, which saves the query.
+    previous = context.usage.bounds.last(context.clock, quotas)
+    if previous is None or not are_ample(previous):
+        return None
+    current = await context.usage.bounds.read(context.metadata, context.clock, quotas)
+    if current is None or not are_ample(current):
+        return None
+    return {account: bound.charged for account, bound in current.items()}
+
+
+async def _quotas_of(context: FileContext, principal: Principal, accounts: Collection[str]) -> dict[str, Quota]:
+    quotas = {}
+    for account in accounts:
+        if account.startswith(USER_PREFIX):
+            quotas[account] = principal.quota or NO_QUOTA
+        else:
+            quotas[account] = await _quota_of(context, account)
+    return quotas
 
 
 async def _quota_of(context: FileContext, directory_id: str) -> Quota:
@@ -192,6 +235,7 @@ async def check_size(
     size: int,
     reserved: Sequence[tuple[str, int]] = (),
     path: str | None = None,
+    will_recheck: bool = False,
 ) -> int | None:
     """
     Check that a file fits within all quotas, and return the largest size that does, or ``None`` if any does.
@@ -200,11 +244,15 @@ async def check_size(
     :param existing: the file that would be replaced.
     :param reserved: the paths and sizes of files that the user is about to write too. A path can be empty.
     :param path: the file's path, to check the user's history too. The command checks it in any case.
+    :param will_recheck: whether the caller checks again if the file outgrows the result, which may then be lower.
     :raises callfs.errors.QuotaExceeded: the file does not fit.
     """
     if not (demands := write_demands(principal, chain, existing, size, context.now())):
         return None
     _remember(context, {each.chain[-1].path: each.account for each in demands if each.chain})
+    quotas = {each.account: each.quota for each in demands}
+    if will_recheck and not reserved and await _ample_bounds(context, quotas, size):
+        return _UNLOCKED_WRITES * size
     reading = await _read(context, principal, [each.account for each in demands])
     usage, limits = _usage(reading), []
     for demand in demands:
@@ -227,6 +275,8 @@ async def check_size(
 async def check_part(context: FileContext, principal: Principal, path: str, size: int, replaced_size: int) -> None:
     """Check a part of a multipart upload to ``path`` against its user's quota, as its publication does."""
     if demands := part_demands(principal, size - replaced_size):
+        if await _ample_bounds(context, {each.account: each.quota for each in demands}, size):
+            return
         reading = await _read(context, principal, [each.account for each in demands])
         check_demands(principal, demands, _usage(reading))
         await _check_history(context, principal, reading, path, size, is_part=True)

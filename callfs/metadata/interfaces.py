@@ -224,6 +224,17 @@ class IMetadataStore(Interface):
         :param reverse: return the last records of the range instead, in descending order.
         """
 
+    def record_pages(ranges: Sequence[tuple[str, str]], limit: int) -> Deferred[Sequence[Sequence[Row]]]:
+        """Return the first page of each of several ranges outside the feed. They need not be one snapshot."""
+
+    def recent_changes(position: int, limit: int) -> Deferred[tuple[Sequence[Row], Sequence[bytes]]]:
+        """
+        Return up to ``limit`` feed entries, starting at ``position``, and the changes that have no position yet.
+
+        Below the limit, they include every later change that is committed. This can be much cheaper than
+        :meth:`records`.
+        """
+
     def record_groups(prefix: str) -> Deferred[Sequence[str]]:
         """
         Return the distinct groups of the keys that start with ``prefix``, in key order, from one snapshot.

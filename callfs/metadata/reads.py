@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail, succeed
 
 from callfs.metadata.features import COMMAND_VERSION, Feature, rules_of
+from callfs.metadata.feed import CHANGES, name_of
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, HISTORY_PATH
 from callfs.metadata.interfaces import BlobScan, ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
 from callfs.metadata.records import Row, prefix_range
@@ -17,6 +18,7 @@ from callfs.metadata.search import Found, Search
 from callfs.model import ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 from callfs.paths import AFTER_HIDDEN, ELLIPSIS, ROOT
 from callfs.permissions import passes_ancestors
+from callfs.runtime.deferreds import gather_all
 
 R = TypeVar("R")
 
@@ -133,6 +135,15 @@ class StoreReads(ABC):
     def records(self, start: str, end: str, limit: int = 1000, reverse: bool = False) -> Deferred[Sequence[Row]]:
         """Return a page of the record table."""
         return self._page(limit, self.queries.records, start, end, reverse)
+
+    def record_pages(self, ranges: Sequence[tuple[str, str]], limit: int) -> Deferred[Sequence[Sequence[Row]]]:
+        """Return the first page of each range. Some stores need only one query."""
+        return Deferred.fromCoroutine(gather_all([self.records(start, end, limit) for start, end in ranges]))
+
+    def recent_changes(self, position: int, limit: int) -> Deferred[tuple[Sequence[Row], Sequence[bytes]]]:
+        """Return the end of the feed. In most stores, a change gets its position as it commits."""
+        start, end = prefix_range(CHANGES.prefix)
+        return self.records(start + name_of(position), end, limit).addCallback(lambda rows: (rows, ()))
 
     def record_groups(self, prefix: str) -> Deferred[Sequence[str]]:
         """Return the groups of the keys that start with ``prefix``."""

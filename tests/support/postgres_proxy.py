@@ -70,6 +70,10 @@ class CommitProxy:
 
     def _end(self, commit: bytes, client: socket.socket, server: socket.socket) -> None:
         fate, self.fate = self.fate, Fate.PASSED
+        # The statements that travel with the COMMIT reach the server. Its Parse message has six bytes before it.
+        start = max(0, commit.index(COMMIT) - 6)
+        server.sendall(commit[:start])
+        commit = commit[start:]
         if fate is Fate.UNANSWERED:
             # The other direction is cut first: nobody but this thread sees the answer.
             self._swallowing = server

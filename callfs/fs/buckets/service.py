@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Coroutine
+from collections import defaultdict
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import suppress
+from itertools import compress
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -42,8 +44,11 @@ from callfs.metadata.decisions.buckets.directories import is_prunable
 from callfs.metadata.features import Feature, require
 from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
 from callfs.permissions import Access, check_scope, may_read_entry
+from callfs.runtime.deferreds import gather_all
 
 T = TypeVar("T")
+
+_CONCURRENT_PRUNES = 64
 
 
 class Buckets:
@@ -225,19 +230,34 @@ class Buckets:
         except NotADirectory:
             raise FileNotFound(f"{path} is not a directory") from None
 
-    async def prune(self, principal: Principal, path: str) -> None:
+    async def prune(self, principal: Principal, *directories: str) -> None:
         """
-        Remove the empty implicit directories at and above the path of a deleted key.
+        Remove the empty implicit directories at and above those that held deleted keys.
 
         This follows the delete's own command, so the last of several concurrent deletes sees the empty directory.
+        The directories of one depth are pruned concurrently, which lets the store commit them together.
         """
-        context = self._context
-        for directory in reversed(await context.metadata.get_chain(path)):
-            if not is_prunable(directory) or await context.metadata.list_children(directory.id, limit=1):
-                return
-            command = PruneDirectory(at=context.now(), principal=principal, path=directory.path)
-            if not await context.metadata.apply(command):
-                return
+        chains_by_depth: defaultdict[int, dict[str, Sequence[Inode]]] = defaultdict(dict)
+        for group in _in_groups(directories):
+            for chain in await gather_all([self._context.metadata.get_chain(path) for path in group]):
+                chains_by_depth[len(chain)][chain[-1].id] = chain
+        while chains_by_depth:
+            deepest = chains_by_depth.pop(max(chains_by_depth)).values()
+            for chains in _in_groups([chain for chain in deepest if is_prunable(chain[-1])]):
+                for chain in await self._prune_empty(principal, chains):
+                    chains_by_depth[len(chain) - 1][chain[-2].id] = chain[:-1]
+
+    async def _prune_empty(self, principal: Principal, chains: Sequence[Sequence[Inode]]) -> list[Sequence[Inode]]:
+        """Prune the directories at the ends of chains, and return the chains of those that were removed."""
+        metadata, at = self._context.metadata, self._context.now()
+        entries = await gather_all([metadata.list_children(chain[-1].id, limit=1) for chain in chains])
+        empty = [chain for chain, found in zip(chains, entries, strict=True) if not found]
+        commands = [PruneDirectory(at=at, principal=principal, path=chain[-1].path) for chain in empty]
+        return list(compress(empty, await gather_all([metadata.apply(command) for command in commands])))
+
+
+def _in_groups(items: Sequence[T]) -> list[Sequence[T]]:
+    return [items[start : start + _CONCURRENT_PRUNES] for start in range(0, len(items), _CONCURRENT_PRUNES)]
 
 
 def _denied(access: Access, level: Level, path: str) -> CallFSError:

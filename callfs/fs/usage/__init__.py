@@ -17,6 +17,7 @@ corrected with the feed entries that were appended while it was read.
 ``pages.py``       Reads a page of a directory for a recount, and keeps it in step with the feed
 ``steps.py``       Stores the ledger's results, for :mod:`callfs.jobs.usage`
 ``reader.py``      Reads totals that include the entries that the job has yet to apply
+``bounds.py``      Keeps upper bounds of those totals, which are cheaper to bring up to date
 ``multipart.py``   Counts each unfinished multipart upload as one file of its user
 =================  ===========================================================================
 """

@@ -12,7 +12,9 @@ A tree that moves into the counted part is counted from the start, and one that 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -39,6 +41,7 @@ from callfs.fs.usage.records import (
 from callfs.metadata.feed import Change, ChangeKind, EntryState
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import NOTHING, USER_PREFIX, Totals, user_account
+from callfs.metadata.records import RecordKind
 from callfs.model import FIRM_ID, ROOT_INODE_ID
 
 # Each call does a bounded amount of work. That also ends it if a concurrent commit has made the records that it has
@@ -50,6 +53,8 @@ _MAX_TRANSFER_STEPS = 500
 _MAX_RECOUNTED_ENTRIES = 5000
 _ENTRIES_PER_PAGE_READ = 20
 """The cost of reading a page, in entries."""
+_PREFETCHED = 100
+"""The number of changes or directories whose records are read in one query."""
 
 
 ALL_USERS = USER_PREFIX
@@ -89,6 +94,11 @@ class Ledger:
         for directory_id in ROOTS:
             await ledger._add_directory(directory_id, None, is_empty=False)
         return ledger
+
+    @property
+    def cursor(self) -> Cursor:
+        """The last feed entry that the totals include."""
+        return self._cursor
 
     @property
     def is_recounting(self) -> bool:
@@ -158,6 +168,9 @@ class Ledger:
             if (directory_id := await records.any_member(MOVED)) is None:
                 self._has_moved = False
                 break
+            if not records.has_read(directory_id):
+                moved = records.next_members(MOVED, _PREFETCHED)
+                await records.prefetch(dict.fromkeys(moved, DIRECTORIES), map(_likely_group, moved))
             directory = await self._directory(directory_id)
             if not directory.former_areas:
                 raise RecountNeeded(f"the directory {directory_id} has nothing to transfer")
@@ -217,6 +230,8 @@ class Ledger:
             # During a recount, a tree that counts as removed can come back. Its old records must be gone by then.
             if self._is_full() or (is_recounting and not await self.transfer()):
                 break
+            if applied % _PREFETCHED == 0:
+                await self._prefetch_changes([each.value for each in entries[applied : applied + _PREFETCHED]])
             change = entry.value
             if change.content_id is None:
                 await self._apply_to_directory(change)
@@ -231,6 +246,25 @@ class Ledger:
             self._cursor = cursor_of(entries[applied - 1])
         await self._flush_files()
         return applied == len(entries) < BATCH_ENTRIES
+
+    async def _prefetch_changes(self, changes: Sequence[Change]) -> None:
+        """Read the records that changes need if their directories are live, as most are."""
+        kinds: dict[str, RecordKind[Any]] = {}
+        for change in changes:
+            if change.is_directory and change.before is not None:
+                kinds[change.inode_id] = DIRECTORIES
+                kinds[member_name(_likely_group(change.before.parent_id), change.inode_id)] = TOTALS
+            for state in filter(None, (change.before, change.after)):
+                kinds[state.parent_id] = DIRECTORIES
+                if not change.is_directory:
+                    account = user_account(state.writer or state.owner)
+                    kinds[account] = USERS
+                    kinds[member_name(_likely_group(state.parent_id), account)] = TOTALS
+        for change in changes:
+            if change.kind is ChangeKind.CREATE:
+                kinds.pop(change.inode_id, None)
+        removed = [each.inode_id for each in changes if each.is_directory and each.kind is ChangeKind.DELETE]
+        await self.records.prefetch(kinds, map(_likely_group, removed))
 
     async def _apply_to_directory(self, change: Change) -> None:
         if change.kind is ChangeKind.RESCAN:
@@ -332,6 +366,8 @@ class Ledger:
             if not self._carries or not self._has_room():
                 break
             directory_id = next(iter(self._carries))
+            if not self.records.has_read(directory_id):
+                await self.records.prefetch(dict.fromkeys(islice(self._carries, _PREFETCHED), DIRECTORIES))
             directory, carry = await self._directory(directory_id), self._carries.pop(directory_id)
             self.records.put(directory_id, replace(directory, totals=directory.totals + carry))
             if directory.parent_id is not None:
@@ -344,6 +380,10 @@ class Ledger:
     def _is_full(self) -> bool:
         """Return whether another entry could make the changes or the state too large to store."""
         return len(self._carries) + len(self._files) >= _MAX_CARRIES or not self._has_room()
+
+
+def _likely_group(directory_id: str) -> str:
+    return group_of(directory_id, ROOTS.get(directory_id, Area.LIVE))
 
 
 def _at_least_nothing(totals: Totals) -> Totals:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
 from typing import Any, TypeVar, cast
 
 import msgspec
@@ -10,7 +12,7 @@ import msgspec
 from callfs.fs.usage.records import TOTALS, USERS, UserTotals, member_name
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import USER_PREFIX, Totals
-from callfs.metadata.records import DropRecords, RecordKind, SetRecord, prefix_range
+from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored, key_range, prefix_range
 
 V = TypeVar("V")
 
@@ -48,7 +50,7 @@ class Overlay:
 
     async def get(self, kind: RecordKind[V], name: str) -> V | None:
         """Return the current value of a record."""
-        if name not in self._values and not self._is_cleared:
+        if not self.has_read(name):
             self.reads += 1
             found = await kind.read(self._metadata, name)
             self._values[name] = found and found.value
@@ -80,13 +82,44 @@ class Overlay:
         members, prefix = self._members[group], member_name(group)
         while not members and not self._is_cleared and (after := self._listed_until.get(group, "")) is not None:
             self.reads += 1
-            page = await TOTALS.read_page(self._metadata, prefix, after or None, _PAGE_SIZE)
-            self._listed_until[group] = page[-1].name if len(page) == _PAGE_SIZE else None
-            for record in page:
-                self._stored.setdefault(record.name, record.data)
-                if self._values.setdefault(record.name, record.value) is not None:
-                    members[record.name.removeprefix(prefix)] = None
+            self._add_page(group, await TOTALS.read_page(self._metadata, prefix, after or None, _PAGE_SIZE))
         return next(reversed(members), None)
+
+    def _add_page(self, group: str, page: Sequence[Stored[Totals]]) -> None:
+        self._listed_until[group] = page[-1].name if len(page) == _PAGE_SIZE else None
+        for record in page:
+            self._stored.setdefault(record.name, record.data)
+            if self._values.setdefault(record.name, record.value) is not None:
+                self._members[group][record.name.removeprefix(member_name(group))] = None
+
+    async def prefetch(self, kinds: Mapping[str, RecordKind[Any]], groups: Iterable[str] = ()) -> None:
+        """
+        Read records, and the first members of groups, in one query.
+
+        :param kinds: the kinds of the records, by name.
+        """
+        names = [name for name in kinds if name not in self._values]
+        unlisted = [group for group in groups if group not in self._listed_until]
+        if self._is_cleared or not (names or unlisted):
+            return
+        self.reads += 1
+        ranges = [key_range(TOTALS.prefix + name) for name in names]
+        ranges += [prefix_range(TOTALS.prefix + member_name(group)) for group in unlisted]
+        pages = iter(await self._metadata.record_pages(ranges, _PAGE_SIZE))
+        for name in names:
+            self._values[name] = None
+            for record in kinds[name].decode(next(pages)):
+                self._values[name], self._stored[name] = record.value, record.data
+        for group in unlisted:
+            self._add_page(group, TOTALS.decode(next(pages)))
+
+    def next_members(self, group: str, limit: int) -> list[str]:
+        """Return the known members of a group that :meth:`any_member` returns next."""
+        return list(islice(reversed(self._members[group]), limit))
+
+    def has_read(self, name: str) -> bool:
+        """Return whether :meth:`get` needs no query for a record."""
+        return name in self._values or self._is_cleared
 
     async def user_totals(self) -> dict[str, UserTotals]:
         """Return the records of all users."""

@@ -17,6 +17,7 @@ from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.errors import Conflict, InsufficientStorage, OutcomeUnknown, ServiceUnavailable
+from callfs.fs.usage.bounds import UsageBounds
 from callfs.fs.usage.ledger import ALL_USERS, Ledger, RecountNeeded
 from callfs.fs.usage.records import NO_FILES, STATE_NAME, STATES, VERSION, UsageState, UserTotals
 from callfs.fs.usage.steps import take_step
@@ -61,6 +62,7 @@ class UsageReader:
     One process's view of the totals. Concurrent reads share their queries.
 
     :param may_write: whether reads may help with a recount.
+    :ivar bounds: upper bounds for the accounts that have been read.
     :ivar hints: the accounts of the directories that recently had a quota, by path.
     :ivar quota_hints: the quotas of those directories and when they were read, by account.
     :ivar hints_expire_seconds: the time at which to forget all of them.
@@ -68,6 +70,7 @@ class UsageReader:
 
     def __init__(self, may_write: bool = True) -> None:
         self._may_write = may_write
+        self.bounds = UsageBounds()
         self.hints: dict[str, str] = {}
         self.quota_hints: dict[str, tuple[Quota, float]] = {}
         self.hints_expire_seconds = 0.0
@@ -93,6 +96,8 @@ class UsageReader:
                 wanted, self._wanted = self._wanted.union(accounts), set()
                 reading = await self._read(metadata, clock, now, wanted)
                 self._latest = self._rounds, reading
+                if reading.accuracy is Accuracy.CURRENT and self._cached is not None:
+                    self.bounds.remember(clock, self._cached[1].cursor, reading.totals, reading.users)
         finally:
             self._lock.release()
         users = {name: each for name, each in reading.users.items() if name in accounts or ALL_USERS in accounts}

@@ -56,7 +56,7 @@ class Admission(NamedTuple):
 
     :param chain: the existing inodes along the path.
     :param existing: the file that would be replaced.
-    :param quota_bytes: the largest size that fits within all quotas, or ``None`` if any does.
+    :param quota_bytes: the size beyond which the quotas must be checked again, or ``None`` if any size fits.
     """
 
     chain: Sequence[Inode]
@@ -158,7 +158,7 @@ class Publisher:
 
     def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> Awaitable[int | None]:
         """See :func:`callfs.fs.quotas.check_size`."""
-        return check_size(self.context, self.principal, chain, existing, size, path=self.path)
+        return check_size(self.context, self.principal, chain, existing, size, path=self.path, will_recheck=True)
 
     def _confine(self, chain: Sequence[Inode]) -> None:
         """

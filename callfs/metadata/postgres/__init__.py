@@ -4,14 +4,15 @@ The PostgreSQL metadata store (``metadata_store.type: postgres``).
 - ``store``: the store class
 - ``migrations``, ``schema/``: the tables, and the code that creates and upgrades them
 - ``apply``: applies a command, retrying after a write conflict or a lost connection
+- ``batches``: groups concurrent deletions into one transaction
 - ``commit``: a single attempt to apply a command, and the lookup of its outcome
-- ``transaction``, ``statements``: decide a command within a transaction, and send its changes
+- ``transaction``, ``statements``, ``pipeline``: decide a command within a transaction, and send its changes
 - ``facts``, ``effects``, ``directories``: the SQL for a decision's inputs and effects
 - ``locks``: the advisory locks that order commands across nodes
 - ``feed``: assigns feed positions, and reads the record table
 - ``queries``, ``lookup``, ``tree``, ``search``, ``export``: reads
 - ``retry``: timeouts and retries
-- ``pool``, ``dsn``: the connection pool and the connection string
+- ``pool``, ``dsn``, ``hosts``: the connection pool, the connection string, and the choice among its hosts
 - ``connection``: the connection type, and the adaptation of shared SQL to PostgreSQL
 - ``pooler_check``: detects a pooler, such as PgBouncer, that does not preserve sessions
 - ``standby``: handles a synchronous standby that is down

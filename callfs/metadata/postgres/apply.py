@@ -17,6 +17,7 @@ from callfs.errors import CallFSError, OutcomeUnknown
 from callfs.ids import TokenBytes
 from callfs.metadata.command_scheduler import CommandScheduler, Ticket
 from callfs.metadata.commands import Command, FinishImport
+from callfs.metadata.postgres.batches import Batchable, Batcher
 from callfs.metadata.postgres.commit import (
     COMMAND_ID_BYTES,
     CommandAttempt,
@@ -25,9 +26,10 @@ from callfs.metadata.postgres.commit import (
     decode_result,
     resolve_outcome,
 )
-from callfs.metadata.postgres.errors import Cancelled, is_write_conflict, lost_connection
+from callfs.metadata.postgres.errors import Cancelled, TimedOut, is_write_conflict, lost_connection, translate_error
 from callfs.metadata.postgres.pool import Attempt
-from callfs.metadata.postgres.retry import AttemptRunner, TimedOut, retry_delays
+from callfs.metadata.postgres.retry import AttemptRunner, retry_delays
+from callfs.metadata.postgres.transaction import Batch, Work
 from callfs.metadata.receipts import Receipt, Receipts
 from callfs.runtime.deferreds import with_timeout
 from callfs.runtime.failpoints import Failpoint
@@ -42,7 +44,7 @@ _FINISH_IMPORT_TIMEOUT_SECONDS = 3600.0
 class _PendingCommand:
     """A command that has been submitted and has not finished."""
 
-    def __init__(self, command: Command[Any], ticket: Ticket, deadline: float) -> None:
+    def __init__(self, command: Work, ticket: Ticket, deadline: float) -> None:
         self.command = command
         self.ticket = ticket
         self.deadline = deadline
@@ -85,6 +87,7 @@ class CommandExecutor:
         self._observer = observer
         self._failpoint = failpoint
         self._in_flight: set[Deferred[Any]] = set()
+        self._batcher = Batcher(self._start)
         self._last_commit_was_in_doubt = False
 
     def submit(self, command: Command[Any]) -> Deferred[Any]:
@@ -97,6 +100,11 @@ class CommandExecutor:
         deadline = self._attempts.deadline(
             _FINISH_IMPORT_TIMEOUT_SECONDS if isinstance(command, FinishImport) else 0.0
         )
+        if isinstance(command, Batchable):
+            return self._batcher.submit(command, deadline)
+        return self._start(command, deadline)
+
+    def _start(self, command: Work, deadline: float) -> Deferred[Any]:
         pending = _PendingCommand(command, self._scheduler.enter(command.locks()), deadline)
         result_deferred: Deferred[Any] = Deferred(lambda _: self._cancel(pending))
         work = Deferred.fromCoroutine(self._execute(pending))
@@ -156,17 +164,19 @@ class CommandExecutor:
                 attempt_error = error
             else:
                 self._last_commit_was_in_doubt = False
-                self._receipts.add(pending.command, attempt.ran_on, Receipt(command_id, attempt.server_began))
+                self._keep_receipt(pending.command, attempt.ran_on, Receipt(command_id, attempt.server_began))
                 return applied
             if attempt.committing:
                 self._last_commit_was_in_doubt = True
                 # The COMMIT may have reached the server, so the outcome is unknown whatever the error says.
                 result = await self._look_up_outcome(pending.command, command_id, attempt.server_began)
                 if result is not None:
-                    self._receipts.add(pending.command, command_id, Receipt(command_id, attempt.server_began))
+                    self._keep_receipt(pending.command, command_id, Receipt(command_id, attempt.server_began))
                     return decode_result(pending.command, result)
             if isinstance(attempt_error, TimedOut):
                 raise self._attempts.deadline_error(attempt, connection_error)
+            if is_write_conflict(attempt_error) and isinstance(pending.command, Batch):
+                raise translate_error(attempt_error)  # its commands may conflict with each other
             if is_write_conflict(attempt_error) and conflicts < _MAX_CONFLICTS:
                 conflicts += 1
                 delay = _CONFLICT_BACKOFF_SECONDS * conflicts
@@ -177,6 +187,9 @@ class CommandExecutor:
             if not await self._attempts.wait_before_retry(delay, pending.deadline):
                 raise self._attempts.report_failure(attempt_error)
         raise CancelledError
+
+    def _keep_receipt(self, work: Work, connection: object, receipt: Receipt) -> None:
+        self._receipts.add(work.commands[0] if isinstance(work, Batch) else work, connection, receipt)
 
     def _new_attempt(self, pending: _PendingCommand, command_id: bytes) -> CommandAttempt:
         return CommandAttempt(
@@ -189,7 +202,7 @@ class CommandExecutor:
             after_doubt=self._last_commit_was_in_doubt,
         )
 
-    async def _look_up_outcome(self, command: Command[Any], command_id: bytes, server_began: float) -> bytes | None:
+    async def _look_up_outcome(self, command: Work, command_id: bytes, server_began: float) -> bytes | None:
         """
         Look up the outcome of an attempt, retrying for up to one operation timeout.
 

@@ -23,6 +23,7 @@ from typing import Any
 
 import msgspec
 import psycopg
+from psycopg.pq import TransactionStatus
 
 from callfs.errors import CallFSError
 from callfs.metadata.commands import Command
@@ -31,8 +32,8 @@ from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.locks import lock_calls
 from callfs.metadata.postgres.pool import Attempt
 from callfs.metadata.postgres.standby import check_standby, commit
-from callfs.metadata.postgres.statements import Statement, execute_statements
-from callfs.metadata.postgres.transaction import NeedsLock, decide, initial_locks
+from callfs.metadata.postgres.statements import Statement
+from callfs.metadata.postgres.transaction import Batch, NeedsLock, Work, decide, initial_locks
 from callfs.runtime.failpoints import Failpoint
 
 COMMAND_ID_BYTES = 16
@@ -63,7 +64,7 @@ class CommandAttempt(msgspec.Struct, frozen=True):
         is rejected, because it would leave another session waiting.
     """
 
-    command: Command[Any]
+    command: Work
     command_id: bytes
     lock_key: str
     seconds_left: float
@@ -102,10 +103,14 @@ def _apply(connection: Connection, attempt: Attempt, params: CommandAttempt, loc
     record_result = Statement(
         _RECORD_RESULT, (params.command_id, msgspec.msgpack.encode(change.result)), independent=True
     )
-    execute_statements(connection, (*change.statements, record_result))
     attempt.begin_commit()
     params.failpoint("metadata.before_commit")
-    commit(connection)
+    try:
+        # The result comes last, so that a lookup can fence an attempt that is still waiting for a row.
+        commit(connection, (*change.statements, record_result))
+    finally:
+        if connection.info.transaction_status == TransactionStatus.INERROR:
+            attempt.committing = False  # a statement failed, so the server skipped the COMMIT
     params.failpoint("metadata.after_commit")
     return change.result
 
@@ -148,8 +153,10 @@ def resolve_outcome(connection: Connection, command_id: bytes, server_began: flo
     return result
 
 
-def decode_result(command: Command[Any], result: bytes) -> Any:
+def decode_result(command: Work, result: bytes) -> Any:
     """Decode a stored result."""
+    if isinstance(command, Batch):
+        return msgspec.msgpack.decode(result)
     return msgspec.msgpack.decode(result, type=_result_type(type(command)))
 
 

@@ -18,7 +18,9 @@ _MIN_CONNECT_TIMEOUT_SECONDS = 2
 
 # NATs, load balancers and Docker Swarm silently drop connections that are idle for 4 to 15 minutes. The system's
 # default keepalives start only after two hours.
-_KEEPALIVES = {"keepalives_idle": 30, "keepalives_interval": 10, "keepalives_count": 3}
+_KEEPALIVES = {"keepalives_idle": 10, "keepalives_interval": 5, "keepalives_count": 3}
+_MIN_UNACKNOWLEDGED_SECONDS = 20
+"""Keepalives are not sent while data is unacknowledged, which the system tolerates for 15 minutes."""
 
 _MISPARSE_MESSAGES = (
     "resolve host",
@@ -74,9 +76,13 @@ class ConnectionString:
         """Return defaults for the connection parameters that the operator did not set."""
         options: dict[str, Any] = {"autocommit": True}
         if "connect_timeout" not in self._parameters and "PGCONNECT_TIMEOUT" not in os.environ:
-            options["connect_timeout"] = max(_MIN_CONNECT_TIMEOUT_SECONDS, math.ceil(op_timeout_seconds))
+            # This applies to each host, and must leave the operation time for another.
+            options["connect_timeout"] = max(_MIN_CONNECT_TIMEOUT_SECONDS, math.floor(op_timeout_seconds / 2))
         if not any(name.startswith("keepalives") for name in self._parameters):
             options |= _KEEPALIVES
+            if "tcp_user_timeout" not in self._parameters:
+                seconds = max(_MIN_UNACKNOWLEDGED_SECONDS, 2 * op_timeout_seconds)
+                options["tcp_user_timeout"] = math.ceil(1000 * seconds)
         return options
 
 

@@ -46,6 +46,10 @@ class UnconfirmedCommit(Exception):
     """A transaction committed on the primary, but its synchronous standby may not have it."""
 
 
+class TimedOut(Exception):
+    """The server did not respond before the deadline."""
+
+
 class Cancelled(Exception):
     """The attempt was abandoned before its commit."""
 

@@ -10,6 +10,7 @@ from callfs.metadata.features import LATEST_RULES
 from callfs.metadata.postgres import feed, lookup, queries, tree
 from callfs.metadata.postgres.connection import Connection, Row, adapt_sql
 from callfs.metadata.postgres.export import LOCKED_IMPORT
+from callfs.metadata.records import key_range
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (
     LOCAL_KIND,
@@ -60,6 +61,12 @@ class PostgresFacts:
         self._blob_ids = list(blob_ids)
         self._chains: dict[str, Sequence[Inode]] = {}
         self._any_condemned: bool | None = None
+        self._expected: list[tuple[str, str]] = []
+        self._records: dict[tuple[str, str], Sequence[tuple[str, bytes]]] = {}
+
+    def expect_records(self, keys: Sequence[str]) -> None:
+        """Name the records that the decision will read, so that its first read fetches all of them."""
+        self._expected = [key_range(key) for key in keys]
 
     def inode(self, inode_id: str) -> Inode | None:
         """Return the inode with this ID."""
@@ -116,6 +123,11 @@ class PostgresFacts:
 
     def records(self, start: str, end: str, limit: int) -> Sequence[tuple[str, bytes]]:
         """Return the first records of a range. Only the command's own locks keep the range from changing."""
+        if len(self._expected) > 1 and not self._records:
+            pages = feed.record_pages(self._connection, self._expected, 1)
+            self._records = dict(zip(self._expected, pages, strict=True))
+        if (start, end) in self._records:
+            return self._records[start, end]
         return self._connection.execute(feed.RECORDS, (start, end, limit), binary=True).fetchall()
 
     def any_condemned(self, blob_ids: Sequence[str]) -> bool:

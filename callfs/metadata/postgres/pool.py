@@ -13,6 +13,7 @@ import os
 import socket
 import threading
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Concatenate, TypeVar
 
 import psycopg
@@ -25,7 +26,8 @@ from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
 from callfs.metadata.postgres.connect_failure import is_pooler_waiting, may_connect_later
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.dsn import ConnectionString
-from callfs.metadata.postgres.errors import Cancelled, NotPrimary, is_read_only_server
+from callfs.metadata.postgres.errors import Cancelled, NotPrimary, TimedOut, is_read_only_server
+from callfs.metadata.postgres.hosts import Hosts
 from callfs.runtime.deferreds import shielded
 from callfs.runtime.threads import ResilientThreadPool, ThreadRunner
 
@@ -35,11 +37,13 @@ _LINGER_SECONDS = 0.05
 """How long a thread waits for more work before returning to the thread pool. Shutdown waits for this too."""
 _MAX_IDLE_SECONDS = 60.0
 """Idle time after which a connection is replaced, because the network may have dropped it silently."""
+_MIN_SECONDS_LEFT = 1.0
 
 # Every query is an index lookup or an index range scan, whatever its parameters, so it is planned only once. Other
 # plans are disabled because stale statistics could make the planner read a whole large directory for one page.
 # Commits are synchronous regardless of the server's default, so an acknowledged change is durable. Only a
-# warning reveals that the wait for a synchronous standby was cancelled.
+# warning reveals that the wait for a synchronous standby was cancelled. Keepalives free the sessions and locks of a
+# node that has vanished.
 _SESSION = """
     SET client_encoding = 'UTF8'; SET client_min_messages = warning;
     SET default_transaction_isolation = 'read committed';
@@ -48,6 +52,7 @@ _SESSION = """
     SET plan_cache_mode = force_generic_plan; SET jit = off;
     SET statement_timeout = {timeout}; SET lock_timeout = {timeout};
     SET idle_in_transaction_session_timeout = {idle};
+    SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 3;
     SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off';
 """
 
@@ -86,6 +91,7 @@ class Attempt:
     """
     One attempt at an operation, on one connection.
 
+    :ivar deadline: the time on the pool's clock at which the attempt will be abandoned, if any.
     :ivar abandoned: whether the attempt was abandoned.
     :ivar connecting: whether a new connection is being established for the attempt.
     :ivar committing: whether the COMMIT has been sent. From then on, only the server knows the outcome.
@@ -96,6 +102,7 @@ class Attempt:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._connection: Connection | None = None
+        self.deadline: float | None = None
         self.abandoned = False
         self.connecting = False
         self.committing = False
@@ -160,6 +167,11 @@ class Attempt:
         """
         with self._lock:
             self.abandoned = True
+        return self.disconnect()
+
+    def disconnect(self) -> bool:
+        """Abort the attempt's connection, and return whether it had one. May be called on any thread."""
+        with self._lock:
             if self._connection is None or self._connection.closed:
                 return False
             _abort_connection(self._connection)
@@ -198,6 +210,7 @@ class ConnectionPool:
     ) -> None:
         self.connections_opened = 0
         self._dsn = dsn
+        self._hosts = Hosts(dsn, op_timeout_seconds)
         self._clock = clock
         self._op_timeout_seconds = op_timeout_seconds
         self._threads = ResilientThreadPool(size, "callfs-postgres")
@@ -250,11 +263,18 @@ class ConnectionPool:
     def _run(self, attempt: Attempt, work: Callable[Concatenate[Connection, ...], T], *args: Any) -> T:
         if attempt.abandoned:
             raise Cancelled
+        # Behind a backlog, every attempt would start just before its deadline and cost its connection.
+        needed_seconds = min(_MIN_SECONDS_LEFT, self._op_timeout_seconds / 5)
+        if attempt.deadline is not None and attempt.deadline - self._clock.seconds() < needed_seconds:
+            raise TimedOut
         connection = self._connection(attempt)
         is_reusable = True
         try:
             attempt.begin(connection)
-            return work(connection, *args)
+            if attempt.deadline is not None:
+                return work(connection, *args)
+            with self._hosts.watched(connection, attempt.disconnect):
+                return work(connection, *args)
         except BaseException as error:
             is_reusable = not is_read_only_server(error) and _reset_for_reuse(connection)
             raise
@@ -283,11 +303,9 @@ class ConnectionPool:
 
         :param attempt: the attempt that needs the connection.
         """
-        try:
-            connection = psycopg.connect(self._dsn.reveal, **self._dsn.options(self._op_timeout_seconds))
-        except UnicodeError:
-            # Raised when resolving a malformed host name. The name may be part of the password, so it is not shown.
-            raise psycopg.OperationalError("invalid host name") from None
+        return self._hosts.connect(partial(self._prepare, attempt))
+
+    def _prepare(self, attempt: Attempt, connection: Connection) -> None:
         try:
             attempt.prepare(connection)
             prepare_session(connection, self._op_timeout_seconds)
@@ -295,7 +313,6 @@ class ConnectionPool:
             attempt.end()
             connection.close()
             raise
-        return connection
 
     def _discard(self) -> None:
         """Close this thread's connection. Its next unit of work opens a new one."""

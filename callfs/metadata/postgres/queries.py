@@ -74,7 +74,7 @@ INVARIANTS = tuple(
 
 get, get_by_id, get_by_blob, get_chain = lookup.get, lookup.get_by_id, lookup.get_by_blob, lookup.get_chain
 get_with_content, get_content = lookup.get_with_content, lookup.get_content
-records = feed.records
+records, record_pages, recent_changes = feed.records, feed.record_pages, feed.recent_changes
 
 # A group's keys sort before its name with "0" in place of the last slash. Each step is one index scan that stops at
 # the first live row. It marks the dead entries that it passes, so later scans skip them without reading the table.

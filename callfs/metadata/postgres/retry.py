@@ -14,6 +14,7 @@ from twisted.logger import Logger
 from callfs.errors import CallFSError, MetadataUnavailable
 from callfs.metadata.postgres.errors import (
     Cancelled,
+    TimedOut,
     error_name,
     error_text,
     is_damaged,
@@ -34,10 +35,6 @@ _RETRY_DELAYS = (0.0, 0.01, 0.02, 0.05, 0.1)
 _MAX_RETRY_DELAY = 0.2
 _SLOW_LOG_INTERVAL_SECONDS = 60.0
 """The minimum interval between warnings about slow requests."""
-
-
-class TimedOut(Exception):
-    """The server did not respond before the deadline."""
 
 
 def retry_delays() -> Iterator[float]:
@@ -127,6 +124,7 @@ class AttemptRunner:
         :raises TimedOut: the attempt did not finish by the deadline and was abandoned.
         :raises Exception: any exception that ``work`` raised.
         """
+        attempt.deadline = deadline
         done = self._pool.run(attempt, work, *args)
         if deadline is not None:
             done = with_timeout(done, self.seconds_left(deadline), self.clock, TimedOut)

@@ -7,11 +7,14 @@ If the wait is canceled or the server restarts, the transaction becomes visible 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from psycopg.errors import Diagnostic
 
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.errors import UnconfirmedCommit
+from callfs.metadata.postgres.statements import Statement, execute_statements
 
 # The first condition is evaluated once, so servers without synchronous replication do not list their sessions.
 _STALLED_COMMIT = """SELECT FROM pg_stat_activity
@@ -30,9 +33,9 @@ def check_standby(connection: Connection) -> None:
         raise MetadataUnavailable("the metadata store is waiting for its synchronous standby; nothing was changed")
 
 
-def commit(connection: Connection) -> None:
+def commit(connection: Connection, statements: Sequence[Statement] = ()) -> None:
     """
-    Commit the current transaction.
+    Execute the last statements of a transaction and commit it, in one round trip.
 
     :raises UnconfirmedCommit: the server reported success with a warning, as it does if the wait was canceled.
     """
@@ -43,7 +46,7 @@ def commit(connection: Connection) -> None:
 
     connection.add_notice_handler(on_notice)
     try:
-        connection.execute("COMMIT")
+        execute_statements(connection, statements, commit=True)
     finally:
         connection.remove_notice_handler(on_notice)
     if "WARNING" in severities:

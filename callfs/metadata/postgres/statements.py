@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -11,11 +11,14 @@ import psycopg
 
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.errors import ConcurrentUpdate
+from callfs.metadata.postgres.pipeline import one_round_trip
 
 # ruff: noqa: S608 -- statements are built only from constants
 
 
-_NO_RESULT = -1
+_CONFLICT = "write conflict, which CallFS retries"
+# Plain SQL cannot raise an error. A failed cast does, and puts its text into the server's log.
+_GUARD = f"(CASE count(*) WHEN {{rows}} THEN '0' ELSE '{_CONFLICT}' END)::integer"
 _MAX_COMBINED = 10
 
 
@@ -36,54 +39,48 @@ class Statement(msgspec.Struct, frozen=True):
     independent: bool = False
 
 
-def execute_statements(connection: Connection, statements: Sequence[Statement]) -> None:
+def execute_statements(connection: Connection, statements: Sequence[Statement], *, commit: bool = False) -> None:
     """
-    Execute the statements in order.
+    Execute the statements in order. A failed guard is an error in the server, so the COMMIT can travel with them.
 
+    :param commit: whether to commit the transaction, unless a statement fails.
     :raises ConcurrentUpdate: a statement did not find the state that the decision was based on.
     """
-    if 0 < len(statements) <= _MAX_COMBINED and all(statement.independent for statement in statements):
-        _execute_combined(connection, statements)
-    else:
-        _execute_pipelined(connection, statements)
+    try:
+        with one_round_trip(connection):
+            for text, parameters in _queries(statements):
+                connection.execute(text, parameters)
+            if commit:
+                connection.execute("COMMIT", prepare=False)
+    except psycopg.errors.InvalidTextRepresentation as error:
+        if _CONFLICT in str(error):
+            raise ConcurrentUpdate from None
+        raise
 
 
-def _execute_combined(connection: Connection, statements: Sequence[Statement]) -> None:
-    """Send a few changes as one statement, which is much cheaper than a pipeline for both client and server."""
-    text = combine_statements(tuple(statement.text for statement in statements))
-    parameters = [value for statement in statements for value in statement.parameters]
-    found = connection.execute(text, parameters).fetchall()[0]
-    for statement, count in zip(statements, found, strict=True):
-        if statement.rows not in (None, count):
-            raise ConcurrentUpdate
+def _queries(statements: Sequence[Statement]) -> Iterator[tuple[str, Sequence[Any]]]:
+    if 1 < len(statements) <= _MAX_COMBINED and all(statement.independent for statement in statements):
+        # One statement is much cheaper than several, for both client and server.
+        text = _guarded(tuple((statement.text, statement.rows) for statement in statements))
+        yield text, [value for statement in statements for value in statement.parameters]
+        return
+    for statement in statements:
+        if statement.rows is None:
+            yield statement.text, statement.parameters
+        else:
+            yield _guarded(((statement.text, statement.rows),)), statement.parameters
 
 
-@functools.lru_cache(64)
-def combine_statements(texts: tuple[str, ...]) -> str:
-    """Combine several statements into one that returns the row count of each."""
+@functools.lru_cache(128)
+def _guarded(statements: tuple[tuple[str, int | None], ...]) -> str:
+    """Combine statements into one that fails unless each matches its number of rows."""
     # Each CTE runs when its count is selected, so they run in this order, which is the lock order. PostgreSQL
     # behaves this way but does not guarantee it. In any other order two commands could deadlock, in which case the
     # server aborts one of them and it is retried.
-    changes = ", ".join(f"c{number} AS ({text} RETURNING 1)" for number, text in enumerate(texts))
-    counts = ", ".join(f"(SELECT count(*) FROM c{number})" for number in range(len(texts)))
-    return f"WITH {changes} SELECT {counts}"
-
-
-def _execute_pipelined(connection: Connection, statements: Sequence[Statement]) -> None:
-    cursors = [connection.cursor() for _ in statements]
-    first_error: psycopg.Error | None = None
-    try:
-        with connection.pipeline():
-            try:
-                for statement, cursor in zip(statements, cursors, strict=True):
-                    cursor.execute(statement.text, statement.parameters)
-            except psycopg.Error as error:
-                first_error = error  # caught here because the pipeline's exit would log that the rest was aborted
-    except psycopg.Error as error:
-        first_error = first_error or error
-    # A failed guard takes precedence, because it is the cause of any error in a later statement.
-    for statement, cursor in zip(statements, cursors, strict=True):
-        if statement.rows is not None and cursor.rowcount not in (statement.rows, _NO_RESULT):
-            raise ConcurrentUpdate
-    if first_error is not None:
-        raise first_error
+    changes, counts = [], []
+    for number, (text, rows) in enumerate(statements):
+        returning = "" if text.startswith("SELECT") else " RETURNING 1"
+        changes.append(f"c{number} AS ({text}{returning})")
+        count = "count(*)" if rows is None else _GUARD.format(rows=rows)
+        counts.append(f"(SELECT {count} FROM c{number})")
+    return f"WITH {', '.join(changes)} SELECT {', '.join(counts)}"

@@ -31,6 +31,7 @@ from callfs.metadata.postgres.pool import Attempt, ConnectionPool
 from callfs.metadata.postgres.pooler_check import check_sessions
 from callfs.metadata.postgres.retry import AttemptRunner, retry_delays
 from callfs.metadata.receipts import Receipts
+from callfs.metadata.records import Row
 from callfs.metadata.server_store import ServerStore
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import returns_deferred
@@ -235,6 +236,14 @@ class PostgresStore(ServerStore):
     def vacuum(self) -> Deferred[None]:
         """Make the space of deleted rows reusable now, instead of waiting for autovacuum."""
         return self._threaded(_vacuum, limited=False)
+
+    def record_pages(self, ranges: Sequence[tuple[str, str]], limit: int) -> Deferred[Sequence[Sequence[Row]]]:
+        """Return the first page of each range, in one round trip."""
+        return self._threaded(queries.record_pages, ranges, limit)
+
+    def recent_changes(self, position: int, limit: int) -> Deferred[tuple[Sequence[Row], Sequence[bytes]]]:
+        """Return the end of the feed, usually in one round trip and without a lock."""
+        return self._threaded(queries.recent_changes, position, limit)
 
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._threaded(queries.get, path, principal)

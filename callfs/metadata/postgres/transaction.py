@@ -16,12 +16,14 @@ On a write conflict, a guard or a constraint fails and the command is decided ag
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from types import MappingProxyType
 from typing import Any
 
 import msgspec
 
 from callfs import paths
+from callfs.errors import CallFSError
 from callfs.metadata.commands import (
     ClearImport,
     Command,
@@ -35,15 +37,18 @@ from callfs.metadata.commands import (
     Purged,
     PurgeLinks,
     PutFile,
+    WriteRecords,
 )
-from callfs.metadata.decisions.effects import ChangeInode, Effect
+from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, SetForeignCount
 from callfs.metadata.decisions.table import DECISIONS
 from callfs.metadata.postgres import queries
 from callfs.metadata.postgres.connection import Connection, adapt_sql
 from callfs.metadata.postgres.effects import DROP_CONTENTS, REMOVE_INODES, UNLINK, detach_blobs, statements_for
 from callfs.metadata.postgres.export import LOCKED_IMPORT
 from callfs.metadata.postgres.facts import PostgresFacts
+from callfs.metadata.postgres.pipeline import NotReadYet, with_pipelined_reads
 from callfs.metadata.postgres.statements import Statement, execute_statements
+from callfs.metadata.records import SetRecord
 from callfs.metadata.sql import statements as sql
 from callfs.model import ROOT_INODE_ID
 
@@ -120,29 +125,78 @@ class Change(msgspec.Struct, frozen=True):
     statements: tuple[Statement, ...]
 
 
-def initial_locks(command: Command[Any]) -> tuple[str, ...]:
+class Batch(msgspec.Struct, frozen=True):
+    """
+    Commands without conflicting locks that share a transaction; see :mod:`callfs.metadata.postgres.batches`.
+
+    Its result has the encoded result of each command, or ``None`` for one that was not applied.
+    """
+
+    commands: tuple[Command[Any], ...]
+
+    def locks(self) -> tuple[str, ...]:
+        """Return the resources of all commands."""
+        return tuple(resource for command in self.commands for resource in command.locks())
+
+
+Work = Command[Any] | Batch
+"""The content of one transaction."""
+
+
+def initial_locks(command: Work) -> tuple[str, ...]:
     """Return the resources that a command locks. Condemning runs alone, so that no blob gains a reference."""
     return (paths.ROOT,) if isinstance(command, Condemn) else command.locks()
 
 
-def decide(connection: Connection, command: Command[Any], locks: Sequence[str], rules: int) -> Change:
+def decide(connection: Connection, command: Work, locks: Sequence[str], rules: int) -> Change:
     """
     Decide a command in the open transaction, which holds ``locks``.
 
     :raises callfs.errors.CallFSError: the command was rejected.
     :raises NeedsLock: ``locks`` are not sufficient.
     """
+    if isinstance(command, Batch):
+        return with_pipelined_reads(connection, partial(_decide_batch, command, rules))
     handler = _MAINTENANCE_HANDLERS.get(type(command))
     if handler is not None:
         return Change(handler(connection, command), ())
     both = (command.source, command.destination) if isinstance(command, Move) else None
     facts = PostgresFacts(connection, both, _new_blobs(command))
     facts.rules = rules
+    if isinstance(command, WriteRecords):
+        facts.expect_records([write.key for write in command.writes if isinstance(write, SetRecord)])
+    decision = _decide_under_locks(command, facts, locks)
+    return Change(decision.result, tuple(statements_for(decision.effects, facts.counts)))
+
+
+def _decide_batch(batch: Batch, rules: int, connection: Connection) -> Change:
+    """Merge the decisions of a batch. Each sees the foreign entry counts that the earlier ones leave."""
+    results: list[bytes | None] = []
+    effects: list[Effect] = []
+    stored_counts: dict[str, int] = {}
+    counts: dict[str, int] = {}
+    for command in batch.commands:
+        facts = PostgresFacts(connection)
+        facts.rules, facts.counts = rules, counts
+        try:
+            decision = _decide_under_locks(command, facts, command.locks())
+        except (CallFSError, NeedsLock, NotReadYet):
+            results.append(None)
+            continue
+        results.append(msgspec.msgpack.encode(decision.result))
+        effects += decision.effects
+        stored_counts |= {inode_id: count for inode_id, count in facts.counts.items() if inode_id not in counts}
+        changed = {each.directory_id: each.count for each in decision.effects if isinstance(each, SetForeignCount)}
+        counts = facts.counts | changed
+    return Change(results, tuple(statements_for(effects, stored_counts)))
+
+
+def _decide_under_locks(command: Command[Any], facts: PostgresFacts, locks: Sequence[str]) -> Decision:
     decision = DECISIONS[type(command)](command, facts)
     _check_locks(decision.effects, locks)
     for path in facts.needed_locks:
         _require_lock(path, locks)
-    return Change(decision.result, tuple(statements_for(decision.effects, facts.counts)))
+    return decision
 
 
 def _check_locks(effects: Sequence[Effect], locks: Sequence[str]) -> None:

@@ -67,7 +67,8 @@ def walk_from(
 
     :param top: the directory's path and ID. If the path is ``paths.CUT``, the directory may be anywhere.
     """
-    reader = DirectoryReader(connection, top[1] if top[0] == paths.ELLIPSIS else ROOT_INODE_ID, after_path)
+    start_id = top[1] if top[0] == paths.ELLIPSIS else ROOT_INODE_ID
+    reader = DirectoryReader(connection, start_id, after_path, is_unlimited=deepest is None)
     for path, entry in walk(reader.children, reader.named, top, after_path, deepest, reader.read_ahead):
         yield inode_from_row(entry.row, path)
 
@@ -77,9 +78,11 @@ class DirectoryReader:
     A source of directory entries for a walk, with a read-ahead cache of bounded size.
 
     :param start_id: the ID of the directory that paths are relative to.
+    :param is_unlimited: whether the walk descends to any depth.
     """
 
-    def __init__(self, connection: Connection, start_id: str, after_path: str) -> None:
+    def __init__(self, connection: Connection, start_id: str, after_path: str, is_unlimited: bool = False) -> None:
+        self._is_unlimited = is_unlimited
         self._connection = connection
         self._start_id = start_id
         self._prefetched: dict[str, list[Entry]] = {}
@@ -104,6 +107,8 @@ class DirectoryReader:
         first = next(directory_ids)
         if first in self._prefetched:
             return
+        if self._is_unlimited:
+            directory_ids = self._with_known_descendants(directory_ids)
         others = (directory_id for directory_id in directory_ids if directory_id not in self._prefetched)
         found: dict[str, list[Entry]] = {first: []}
         found |= {directory_id: [] for directory_id in islice(others, _PREFETCH_DIRECTORIES - 1)}
@@ -113,6 +118,15 @@ class DirectoryReader:
             entries.sort(key=lambda entry: entry.name)
         # Evict older entries first, because the walk reaches them later.
         self._prefetched = dict(islice((found | self._prefetched).items(), _MAX_CACHED_DIRECTORIES))
+
+    def _with_known_descendants(self, directory_ids: Iterator[str]) -> Iterator[str]:
+        """Yield each directory, followed by the descendant directories that prefetched rows have revealed."""
+        for directory_id in directory_ids:
+            stack = [directory_id]
+            while stack:
+                yield stack[-1]
+                entries = self._prefetched.get(stack.pop(), ())
+                stack += [entry.id for entry in reversed(entries) if entry.is_directory]
 
     def named(self, directory_id: str, names: Sequence[str]) -> Sequence[Entry]:
         """Return the entries with the given names from a directory that is an ancestor of the resume position."""

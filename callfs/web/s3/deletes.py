@@ -73,8 +73,7 @@ async def _prune(request: S3Request, deleted: Sequence[str]) -> None:
     """Prune the directories that held deleted keys. A repeated request also does this, in case of a crash."""
     found = {key: keys.path_of(request.bucket, key) for key in deleted if "/" in key}
     directories = {path if key.endswith("/") else paths.parent(path) for key, path in found.items() if path}
-    for directory in sorted(directories, reverse=True):
-        await request.fs.buckets.prune(request.principal, directory)
+    await request.fs.buckets.prune(request.principal, *sorted(directories))
 
 
 @OPERATIONS.add("DeleteObject", "DELETE", OBJECT, parameters=["versionId"])

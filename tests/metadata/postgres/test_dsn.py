@@ -18,7 +18,7 @@ from tests.support.postgres import shared_server
 pytestmark = pytest.mark.postgres
 
 
-@pytest.mark.parametrize(("added", "idle"), [("", 30), (" keepalives_idle=77", 77)])
+@pytest.mark.parametrize(("added", "idle"), [("", 10), (" keepalives_idle=77", 77)])
 def test_keepalives(added: str, idle: int) -> None:
     """Idle connections are kept alive in good time, unless the operator says otherwise."""
     dsn = ConnectionString(shared_server().dsn() + added)

@@ -35,7 +35,9 @@ from callfs.metadata.commands import (
     Written,
 )
 from callfs.metadata.feed import CHANGES
+from callfs.metadata.postgres import commit, standby
 from callfs.metadata.postgres.locks import MAX_LOCKED_DEPTH
+from callfs.metadata.postgres.statements import execute_statements
 from callfs.metadata.postgres.store import PostgresStore
 from callfs.metadata.records import SetRecord
 from callfs.model import DamagedShards, Preconditions, Principal
@@ -55,8 +57,22 @@ class HeldStep:
         self.reached = threading.Event()
         self.let_go = threading.Event()
         self._step = step
+        self._threads = set()
 
     def __call__(self, step: str) -> None:
+        self._threads.add(threading.current_thread())
+        if step == "metadata.decided":
+            self._hold(step)
+
+    def commit(self, connection, statements=()):
+        """Commit as a slow server does, with a pause after the statements that arrive with the COMMIT."""
+        if threading.current_thread() in self._threads:
+            execute_statements(connection, statements)
+            statements = ()
+            self._hold("metadata.before_commit")
+        standby.commit(connection, statements)
+
+    def _hold(self, step):
         if step == self._step and not self.reached.is_set():
             self.reached.set()
             assert self.let_go.wait(SECONDS)
@@ -69,6 +85,7 @@ class RaceTests(PostgresBinding, TestCase):
         """Two nodes on an empty store; the first command of one of them will be held."""
         self.make = Commands()
         self.held = HeldStep(step)
+        self.patch(commit, "commit", self.held.commit)
         self.addCleanup(self.held.let_go.set)
         self.dsn = self.server().new_schema()
         self.holding = await self.opened(self.dsn, failpoint=self.held)
