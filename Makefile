@@ -136,9 +136,10 @@ programs: servers
 traces: programs $(VENV)/.dev-installed ## record the requests of real programs for the workday model; needs root: [ONLY=vim]
 	$(BIN)/python -m tests.programs $(ONLY)
 
-bench: $(VENV)/.dev-installed ## run the benchmarks, which print ratios; installs nginx, wrk and sshd if missing
+bench: $(VENV)/.dev-installed ## run the benchmarks, which print ratios; installs missing servers and clients
 	@etc/dev/require $(NGINX) $(ISAL) ngtcp2-client:gtlsclient wrk nghttp2-client:h2load rclone restic \
-	  openssh-client:sftp openssh-server:sshd
+	  openssh-client:sftp openssh-server:sshd postgresql:initdb
+	@etc/dev/require-minio $(VENV)
 	$(BIN)/python -m benchmarks
 
 SEEDS ?= 1000

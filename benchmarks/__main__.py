@@ -36,11 +36,14 @@ from benchmarks import (
     s3_api,
     s3_objects,
     saves,
+    scale_out_nodes,
+    scale_out_requests,
     search,
     second_site,
     sftp,
     sftp_servers,
     small,
+    stateless_cluster,
     thumbnails,
     tls,
     transfers,
@@ -91,6 +94,8 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "s3-api-large": s3_api.measure_large,
     "s3-api-listing": s3_api.measure_listings,
     "cluster": cluster.measure,
+    "scale-out-requests": scale_out_requests.measure,
+    "scale-out-nodes": scale_out_nodes.measure,
     "proxied": proxied.measure,
     "erasure": erasure.measure,
     "replicas": redundancy.measure,
@@ -129,6 +134,8 @@ def main(arguments: Sequence[str]) -> None:
         http3.require_client()
     if set(_GROUPS["sftp"]) & set(options.only):
         sftp_servers.require_openssh()
+    if any(name.startswith("scale-out-") for name in options.only):
+        stateless_cluster.require_minio()
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []
     with tempfile.TemporaryDirectory(prefix="callfs-benchmark-", dir=options.directory) as name:
