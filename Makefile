@@ -121,7 +121,7 @@ servers:
 	@etc/dev/require postgresql:initdb pgbouncer redis-server $(NGINX) caddy chromium chromium-headless-shell npm \
 	  curl ngtcp2-client:gtlsclient litmus cadaver rclone restic s3cmd rsync sqlite3 jq openssl $(ISAL) \
 	  exfatprogs:mkfs.exfat exfat-fuse:mount.exfat-fuse xfsprogs:mkfs.xfs btrfs-progs:mkfs.btrfs e2fsprogs:mkfs.ext4 iproute2:ip \
-	  openssh-client:sftp openssh-server:sshd lftp putty-tools:psftp \
+	  openssh-client:sftp openssh-server:sshd lftp putty-tools:psftp procps:pgrep \
 	  sshfs davfs2:mount.davfs vim tini zsh fish man-db:man pebble systemd:systemd-analyze
 	@etc/dev/require-promtool
 
