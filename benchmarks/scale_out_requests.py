@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import os
 import statistics
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -28,6 +29,7 @@ from benchmarks.stateless_cluster import (
     Stores,
     running_stores,
 )
+from callfs.jobs.usage import INTERVAL_SECONDS as USAGE_INTERVAL_SECONDS
 from tests.support.counting_proxies import BucketRequest
 from tests.support.s3_api import new_bucket, s3_client
 from tests.support.waiting import eventually
@@ -90,6 +92,7 @@ def _nested_keys(cluster: StatelessCluster) -> Iterator[Figure]:
 
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(lambda key: s3.put_object(Bucket=bucket, Key=key, Body=CONTENT), keys))
+    time.sleep(USAGE_INTERVAL_SECONDS)
     counts = []
     for _ in range(3):
         sql.wait_until_quiet()
@@ -102,6 +105,7 @@ def _nested_keys(cluster: StatelessCluster) -> Iterator[Figure]:
     with sql.recording() as round_trips:
         with sql.recording() as before_response:
             s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key} for key in keys[:_DELETED_KEYS]]})
+        time.sleep(USAGE_INTERVAL_SECONDS)  # to include the job that updates the totals
         sql.wait_until_quiet()
     check_listing(keys[_DELETED_KEYS:])
     title = f"SQL round trips to delete {_DELETED_KEYS} nested keys"

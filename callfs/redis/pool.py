@@ -139,11 +139,20 @@ class RedisPool:
             if connection.silent_seconds() >= self.op_timeout_seconds * 0.9 and connection in self._ready:
                 self._report("silent", f"closing a connection to {self._server}: timed out waiting for a reply")
                 connection.transport.abortConnection()
+                self._replace_idle(connection)
             raise
         except Refused as refusal:
             if refusal.is_wrong_server:
                 connection.transport.loseConnection()
+                self._replace_idle(connection)
             raise
+
+    def _replace_idle(self, failed: Connection) -> None:
+        """Close the idle connections after another has failed. Each would otherwise cost a request of its own."""
+        for connection in self._ready:
+            if connection is not failed and not connection.pending_replies:
+                connection.transport.abortConnection()
+        self._ready = [each for each in self._ready if each is not failed and each.pending_replies]
 
     async def run(
         self, script: Script, keys: tuple[str, ...], *arguments: Argument, deadline: float, on_send: OnSend = None

@@ -34,6 +34,7 @@ class CommitProxy:
         self._server_port = server_port
         self._listening = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listening.getsockname()[1]
+        self.accepted = 0
         self._silent = False
         self._forgotten: set[socket.socket] = set()
         self._open: list[socket.socket] = []
@@ -49,6 +50,7 @@ class CommitProxy:
         with contextlib.suppress(OSError):
             while True:
                 client, _ = self._listening.accept()
+                self.accepted += 1
                 if self._silent:
                     self._open.append(client)
                     continue
@@ -95,6 +97,11 @@ class CommitProxy:
     def close_readers(self) -> None:
         """Swallow what comes on the open connections, as a NAT does with those that were quiet for long."""
         self._forgotten.update(self._open)
+
+    def vanish(self) -> None:
+        """Stop responding on all connections, old and new, without ending them."""
+        self._silent = True
+        self.close_readers()
 
     def fall_silent(self) -> None:
         """End all connections; new ones are taken, and nothing is ever said on them."""

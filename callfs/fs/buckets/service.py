@@ -250,10 +250,11 @@ class Buckets:
     async def _prune_empty(self, principal: Principal, chains: Sequence[Sequence[Inode]]) -> list[Sequence[Inode]]:
         """Prune the directories at the ends of chains, and return the chains of those that were removed."""
         metadata, at = self._context.metadata, self._context.now()
-        entries = await gather_all([metadata.list_children(chain[-1].id, limit=1) for chain in chains])
-        empty = [chain for chain, found in zip(chains, entries, strict=True) if not found]
-        commands = [PruneDirectory(at=at, principal=principal, path=chain[-1].path) for chain in empty]
-        return list(compress(empty, await gather_all([metadata.apply(command) for command in commands])))
+        # The command checks this too. A read is cheaper for one directory, but not for many.
+        if len(chains) == 1 and await metadata.list_children(chains[0][-1].id, limit=1):
+            return []
+        commands = [PruneDirectory(at=at, principal=principal, path=chain[-1].path) for chain in chains]
+        return list(compress(chains, await gather_all([metadata.apply(command) for command in commands])))
 
 
 def _in_groups(items: Sequence[T]) -> list[Sequence[T]]:

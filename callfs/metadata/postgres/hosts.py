@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import psycopg
-from psycopg.conninfo import conninfo_attempts, conninfo_to_dict  # type: ignore[attr-defined]
+from psycopg.conninfo import conninfo_attempts, conninfo_to_dict
 
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.dsn import ConnectionString

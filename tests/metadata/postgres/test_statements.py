@@ -9,8 +9,10 @@ import psycopg
 import pytest
 
 from callfs.metadata.postgres.errors import ConcurrentUpdate
+from callfs.metadata.postgres.pipeline import one_round_trip
 from callfs.metadata.postgres.statements import Statement, execute_statements
 from tests.support.postgres import shared_server
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.postgres
 
@@ -102,3 +104,27 @@ def test_many(connection: psycopg.Connection[Any]) -> None:
     execute_statements(connection, [add_child(number, blind=True) for number in range(300)])
     execute_statements(connection, [])
     assert counts(connection)[0] == 300
+
+
+@pytest.mark.parametrize("blind", [True, False])
+def test_a_failed_guard_stops_the_commit_that_travels_with_it(connection, blind):
+    connection.execute("BEGIN")
+    with pytest.raises(ConcurrentUpdate):
+        execute_statements(connection, [note(blind=blind), touch(2, blind=blind)], commit=True)
+    connection.execute("ROLLBACK")
+    assert counts(connection) == (0, 0, 0)
+
+
+def test_a_paused_client_loses_its_transaction(connection):
+    """The server's timeout applies after a pipeline, and while the client assembles the next one."""
+    pid, sessions = connection.info.backend_pid, "SELECT 1 FROM pg_stat_activity WHERE pid = %s"
+    connection.execute("BEGIN")
+    execute_statements(connection, [Statement("SET idle_in_transaction_session_timeout = 300", ())])
+
+    def pause_in_a_pipeline():
+        with one_round_trip(connection):
+            connection.execute("SELECT 1")
+            eventually(lambda: not shared_server().execute(sessions, pid), what="the end of the session")
+
+    with pytest.raises(psycopg.Error):
+        pause_in_a_pipeline()

@@ -6,7 +6,7 @@ import time
 from typing import Any
 
 from twisted.internet import reactor
-from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.defer import Deferred, DeferredList, gatherResults
 from twisted.internet.task import deferLater
 from twisted.logger import capturedLogs
 from twisted.trial.unittest import TestCase
@@ -18,6 +18,7 @@ from callfs.metadata.records import DropRecords, SetRecord
 from callfs.metadata.redis.store import RedisStore
 from tests.contract.metadata_base import StoreTests, failure
 from tests.metadata.redis.binding import RedisBinding
+from tests.support.postgres_proxy import CommitProxy
 from tests.support.redis import DURABLE, RedisServer
 from tests.support.stopwatch import seconds_since
 
@@ -206,6 +207,17 @@ class FaultTests(RedisBinding, StoreTests, TestCase):
         await self.in_time(other.open(), MetadataUnavailable)
         self.server.command("REPLICAOF", "NO", "ONE")
         await self.recovers()
+
+    async def test_a_vanished_host_costs_one_request(self):
+        """The address leads to a working server again, but no connection of the pool was closed."""
+        proxy = CommitProxy(self.server.port)
+        self.addCleanup(proxy.close)
+        self.patch(self.server, "port", proxy.port)
+        store = await self.opened("test:", op_timeout_seconds=2.0, pool_size=8)
+        await gatherResults([store.get("/") for _ in range(16)])
+        proxy.close_readers()
+        await failure(store.get("/"), MetadataUnavailable)
+        assert all(await gatherResults([store.get("/") for _ in range(16)]))
 
     async def test_a_server_that_lost_its_data(self) -> None:
         """An emptied server, or one with another store, isn't taken for ours: nothing is said not to exist."""
