@@ -1,4 +1,4 @@
-"""Check that the version, both changelogs and the tag of a release agree. Run it in the source directory."""
+"""Check that the version, both changelogs, the Helm chart and the tag agree. Run it in the source directory."""
 
 import argparse
 import re
@@ -9,6 +9,7 @@ from pathlib import Path
 
 FINAL = r"\d+\.\d+\.\d+"
 UNRELEASED = "Unreleased"
+CHART = Path("etc/helm/callfs/Chart.yaml")
 
 
 def problems(version: str, changelog: str, debian_changelog: str, tag: str | None) -> Iterator[str]:
@@ -26,6 +27,14 @@ def problems(version: str, changelog: str, debian_changelog: str, tag: str | Non
         yield f"debian/changelog: the first entry must be for {debian_version}."
     for problem in _changelog_problems(version, changelog):
         yield f"CHANGELOG.rst: {problem}"
+
+
+def chart_problems(version: str, chart: str) -> Iterator[str]:
+    """Yield the reasons why the text of ``Chart.yaml`` does not belong to this version."""
+    # Helm requires a semantic version. appVersion is the image's tag.
+    for field, value in (("version", version.replace(".dev", "-dev")), ("appVersion", f'"{version}"')):
+        if f"{field}: {value}" not in chart.splitlines():
+            yield f"{CHART}: set {field} to {value}."
 
 
 def _changelog_problems(version: str, changelog: str) -> Iterator[str]:
@@ -68,6 +77,7 @@ def main() -> None:
     tag = parser.parse_args().tag
     (version,) = re.findall(r'(?m)^__version__ = "(.*)"', Path("callfs/__init__.py").read_text())
     found = list(problems(version, Path("CHANGELOG.rst").read_text(), Path("debian/changelog").read_text(), tag))
+    found += chart_problems(version, CHART.read_text())
     if found:
         sys.exit("\n".join(found))
 

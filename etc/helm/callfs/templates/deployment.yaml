@@ -1,0 +1,206 @@
+{{- $isStateless := eq .Values.mode "stateless" -}}
+{{- $scheme := include "callfs.scheme" . -}}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ include "callfs.name" . }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "callfs.labels" . | nindent 4 }}
+spec:
+  {{- if hasKey .Values "replicas" }}
+  replicas: {{ int .Values.replicas }}
+  {{- else }}
+  replicas: {{ ternary 3 1 $isStateless }}
+  {{- end }}
+  strategy:
+    {{- if $isStateless }}
+    type: RollingUpdate
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 0
+    {{- else }}
+    # A node locks its data directory, so the old pod must stop first.
+    type: Recreate
+    {{- end }}
+  selector:
+    matchLabels:
+      {{- include "callfs.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "callfs.labels" . | nindent 8 }}
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      annotations:
+        checksum/config: {{ include "callfs.config" . | sha256sum | quote }}
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    spec:
+      serviceAccountName: {{ include "callfs.name" . }}
+      # A node would report the variables of its Service, such as CALLFS_PORT, as unknown settings.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: {{ add .Values.shutdown.delaySeconds .Values.shutdown.timeoutSeconds 15 }}
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile:
+          type: RuntimeDefault
+        # By default, Kubernetes would visit every stored file at each start.
+        fsGroupChangePolicy: OnRootMismatch
+        {{- with .Values.podSecurityContext }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      containers:
+        - name: callfs
+          image: {{ include "callfs.image" . | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          # A config.yaml on the volume must not take precedence, for the node or for "kubectl exec".
+          args: [server, --config, /etc/callfs/config.yaml]
+          workingDir: /etc/callfs
+          env:
+            # The image sets listen addresses in its environment, which overrides config.yaml.
+            - name: CALLFS_SERVER__LISTEN_ADDR
+              value: ":8443"
+            - name: CALLFS_S3__LISTEN_ADDR
+              value: ":9000"
+            - name: CALLFS_SFTP__LISTEN_ADDR
+              value: {{ ternary ":2022" "" .Values.sftp.enabled | quote }}
+            - name: CALLFS_METRICS__LISTEN_ADDR
+              value: {{ ternary ":9090" "" .Values.serviceMonitor.enabled | quote }}
+            # A stateless node would keep its scratch files in /var/tmp, which is read-only.
+            - name: TMPDIR
+              value: /tmp
+            {{- if $isStateless }}
+            # A standalone node keeps the default ID, because its files are recorded under that ID.
+            - name: CALLFS_INSTANCE_DISCOVERY__INSTANCE_ID
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: POD_IP
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIP
+            - name: CALLFS_INSTANCE_DISCOVERY__ADVERTISE_URL
+              value: "{{ $scheme }}://{{ ternary "[$(POD_IP)]" "$(POD_IP)" (eq .Values.podIPFamily "IPv6") }}:8443"
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          ports:
+            - {name: api, containerPort: 8443}
+            - {name: s3, containerPort: 9000}
+            {{- if .Values.sftp.enabled }}
+            - {name: sftp, containerPort: 2022}
+            {{- end }}
+            {{- if .Values.serviceMonitor.enabled }}
+            - {name: metrics, containerPort: 9090}
+            {{- end }}
+          # /health does not depend on the stores, so neither an outage nor a long migration causes a restart.
+          startupProbe:
+            httpGet:
+              path: /health
+              port: api
+              scheme: {{ upper $scheme }}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 150
+          livenessProbe:
+            httpGet:
+              path: /health
+              port: api
+              scheme: {{ upper $scheme }}
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet:
+              path: /health/ready
+              port: api
+              scheme: {{ upper $scheme }}
+            periodSeconds: 5
+            timeoutSeconds: 15
+            failureThreshold: 3
+          lifecycle:
+            # A node closes its ports at SIGTERM, when proxies may not yet know that the pod is terminating.
+            preStop:
+              exec:
+                command: [sleep, {{ int .Values.shutdown.delaySeconds | quote }}]
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          {{- with .Values.resources }}
+          resources:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
+          volumeMounts:
+            - {name: config, mountPath: /etc/callfs, readOnly: true}
+            - {name: data, mountPath: /var/lib/callfs}
+            - {name: tmp, mountPath: /tmp}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      volumes:
+        - name: config
+          projected:
+            defaultMode: 288  # 0440
+            sources:
+              - configMap:
+                  name: {{ include "callfs.name" . }}
+              - secret:
+                  name: {{ include "callfs.secretName" . | quote }}
+                  items:
+                    - {key: root-password, path: root-password}
+                    - {key: internal-secret, path: internal-secret}
+                    - {key: link-secret, path: link-secret}
+                    - {key: key-secret, path: key-secret}
+              {{- with .Values.tls.existingSecret }}
+              - secret:
+                  name: {{ quote . }}
+                  items:
+                    - {key: tls.crt, path: tls.crt}
+                    - {key: tls.key, path: tls.key}
+              {{- end }}
+              {{- with .Values.postgres.existingSecret }}
+              - secret:
+                  name: {{ quote . }}
+                  items:
+                    - {key: {{ quote $.Values.postgres.secretKey }}, path: postgres-dsn}
+              {{- end }}
+              {{- with .Values.objectStore.existingSecret }}
+              - secret:
+                  name: {{ quote . }}
+                  items:
+                    - {key: access-key, path: s3-access-key}
+                    - {key: secret-key, path: s3-secret-key}
+              {{- end }}
+        - name: data
+          {{- if $isStateless }}
+          emptyDir: {}  # only the home directory of commands
+          {{- else }}
+          persistentVolumeClaim:
+            claimName: {{ include "callfs.claimName" . | quote }}
+          {{- end }}
+        - name: tmp
+          emptyDir: {}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" }}
+      {{- with index $.Values $field }}
+      {{ $field }}:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- end }}
+      {{- if $isStateless }}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              {{- include "callfs.selector" . | nindent 14 }}
+      {{- end }}

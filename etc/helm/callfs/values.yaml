@@ -1,0 +1,141 @@
+# The values of the CallFS chart; see docs/start/kubernetes.rst.
+
+# standalone: one node that keeps everything on a volume.
+# stateless: nodes that keep everything in an existing PostgreSQL database and bucket.
+# An upgrade cannot change the mode.
+mode: standalone
+
+# The number of nodes. The default is 3 in stateless mode. Standalone mode allows only 1, or 0 to stop the node.
+# replicas: 3
+
+# No image is published. Build it from the Dockerfile, and push it to your registry or load it into the cluster.
+image:
+  repository: callfs
+  tag: ""                 # defaults to the chart's appVersion
+  pullPolicy: IfNotPresent
+imagePullSecrets: []      # such as [{name: registry}]
+
+auth:
+  # The administrator's name, which is also the S3 access key.
+  rootUser: admin
+  # A Secret with the keys root-password, internal-secret, link-secret and key-secret. Each needs a different value of
+  # at least 16 characters. To rotate one of the last three, list several values, one per line.
+  # By default, the chart generates an immutable Secret once, and "helm uninstall" keeps it. Tools that use
+  # "helm template", such as Argo CD, cannot read that Secret back, so they need an existing one.
+  existingSecret: ""
+
+# The buckets of CallFS's own S3 API to create if they are missing, such as [uploads, "assets:public"].
+buckets: []
+
+# The volume of standalone mode. "helm uninstall" keeps it. Use block storage, because SQLite is unsafe on NFS.
+persistence:
+  size: 20Gi
+  storageClass: ""        # defaults to the cluster's default class
+  existingClaim: ""       # replaces size and storageClass
+
+# The database of stateless mode. Allow 8 connections per node, and for twice as many nodes during a rollout.
+postgres:
+  existingSecret: ""      # a Secret with the connection string of the primary
+  secretKey: uri
+
+# The bucket that stores the content in stateless mode.
+objectStore:
+  bucket: ""
+  endpoint: ""            # defaults to AWS
+  region: us-east-1
+  prefix: ""              # with a trailing slash
+  # A Secret with the keys access-key and secret-key. Without it, the nodes use the role of their service account.
+  existingSecret: ""
+  # Store each file's path with its object, so that the file can be recovered if the database loses it. The bucket's
+  # provider can read these paths unless CallFS encrypts the content.
+  labels: true
+
+# The URL in share links. Defaults to that of the ingress, or else to that of the Service.
+externalUrl: ""
+
+# The addresses or networks from which your ingress controller or proxy connects. An ingress needs them, because
+# passwords and WebDAV are refused unless a trusted proxy reports HTTPS. Keep the list narrow: any pod within it can
+# claim another client's address, and so evade the limits on failed sign-ins.
+trustedProxies: []
+
+tls:
+  # A Secret of type kubernetes.io/tls, with which the pods serve HTTPS on ports 8443 and 9000. Restart them after each
+  # renewal. An ingress controller may need an annotation to connect with HTTPS.
+  existingSecret: ""
+  # Stateless nodes contact each other at their pod addresses, which a certificate does not cover. With TLS, you must
+  # set this to accept that those connections are encrypted but not verified.
+  skipPeerVerification: false
+
+# The family of the pods' primary addresses: IPv4 or IPv6.
+podIPFamily: IPv4
+
+# The Service for the web UI, REST and WebDAV on port 8443, and for the S3 API on port 9000.
+service:
+  type: ClusterIP
+  annotations: {}
+  # NodePort and LoadBalancer need tls.existingSecret. Set this instead if the load balancer terminates TLS.
+  allowPlainHttp: false
+
+# SFTP has its own Service on port 2022, so that you can expose it alone.
+sftp:
+  enabled: false
+  service:
+    type: ClusterIP
+    annotations: {}
+
+# The controller must stream request bodies of any size and wait 660 seconds for a response. Set that in its
+# annotations; docs/administer/https.rst lists the requirements for a proxy.
+ingress:
+  enabled: false
+  className: ""
+  annotations: {}
+  host: ""                # for the web UI, REST and WebDAV
+  s3Host: ""              # optional, for the S3 API with path-style addresses
+  tlsSecret: ""           # for both hosts; defaults to the controller's certificate
+
+# Serve metrics within the cluster, without a key, and let the Prometheus Operator collect them.
+serviceMonitor:
+  enabled: false
+  interval: 30s
+  labels: {}
+
+shutdown:
+  delaySeconds: 5         # how long a terminating pod still accepts connections, while proxies learn of its removal
+  timeoutSeconds: 30      # how long it then waits for requests in flight
+
+# Further settings; see docs/reference/configuration.rst. The schema refuses the settings that the chart manages, and
+# secrets, which belong in extraEnv. A node checks the values when it starts.
+config:
+  server:
+    max_upload_bytes: 5TiB
+  backend:
+    inline_max_size: auto
+  metadata_store:
+    initial_keep: 7d
+  erasure:
+    scrub_interval: 30d
+
+# Additions to the pod, in the syntax of Kubernetes. Mount volumes outside of /etc/callfs.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# A node starts one worker per core, up to 8. To use fewer, set a CPU limit or config.server.workers.
+resources:
+  requests:
+    cpu: 250m
+    memory: 512Mi
+
+# The IDs of the image's user. Set each to null if the cluster assigns them, as OpenShift does.
+podSecurityContext:
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+
+serviceAccount:
+  annotations: {}
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
