@@ -64,6 +64,7 @@ OTHER_PYTHONS ?= 3.12 3.13 3.14
 test-full: programs $(VENV)/.dev-installed check ## all transports, stores and seeds, lowest dependencies, other Pythons
 	@etc/dev/require awscli:aws
 	@etc/dev/require-minio $(VENV)
+	@etc/dev/require-kubernetes $(VENV)
 	$(PYTEST) -n $(WORKERS) --tier full --durations 20
 	$(MAKE) test-variant VENV=.venv-lowest LOWEST=yes
 	@missing=; for version in $(OTHER_PYTHONS); do \

@@ -60,7 +60,7 @@ done
 """
 
 _SERVICE_KEYS = {
-    *("container_name", "command", "environment", "ports", "volumes", "user", "read_only", "tmpfs"),
+    *("container_name", "command", "environment", "ports", "volumes", "user", "read_only", "tmpfs", "working_dir"),
     *("build", "image", "pull_policy", "restart", "stop_grace_period", "security_opt", "logging"),  # ignored
 }
 
@@ -81,14 +81,18 @@ def services(name):
 
 
 class Container:
-    """A container, described by a Compose service. Its log survives restarts."""
+    """
+    A container, described by a Compose service. Its log survives restarts.
 
-    def __init__(self, host, service, number):
+    :param wrapper: the command that enters the container's network namespace, if it has one.
+    """
+
+    def __init__(self, host, service, address, wrapper=()):
         assert service.keys() <= _SERVICE_KEYS
         self.service = service
-        self.address = Network.host(number)
+        self.address = address
         self._host = host
-        self._network = host.network.machines[number - 1]
+        self._wrapper = wrapper
         self._hostname = secrets.token_hex(6)
         self._folder = host.folder / self._hostname
         self._folder.mkdir()
@@ -97,8 +101,9 @@ class Container:
     def _as_user(self, user=None):
         uid, gid = (user or self.service.get("user", IMAGE.user)).split(":")
         variables = {"HOME": IMAGE.workdir, **IMAGE.environment, **self.service.get("environment", {})}
+        workdir = self.service.get("working_dir", IMAGE.workdir)
         return [
-            *("/usr/bin/env", "-i", f"--chdir={IMAGE.workdir}", "AWS_EC2_METADATA_DISABLED=true"),
+            *("/usr/bin/env", "-i", f"--chdir={workdir}", "AWS_EC2_METADATA_DISABLED=true"),
             *(f"{name}={value}" for name, value in variables.items()),
             *(
                 "setpriv",
@@ -125,7 +130,7 @@ class Container:
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
                 [
-                    *(*self._network.wrapper, "unshare", "--mount", "--pid", "--ipc", "--uts", "--kill-child"),
+                    *(*self._wrapper, "unshare", "--mount", "--pid", "--ipc", "--uts", "--kill-child"),
                     *("sh", "-ec", "\n".join(script)),
                 ],
                 cwd=self._folder,
@@ -228,7 +233,8 @@ class Host:
 
     def create(self, service, dns_name=None):
         """Start a new container, with a host name and an address that no earlier one had."""
-        container = Container(self, service, len(self._all) + 1)
+        index = len(self._all)
+        container = Container(self, service, Network.host(index + 1), self.network.machines[index].wrapper)
         self._names[dns_name or "unnamed"] = container.address
         self.path("/etc/hosts").write_text("".join(f"{ip} {name}\n" for name, ip in self._names.items()))
         self._all.append(container.start())

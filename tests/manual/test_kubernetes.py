@@ -1,0 +1,362 @@
+"""The Helm chart and its guide, against a real API server and with real nodes. No kubelet runs the pods."""
+
+from __future__ import annotations
+
+import json
+import random
+import secrets
+import shlex
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from threading import Event
+
+import boto3
+import pytest
+import yaml
+from botocore.config import Config
+
+import callfs
+from callfs.cli.tls import self_signed_pair
+from tests.support import postgres
+from tests.support.containers import IMAGE
+from tests.support.helm_chart import ACCEPTED, OPTIONS, REFUSED, STATELESS
+from tests.support.kubernetes import ApiServer, Namespace
+from tests.support.manual import block
+from tests.support.pods import Deployment
+from tests.support.waiting import eventually, pace
+
+pytestmark = [pytest.mark.full, pytest.mark.tools, pytest.mark.timeout(300)]
+
+INSTALL = "helm install callfs etc/helm/callfs --values -"
+UPGRADE = "helm upgrade callfs etc/helm/callfs --reset-then-reuse-values --values -"
+TEMPLATE = "helm template callfs etc/helm/callfs --values -"
+
+SERVICE_MONITOR = """
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: servicemonitors.monitoring.coreos.com}
+spec:
+  group: monitoring.coreos.com
+  scope: Namespaced
+  names: {kind: ServiceMonitor, plural: servicemonitors}
+  versions:
+    - name: v1
+      served: true
+      storage: true
+      schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
+"""
+"""A stand-in for the Prometheus Operator's definition, which accepts any fields."""
+
+
+@pytest.fixture(scope="module")
+def api_server(tmp_path_factory):
+    with closing(ApiServer(tmp_path_factory.mktemp("kubernetes"))) as server:
+        Namespace(server.start(), tmp_path_factory.mktemp("shell")).create(yaml.safe_load(SERVICE_MONITOR))
+        eventually(lambda: server.serves("/apis/monitoring.coreos.com/v1"), what="the ServiceMonitor API")
+        yield server
+
+
+@pytest.fixture
+def namespace(api_server, tmp_path):
+    namespace = Namespace(api_server, tmp_path / "shell")
+    namespace.environment["IMAGE"] = "callfs"
+    return namespace
+
+
+@pytest.fixture
+def deployment(namespace, tmp_path, needs_root):
+    with closing(Deployment(namespace, "callfs", tmp_path / "pods")) as deployment:
+        yield deployment
+
+
+@pytest.fixture
+def database(needs_postgres):
+    with postgres.running(durable=True) as server:
+        yield server
+
+
+@pytest.fixture
+def standalone(namespace):
+    """Install the guide's single node."""
+    output = namespace.run(block("kubernetes", "helm install", section="Run one node"))
+    assert output.endswith(password(namespace))
+
+
+@pytest.fixture
+def stateless(namespace, database, minio):
+    """Install the guide's stateless nodes."""
+    bucket = f"content-{secrets.token_hex(4)}"
+    minio.client().create_bucket(Bucket=bucket)
+    namespace.environment |= {
+        "DSN": database.dsn(),
+        "BUCKET": bucket,
+        "ENDPOINT": minio.endpoint,
+        "REGION": "us-east-1",
+        "ACCESS_KEY": minio.access_key,
+        "SECRET_KEY": minio.secret_key,
+    }
+    namespace.run(block("kubernetes", "mode=stateless"))
+
+
+def password(namespace):
+    return namespace.secret("callfs")["root-password"]
+
+
+def settings(namespace):
+    return yaml.safe_load(namespace.get("configmap", "callfs")["data"]["config.yaml"])
+
+
+# The manifests
+
+
+@pytest.mark.parametrize("case", ACCEPTED)
+def test_lint_install_and_upgrade(namespace, case):
+    values = ACCEPTED[case]
+    namespace.run("helm lint --strict etc/helm/callfs --values -", values)
+    namespace.run(f"{TEMPLATE} | kubectl create --dry-run=server --validate=strict --filename -", values)
+    namespace.run(INSTALL, values)
+    manifest = namespace.pod_manifest("callfs")
+    pod = namespace.create(manifest)
+    ports = {each["name"] for each in pod["spec"]["containers"][0]["ports"]}
+    services = [each["spec"] for each in namespace.get("services")["items"]]
+    assert {port["targetPort"] for each in services for port in each["ports"]} == ports
+    assert all(each["selector"].items() <= pod["metadata"]["labels"].items() for each in services)
+    namespace.run(UPGRADE)
+    assert namespace.pod_manifest("callfs") == manifest, "an upgrade without changes would replace the pods"
+
+
+@pytest.mark.parametrize(("name", "values"), REFUSED)
+def test_schema_refuses(namespace, name, values):
+    error = namespace.refused(INSTALL, values)
+    assert "schema" in error
+    assert name in error
+
+
+def test_default_pod(namespace):
+    namespace.run(INSTALL)
+    pod = namespace.pod_manifest("callfs")
+    (container,) = pod["spec"]["containers"]
+    assert container["image"] == f"callfs:{callfs.__version__}"
+    assert "{runAsUser}:{runAsGroup}".format(**pod["spec"]["securityContext"]) == IMAGE.user
+    assert container["securityContext"]["readOnlyRootFilesystem"]
+    assert not pod["spec"]["enableServiceLinks"]
+    # The admission of the chart's pods means something only if the namespace refuses others.
+    del container["securityContext"]
+    assert "violates PodSecurity" in namespace.refused("kubectl create --dry-run=server --filename -", pod)
+
+
+def test_options_take_effect(namespace):
+    namespace.run(INSTALL, ACCEPTED["stateless with options"])
+    pod = namespace.pod_manifest("callfs")
+    (container,) = pod["spec"]["containers"]
+    assert namespace.get("deployment", "callfs")["spec"]["replicas"] == 8
+    for field in ("imagePullSecrets", "nodeSelector", "tolerations", "affinity"):
+        assert pod["spec"][field] == OPTIONS[field]
+    assert container["image"] == "team/callfs:custom"
+    assert container["env"][-1:] == OPTIONS["extraEnv"]
+    assert container["volumeMounts"][-1:] == OPTIONS["extraVolumeMounts"]
+    assert "http://[$(POD_IP)]:8443" in [each.get("value") for each in container["env"]]
+
+    config = settings(namespace)
+    assert config["backend"]["s3_labels"] is True
+    for section, values in OPTIONS["config"].items():
+        assert values.items() <= config[section].items()
+    assert pod["spec"]["terminationGracePeriodSeconds"] > config["server"]["shutdown_timeout"] == 600
+
+    budget, monitor = (namespace.get(kind, "callfs")["spec"] for kind in ("pdb", "servicemonitor"))
+    metrics = namespace.get("service", "callfs-metrics")
+    assert budget["selector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
+    assert monitor["selector"]["matchLabels"].items() <= metrics["metadata"]["labels"].items()
+    assert monitor["endpoints"][0]["port"] == metrics["spec"]["ports"][0]["name"]
+
+
+def test_existing_claim_and_stopped_node(namespace):
+    namespace.run(INSTALL, ACCEPTED["existing claim"])
+    spec = namespace.get("deployment", "callfs")["spec"]
+    assert spec["replicas"] == 0
+    assert {"name": "data", "persistentVolumeClaim": {"claimName": "files"}} in spec["template"]["spec"]["volumes"]
+    assert namespace.get("pvc")["items"] == []
+
+
+def test_secrets_and_volume_outlive_the_release(namespace):
+    notes = namespace.run(INSTALL)
+    keys, claim_id = namespace.secret("callfs"), namespace.get("pvc", "callfs")["metadata"]["uid"]
+    assert len(set(keys.values())) == 4
+    for command in (UPGRADE, "helm rollback callfs 1", "helm uninstall callfs", INSTALL):
+        namespace.run(command)
+        claim = namespace.get("pvc", "callfs")["metadata"]
+        assert (claim["uid"], claim.get("deletionTimestamp")) == (claim_id, None), command
+        assert namespace.secret("callfs") == keys, command
+    assert "immutable" in namespace.refused(f"{TEMPLATE} | kubectl apply --filename -")
+    (command,) = [line for line in notes.splitlines() if "get secret" in line]
+    assert namespace.run(command) == keys["root-password"]
+
+
+def test_upgrade_that_forgets_the_mode(namespace):
+    namespace.run(INSTALL, STATELESS)
+    assert "is in stateless mode" in namespace.refused("helm upgrade callfs etc/helm/callfs --set image.tag=new")
+
+
+def test_ingress(standalone, namespace):
+    (namespace.directory / "ingress.yaml").write_text(block("kubernetes", "s3Host"))
+    namespace.run(block("kubernetes", "--values ingress.yaml"))
+    ingress = namespace.get("ingress", "callfs")["spec"]
+    backends = {each["host"]: each["http"]["paths"][0]["backend"]["service"] for each in ingress["rules"]}
+    assert backends == {
+        "files.example.org": {"name": "callfs", "port": {"name": "api"}},
+        "s3.example.org": {"name": "callfs", "port": {"name": "s3"}},
+    }
+    assert ingress["tls"] == [{"hosts": list(backends), "secretName": "callfs-tls"}]
+    server = settings(namespace)["server"]
+    assert (server["external_url"], server["trusted_proxies"]) == ("https://files.example.org", ["10.42.0.0/24"])
+    assert "its own host name" in namespace.refused(UPGRADE, {"ingress": {"s3Host": "files.example.org"}})
+
+
+def test_changes_replace_the_pods(standalone, namespace):
+    for command in (block("kubernetes", "auth_failures"), block("kubernetes", "rollout restart")):
+        before = namespace.pod_manifest("callfs")
+        namespace.run(command)
+        assert namespace.pod_manifest("callfs") != before
+    assert settings(namespace)["limits"] == {"auth_failures": 5}
+
+
+# The nodes
+
+
+def content_of(path):
+    return path.encode() * 2000  # too large to be stored inline
+
+
+@contextmanager
+def load(deployment, key):
+    """Write and read files through the ready pods, without retries. Afterward, check that all files remain."""
+    paths, finished = [], Event()
+
+    def connect():
+        pods = eventually(lambda: deployment.ready, within_seconds=90, what="a ready pod")
+        return closing(random.choice(pods).client(key))
+
+    def write():
+        while not finished.is_set():
+            path = f"/{secrets.token_hex(8)}"
+            with connect() as client:
+                paths.append(client.stored(path, content_of(path)))
+            with connect() as client:
+                assert client.content(path) == content_of(path)
+            pace(0.05)  # leave CPU time for the starting nodes
+
+    def wait_for_writes():
+        count = len(paths) + 10
+        eventually(lambda: len(paths) >= count or any(each.done() for each in writers), what="more writes")
+
+    with ThreadPoolExecutor(2) as pool:
+        writers = [pool.submit(write) for _ in range(2)]
+        try:
+            wait_for_writes()
+            yield
+            wait_for_writes()
+        finally:
+            finished.set()
+    for each in writers:
+        each.result()
+    with connect() as client:
+        assert [path for path in paths if client.content(path) != content_of(path)] == []
+
+
+def replace_under_load(namespace, deployment):
+    """Start the pods, add a user, and replace the pods through an upgrade. Return the new pods."""
+    first, *_ = deployment.roll_out()
+    command = block("kubernetes", "kubectl exec").removeprefix("kubectl exec deployment/callfs -- ")
+    done = first.exec(*shlex.split(command))
+    assert done.returncode == 0, done.stderr
+    with load(deployment, password(namespace)):
+        namespace.run(block("kubernetes", "auth_failures"))
+        pods = deployment.roll_out()
+    assert "alice" in pods[0].exec("callfs", "user", "list").stdout
+    for pod in pods:
+        assert pod.probe("liveness")
+        assert "configuration_warning" not in pod.log
+    return pods
+
+
+def assert_healthy_cluster(pods):
+    """Check that the status needs no action, and lists only these nodes."""
+
+    def complete_status():
+        done = pods[0].exec("callfs", "status", "--json")
+        return "incomplete: " not in done.stdout and done
+
+    done = eventually(complete_status, within_seconds=60, what="a complete status")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert {each["instance_id"] for each in json.loads(done.stdout)["nodes"]} == {pod.name for pod in pods}
+
+
+def test_replace_a_single_node(standalone, namespace, deployment):
+    (pod,) = replace_under_load(namespace, deployment)
+    assert "foreign_files_found" not in pod.log
+
+
+def test_replace_stateless_nodes(stateless, namespace, deployment):
+    pods = replace_under_load(namespace, deployment)
+    assert len(pods) == 3
+    assert_healthy_cluster(pods)
+
+
+def test_upload_finishes_during_termination(standalone, namespace, deployment):
+    (pod,) = deployment.roll_out()
+
+    def body():
+        yield b"before"
+        pod.terminate()
+        eventually(lambda: '"stopping"' in pod.log, what="the shutdown")
+        yield b"after"
+
+    with closing(pod.client(password(namespace))) as client:
+        assert client.put("/file", body()).status == 201
+    assert pod.wait() == 0
+
+
+def test_database_outage_fails_only_readiness(stateless, database, deployment):
+    database.kill()
+    pod = deployment.start_pod()
+    assert (pod.probe("liveness"), pod.probe("readiness")) == (True, False)
+    database.start()
+    pod.wait_for_probe("readiness")
+    database.kill()
+    assert (pod.probe("liveness"), pod.probe("readiness")) == (True, False)
+
+
+def test_stateless_nodes_with_tls(stateless, namespace, deployment):
+    certificate, key = self_signed_pair(["files.example.org"], days=365)
+    namespace.create_secret("tls", {"tls.crt": certificate, "tls.key": key})
+    namespace.run(UPGRADE, {"replicas": 2, "tls": {"existingSecret": "tls", "skipPeerVerification": True}})
+    pods = deployment.roll_out()
+    assert pods[0].service["environment"]["CALLFS_INSTANCE_DISCOVERY__ADVERTISE_URL"].startswith("https://")
+    assert_healthy_cluster(pods)
+
+
+def test_all_ports_with_an_existing_secret(namespace, deployment):
+    keys = {
+        name: secrets.token_hex(16) for name in ("root-password", "internal-secret", "link-secret", "key-secret")
+    }
+    namespace.create_secret("keys", keys)
+    namespace.run(
+        INSTALL, {name: OPTIONS[name] for name in ("auth", "buckets", "sftp", "serviceMonitor", "config")}
+    )
+    assert "NotFound" in namespace.refused("kubectl get secret callfs")
+    (pod,) = deployment.roll_out()
+    s3 = boto3.client(
+        "s3",
+        endpoint_url=f"http://{pod.address}:{pod.ports['s3']}",
+        region_name="us-east-1",
+        aws_access_key_id="app",
+        aws_secret_access_key=keys["root-password"],
+        config=Config(proxies={}),
+    )
+    with closing(s3):
+        assert [each["Name"] for each in s3.list_buckets()["Buckets"]] == ["assets", "uploads"]
+    with closing(pod.client(None, "metrics")) as client:
+        assert b"callfs_ready" in client.request("GET", "/metrics").body
+    with socket.create_connection((pod.address, pod.ports["sftp"]), timeout=30) as connection:
+        assert connection.recv(256).startswith(b"SSH-2.0-")
