@@ -10,6 +10,8 @@ TokenBytes = Callable[[int], bytes]
 
 _CROCKFORD = "0123456789abcdefghjkmnpqrstvwxyz"
 _PAIRS = [first + second for first in _CROCKFORD for second in _CROCKFORD]
+BLOB_SUFFIXES = tuple(_PAIRS)
+"""The possible last two characters of a blob ID, in order."""
 _DIGIT_OF_BYTE = _CROCKFORD.encode() * 8
 """A translation table that maps the low five bits of a byte to a base 32 digit."""
 _RANDOM_DIGITS = 16
@@ -114,6 +116,16 @@ def blob_created_at(blob_id: str) -> int:
     for character in blob_id[1:-16]:  # without the key number and the 80 random bits
         number = number << 5 | _CROCKFORD.index(character)
     return number * 1000
+
+
+def time_prefix(at: int, number: int) -> str:
+    """Return the prefix of the blob IDs with a key number that are created at a time."""
+    return with_key_number(_time_prefix(_milliseconds(max(0, at))), number)
+
+
+def position_before(prefix: str, suffix: str) -> str:
+    """Return the position in a backend's listing just before the IDs with a prefix and a suffix."""
+    return f"{prefix}-{suffix}"  # a hyphen sorts before every digit
 
 
 def upload_prefix(blob_id: str) -> str:

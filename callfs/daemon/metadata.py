@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from twisted.python.threadpool import ThreadPool
@@ -24,8 +25,10 @@ from callfs.locks.interfaces import ILockService
 from callfs.locks.local import LocalLocks
 from callfs.locks.shared import LocalWorkerLocks
 from callfs.metadata.features import Feature
+from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.store import SqliteStore
+from callfs.runtime.deferreds import shielded
 from callfs.runtime.disk_space import FreeSpaceGauge
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.telemetry.metrics import Metrics
@@ -124,6 +127,20 @@ def build_store(
         observer=observer,
         failpoint=failpoint,
     )
+
+
+@asynccontextmanager
+async def extra_connection(
+    config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics, store: IMetadataStore
+) -> AsyncIterator[IMetadataStore]:
+    """Provide an open PostgreSQL store on a temporary connection. A main process may have only one of its own."""
+    single = replace(config, metadata_store=replace(config.metadata_store, pool_size=1))
+    extra = build_store(single, reactor, pool, metrics, opened=getattr(store, "opened", None))
+    await extra.open()
+    try:
+        yield instrumented_store(extra, metrics.metadata_query, reactor.seconds)
+    finally:
+        await shielded(extra.close())
 
 
 def inline_space_check(

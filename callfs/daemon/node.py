@@ -24,7 +24,7 @@ from callfs.config.schema import Config
 from callfs.daemon.encryption import NodeKeys
 from callfs.daemon.health import NodeReports
 from callfs.daemon.listen import alternative_service
-from callfs.daemon.metadata import Locks, build_locks, build_store, inline_space_check
+from callfs.daemon.metadata import Locks, build_locks, build_store, extra_connection, inline_space_check
 from callfs.daemon.process import CLOCK, random_source, wall_clock
 from callfs.daemon.process_model import ProcessModel
 from callfs.daemon.settings import (
@@ -64,6 +64,7 @@ from callfs.fs.webhooks.registry import Webhooks
 from callfs.fs.webhooks.sender import Sender
 from callfs.jobs.charges import ChargeJob
 from callfs.jobs.clock import ClockWatch
+from callfs.jobs.departures import Departures
 from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
 from callfs.jobs.health.acknowledgments import acknowledge
 from callfs.jobs.health.inspector import Inspector, StatusWatch
@@ -85,6 +86,7 @@ from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.failpoints import Failpoint
+from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import ResilientThreadPool, ThreadRunner, WorkerThread
 from callfs.storage.cluster_state import read_cluster
 from callfs.storage.context import MAX_S3_CODED_UPLOADS, QuotaSettings, StorageContext, disk_is_present
@@ -286,6 +288,8 @@ class Node:
     locks: Locks
     jobs: BackgroundJobs
     clock_watch: ClockWatch
+    maintenance_lease: MaintenanceLease | None
+    departures: Departures | None
     janitor: Janitor
     reconciler: Reconciler
     scrubber: Scrubber
@@ -375,7 +379,11 @@ def build(
     recent = None
     if membership is not None:
         recent = instrumented_store(membership.recent_view(raw_store), metrics.metadata_query, reactor.seconds)
+    # Raft nodes poll their own copies, which costs less than a lease unless they share a bucket.
+    maintenance = LeaseState(config.metadata_path is None or (config.raft_metadata and bucket is not None))
+    is_postgres = config.metadata_store.type == "postgres" and not config.raft_metadata
     storage = StorageContext(
+        maintenance=maintenance,
         metadata=store,
         recent_metadata=recent,
         backends=backends,
@@ -405,6 +413,8 @@ def build(
         locks=locks.service,
         earliest=storage.earliest,
         alarms=storage.alarms,
+        lease=maintenance,
+        slow_reader=partial(extra_connection, *store_args, raw_store) if is_postgres else None,
     )
     reconciler: Reconciler = Reconciler(storage, config.erasure.repair_delay)
     scrubber = Scrubber(storage, scrub_settings(config))
@@ -484,6 +494,7 @@ def build(
             instance_id=instance_id,
             metadata=store,
             recent_metadata=recent,
+            relies_on_holder=lambda: storage.relies_on_holder,
             feed=feed,
             sender=sender,
             now=wall_clock,
@@ -493,7 +504,7 @@ def build(
     )
     is_redis = config.metadata_store.type == "redis"
     max_entries, max_bytes = (MAX_REDIS_ENTRIES, MAX_REDIS_BYTES) if is_redis else (MAX_ENTRIES, MAX_BYTES)
-    trimmer = FeedTrimmer(store, max_entries, max_bytes, CLOCK.earliest, reactor, metrics, recent)
+    trimmer = FeedTrimmer(store, max_entries, max_bytes, CLOCK.earliest, reactor, metrics, recent, maintenance)
     queries = ThreadRunner(reactor, pools.queries)
     thumbnail_cache = build_thumbnail_cache(config)
     node_keys.listeners.append(partial(discard_outdated_thumbnails, thumbnail_cache, file_context, queries))
@@ -529,10 +540,13 @@ def build(
     clock_watch = ClockWatch(storage, CLOCK)
     jobs = BackgroundJobs()
     jobs.add("the clock check", clock_watch)
-    # Raft nodes poll their own copies, which costs less than a lease unless they share a bucket.
-    if config.metadata_path is None or (config.raft_metadata and bucket is not None):
+    lease = departures = None
+    if maintenance.is_contested:
         lease = MaintenanceLease(storage, lambda: bucket is not None and bucket.gate.is_open)
         jobs.add("the maintenance lease", lease, stops_first=True)
+    if not config.raft_metadata:
+        departures = Departures(storage, reports, clock_watch, config.advertise_url)
+        jobs.add("the check for departed nodes", departures)
     if disk is not None:
         jobs.add("the disk check", disk.watch)
     jobs.add("the janitor", janitor)
@@ -543,7 +557,7 @@ def build(
     jobs.add("the notifier", notifier, stops_first=True)
     jobs.add("the feed trimmer", trimmer)
     jobs.add("the webhook dispatcher", dispatcher, stops_first=True)  # so that another node takes over at once
-    jobs.add("the usage job", UsageJob(instance_id, store, wall_clock, reactor, metrics, recent))
+    jobs.add("the usage job", UsageJob(instance_id, store, wall_clock, reactor, metrics, recent, maintenance))
     jobs.add("the charge job", ChargeJob(storage))
     jobs.add("the upgrade of older links", OlderLinksJob(storage, filesystem.links))
     jobs.add("the early purge", early_purge)
@@ -644,6 +658,8 @@ def build(
         locks=locks,
         jobs=jobs,
         clock_watch=clock_watch,
+        maintenance_lease=lease,
+        departures=departures,
         janitor=janitor,
         reconciler=reconciler,
         scrubber=scrubber,

@@ -224,6 +224,8 @@ class NodeService(Service):
         await self._node.filesystem.uploads.start()
         await self._node.filesystem.accounts.forget_configured()
         await self._retry_until_available(lambda: create_buckets(config, node.filesystem))
+        if node.maintenance_lease is not None:
+            await node.maintenance_lease.poll()  # the first runs of the jobs depend on it
         self._node.jobs.startService()
         if not self._is_stopping:
             await self._node.processes.start_workers(self._node, self._config)
@@ -391,6 +393,7 @@ class NodeService(Service):
             report=report,
             saves_writes=self._config.raft_metadata and self._config.erasure.repair_delay >= ALIVE_SECONDS,
             may_be_behind=lambda: node.clock_watch.may_be_behind,
+            on_return=self._confirm_keys if node.disk is None else None,
         )
         try:
             await heartbeat.register()
@@ -400,6 +403,13 @@ class NodeService(Service):
         node.scrubber.on_checked = heartbeat.beat_soon
         node.jobs.add("the heartbeat", heartbeat)
         heartbeat.startService()
+
+    async def _confirm_keys(self) -> None:
+        """Stop the node if it lacks a key that was enabled while it was not registered."""
+        try:
+            await self._node.encryption.confirm()
+        except KeysUnusable as error:
+            self._fail_running_node(str(error))
 
     async def _remove_staged_blobs(self) -> None:
         """

@@ -61,6 +61,8 @@ class Shutdown:
         await self._run_step("uploads", lambda: Deferred.fromCoroutine(node.filesystem.wait_for_background_tasks()))
         await self._run_step("upload maintenance", node.filesystem.uploads.stop)
         await self._stop_jobs(node.jobs)
+        if node.departures is not None and node.jobs.running:  # the jobs have started, so the node has registered
+            await self._run_step("the registration", node.departures.leave)
         for backend in (node.disk, node.bucket):
             if backend is not None:
                 await self._run_step(f"the backend {backend.blobs.name}", backend.blobs.close)

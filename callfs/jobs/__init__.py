@@ -7,6 +7,8 @@ Each job is a Twisted service that only the main process runs. :func:`callfs.dae
 - ``services``: that parent service, and the factory for periodic work
 - ``leases``: lets one node do the work for the whole cluster
 - ``maintenance_lease``: chooses the node that does the periodic work on shared state
+- ``progress``, ``shared_results``: pass that node's progress to its successor, and its results to the others
+- ``departures``: unregisters diskless nodes that have stopped
 - ``heartbeat``: registers the node so that its peers can find it
 - ``clock``: judges whether the system clock can be trusted
 - ``redundancy/``: detects damage, and moves content until each file meets its goal

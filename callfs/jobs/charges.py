@@ -26,7 +26,9 @@ class ChargeJob(PeriodicService):
 
     def __init__(self, context: StorageContext) -> None:
         work = partial(charge_moved_trees, context, lambda: self.job.should_stop())
-        super().__init__(new_job(context, "usage", "charges", "usage_update_failed", work, _INTERVAL_SECONDS))
+        super().__init__(
+            new_job(context, "usage", "charges", "usage_update_failed", work, _INTERVAL_SECONDS, is_shared=True)
+        )
 
 
 async def charge_moved_trees(context: StorageContext, should_stop: Callable[[], bool]) -> None:

@@ -251,6 +251,12 @@ class ClockWatch(PeriodicService):
                 _log.warn("{reason}", event="history_expiry_paused", reason=finding.line, days=error // _DAY)
         alarms.set("clock", finding)
 
+    async def save_time(self) -> None:
+        """Store the current time if it is accepted, so that the next node to start need not doubt it."""
+        if self._anchor is not None and "clock" not in self._context.alarms.active:
+            self._saved = None
+            await self._save(_Saved(self._clock.earliest()))
+
     async def _save(self, new: _Saved) -> None:
         metadata, old = self._context.metadata, self._saved
         is_current = old and old.jumped_at == new.jumped_at and abs(new.seen_at - old.seen_at) < _SAVE_INTERVAL

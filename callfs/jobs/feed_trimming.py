@@ -15,7 +15,7 @@ from callfs.metadata.feed import CHANGES, name_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import DropRecords, SetRecord
 from callfs.runtime.failure_log import log_failed
-from callfs.runtime.periodic_job import PeriodicJob, PeriodicService
+from callfs.runtime.periodic_job import HandledByAnotherNode, LeaseState, PeriodicJob, PeriodicService
 from callfs.telemetry.metrics import Metrics
 
 MAX_AGE_SECONDS = 7 * 86_400
@@ -53,6 +53,7 @@ class FeedTrimmer(PeriodicService):
         clock: IReactorTime,
         metrics: Metrics,
         recent_metadata: IMetadataStore | None = None,
+        lease: LeaseState | None = None,
     ) -> None:
         super().__init__(
             PeriodicJob(
@@ -66,11 +67,14 @@ class FeedTrimmer(PeriodicService):
         )
         self._metadata = metadata
         self._recent = recent_metadata
+        self._lease = lease or LeaseState()
         self._max_bytes = max_bytes
         self._now = now
         self._metrics = metrics
 
     async def _run(self, max_entries: int) -> None:
+        if not self._lease.is_held:  # any node may still call trim() to free space
+            raise HandledByAnotherNode
         if self._recent is None or await anext(self._excess(self._recent, max_entries), None) is not None:
             await self.trim(max_entries)
 

@@ -18,7 +18,7 @@ from callfs.metadata.storage.topology import NodeReport
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob
-from callfs.storage.cluster_state import HEARTBEAT_SECONDS
+from callfs.storage.cluster_state import ALIVE_SECONDS, HEARTBEAT_SECONDS
 from callfs.storage.context import MICROSECONDS, microseconds
 from callfs.telemetry.metrics import Metrics
 
@@ -56,6 +56,8 @@ class Heartbeat(Service):
     :param may_be_behind: a function that returns whether a peer's clock may be ahead of this node's. No heartbeat
         is omitted then, because the peer judges their age by its own clock.
     :param on_displaced: called with a message for the operator if another data directory has taken this node's ID.
+    :param on_return: called after a heartbeat that ends a long silence, during which the node may have been
+        forgotten. It is called again until it succeeds.
     """
 
     def __init__(
@@ -76,7 +78,10 @@ class Heartbeat(Service):
         interval_seconds: float = HEARTBEAT_SECONDS,
         saves_writes: bool = False,
         may_be_behind: Callable[[], bool] = lambda: False,
+        on_return: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        self._on_return = on_return
+        self._present_at = now()
         self._saves_writes = saves_writes
         self._may_be_behind = may_be_behind
         self._interval = microseconds(interval_seconds)
@@ -160,6 +165,9 @@ class Heartbeat(Service):
             )
             await self._report_if_displaced(error.message)
             raise
+        if self._on_return is not None and abs(self._now() - self._present_at) > microseconds(ALIVE_SECONDS):
+            await self._on_return()
+        self._present_at = self._sent_at
 
     def _may_omit(self) -> bool:
         slot, sent_slot = round(self._now() / self._interval), round(self._sent_at / self._interval)

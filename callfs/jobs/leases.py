@@ -47,6 +47,7 @@ class _Holder(msgspec.Struct, frozen=True):
     holder: str
     renewed_at: int
     priority: int = 0
+    message: bytes = b""
 
 
 _HOLDERS = RecordKind("job", _Holder)
@@ -59,6 +60,7 @@ class Lease:
     :param name: the name of the record.
     :param lock: the lock that all writers of the record take.
     :ivar until_seconds: the time before which no other node of the same priority takes over.
+    :ivar message: what the holder has passed to :meth:`hold`, as of the last read.
     """
 
     def __init__(
@@ -73,6 +75,7 @@ class Lease:
         seconds: float,
     ) -> None:
         self.until_seconds = clock.seconds()
+        self.message = b""
         self._metadata = metadata
         self._instance_id = instance_id
         self._now = now
@@ -87,7 +90,7 @@ class Lease:
         """Whether a third of the duration has passed since the last renewal."""
         return self._clock.seconds() >= self.until_seconds - 2 * self._seconds / 3
 
-    async def hold(self, priority: int = 0) -> bool:
+    async def hold(self, priority: int = 0, message: bytes = b"") -> bool:
         """
         Acquire or renew the lease if necessary, and return whether this node holds it.
 
@@ -97,10 +100,11 @@ class Lease:
             return True
         started = self._clock.seconds()
         stored = await _HOLDERS.read(self._metadata, self._name)
+        self.message = b"" if stored is None else stored.value.message
         must_wait = stored and stored.value.holder != self._instance_id and stored.value.priority >= priority
         if stored and must_wait and not self._watch.expired([stored], started):
             return False
-        value = _Holder(self._instance_id, self._now(), priority)
+        value = _Holder(self._instance_id, self._now(), priority, message)
         try:
             await self._write(_HOLDERS.create(self._name, value) if stored is None else stored.replace(value))
         except Conflict:

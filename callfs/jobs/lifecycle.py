@@ -15,7 +15,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from callfs import paths
-from callfs.errors import Conflict, FileNotFound, NotFound, PermissionDenied, ResourceLocked
+from callfs.errors import CallFSError, Conflict, FileNotFound, NotFound, PermissionDenied, ResourceLocked
 from callfs.fs.buckets.lifecycle import SETTING, Lifecycle, Rule, due_at, expiry_of
 from callfs.fs.buckets.pages import KeyRange
 from callfs.fs.buckets.service import Buckets
@@ -30,6 +30,7 @@ from callfs.metadata.commands import WriteRecords
 from callfs.metadata.history.items import UPLOADS, retained_of
 from callfs.metadata.records import RecordKind, Stored
 from callfs.model import Inode, Principal
+from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicService
 from callfs.storage.context import microseconds
 
@@ -79,6 +80,14 @@ class LifecycleJob(PeriodicService):
             seconds=max(_MIN_LEASE_SECONDS, _LEASE_INTERVALS * seconds),
         )
         super().__init__(new_job(context, "lifecycle", "lifecycle", "lifecycle_failed", self._run, seconds))
+
+    @returns_deferred
+    async def stopService(self) -> None:
+        """Stop, and release the lease of an interrupted pass, because this node may never return."""
+        await super().stopService()
+        if self._context.clock.seconds() < self._lease.until_seconds:
+            with suppress(CallFSError):
+                await self._lease.release()
 
     async def _run(self) -> None:
         metadata, now, prefix = self._context.metadata, self._context.earliest(), record_name(SETTING, "")

@@ -7,13 +7,17 @@ and a node that is cut off from the store considers itself the holder until it l
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable
 from contextlib import suppress
 
-from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, OutcomeUnknown
+import msgspec
+
+from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, OutcomeUnknown, ServiceUnavailable
 from callfs.jobs.leases import Lease
 from callfs.jobs.services import new_job
 from callfs.metadata.features import Feature
+from callfs.metadata.records import MAX_VALUE_BYTES
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.periodic_job import PeriodicService
 from callfs.storage.context import StorageContext
@@ -24,13 +28,15 @@ POLL_SECONDS = 2.0
 
 class MaintenanceLease(PeriodicService):
     """
-    The service that competes for the lease, and sets ``context.maintenance``. Without it, a node does all the work.
+    The service that competes for the lease, and sets ``context.maintenance``.
 
     :param has_bucket: returns whether this node can use the bucket. Such a node takes over from one that cannot.
     """
 
     def __init__(self, context: StorageContext, has_bucket: Callable[[], bool]) -> None:
-        super().__init__(new_job(context, "janitor", "maintenance_lease", "janitor_failed", self.poll, POLL_SECONDS))
+        super().__init__(
+            new_job(context, "janitor", "maintenance_lease", "janitor_failed", self.poll, POLL_SECONDS)
+        )
         self._context = context
         self._has_bucket = has_bucket
         self._lease = Lease(
@@ -42,19 +48,30 @@ class MaintenanceLease(PeriodicService):
             lock="maintenance",
             seconds=LEASE_SECONDS,
         )
-        context.maintenance.set_held(False)
 
     async def poll(self) -> None:
         """Acquire or renew the lease if possible."""
         context = self._context
         try:
             has_leases = context.metadata.supports(Feature.FORMAT_3)
-            is_held = not has_leases or await self._lease.hold(priority=int(self._has_bucket()))
+            is_held = not has_leases or await self._lease.hold(int(self._has_bucket()), self._message())
         except InsufficientStorage:
             is_held = True  # a full store cannot record a holder, and maintenance is what frees it
-        except (MetadataUnavailable, OutcomeUnknown):
+        except (MetadataUnavailable, OutcomeUnknown, ServiceUnavailable):
+            context.maintenance.received = {}  # each node must now find out and report what is wrong
             return  # the store logs its own outages
-        context.maintenance.set_held(is_held)
+        if is_held:
+            context.maintenance.set_held(True)
+        else:
+            message = self._lease.message
+            context.maintenance.receive(msgspec.msgpack.decode(zlib.decompress(message)) if message else {})
+
+    def _message(self) -> bytes:
+        """Encode this node's results. The largest are omitted if the record cannot hold them all."""
+        results = sorted(self._context.maintenance.published.items(), key=lambda each: len(each[1]))
+        while len(message := zlib.compress(msgspec.msgpack.encode(dict(results)))) > MAX_VALUE_BYTES // 2:
+            results.pop()
+        return message
 
     @returns_deferred
     async def stopService(self) -> None:

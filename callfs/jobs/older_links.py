@@ -16,7 +16,9 @@ class OlderLinksJob(PeriodicService):
     """The job that upgrades the links as soon as the whole cluster is upgraded. All nodes may run it at once."""
 
     def __init__(self, context: StorageContext, links: SharedLinks) -> None:
-        super().__init__(new_job(context, "janitor", "older_links", "janitor_failed", self._run, _CHECK_SECONDS))
+        super().__init__(
+            new_job(context, "janitor", "older_links", "janitor_failed", self._run, _CHECK_SECONDS, is_shared=True)
+        )
         self._links, self._clock = links, context.clock
         self._due_seconds = 0.0
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 from twisted.application.service import MultiService, Service
 from twisted.logger import Logger
@@ -10,6 +10,7 @@ from twisted.logger import Logger
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob
 from callfs.storage.context import StorageContext
+from callfs.storage.placement.cluster import responsible_node
 
 _log = Logger()
 
@@ -41,6 +42,13 @@ class BackgroundJobs(MultiService):
         for job in self:
             if not job.running:
                 job.startService()
+
+
+def is_responsible(context: StorageContext, key: str, live: Sequence[str]) -> bool:
+    """Return whether some shared work is this node's. Without a maintenance lease, the live nodes divide it."""
+    if context.maintenance.is_contested:
+        return context.maintenance.is_held
+    return responsible_node(key, live) == context.settings.instance_id
 
 
 def new_job(

@@ -21,12 +21,13 @@ from callfs.fs.usage.ledger import Ledger
 from callfs.fs.usage.records import STATE_NAME, STATES, VERSION, UsageState
 from callfs.fs.usage.steps import take_step
 from callfs.jobs.leases import LeaseWatch
+from callfs.jobs.shared_results import SharedResult
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import Stored
 from callfs.model import FIRM_ID, HISTORY_ID
 from callfs.runtime.failure_log import log_failed
-from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob, PeriodicService
+from callfs.runtime.periodic_job import HandledByAnotherNode, LeaseState, PeriodicJob, PeriodicService
 from callfs.telemetry.metrics import Metrics
 
 INTERVAL_SECONDS = 5.0
@@ -49,6 +50,7 @@ class UsageJob(PeriodicService):
         clock: IReactorTime,
         metrics: Metrics,
         recent_metadata: IMetadataStore | None = None,
+        lease: LeaseState | None = None,
     ) -> None:
         super().__init__(
             PeriodicJob(
@@ -58,6 +60,7 @@ class UsageJob(PeriodicService):
                 clock=clock,
                 metrics=metrics,
                 on_failure=self._failed,
+                lease=lease,
             )
         )
         self._instance_id = instance_id
@@ -69,6 +72,17 @@ class UsageJob(PeriodicService):
         self._leases = LeaseWatch(clock, LEASE_SECONDS)
         self._measured_step = -1
         """The step whose totals the gauge of the history shows."""
+        self._lease = lease = lease or LeaseState()
+        self._history_size = SharedResult(
+            lease, "history", tuple[int, int], lambda sizes: metrics.history_size(*sizes)
+        )
+        self._progress = SharedResult(
+            lease, "usage", tuple[float, bool], lambda state: metrics.usage_progress(*state)
+        )
+        lease.on_acquired.append(self._measure_again)
+
+    def _measure_again(self) -> None:
+        self._measured_step = -1
 
     async def _run(self) -> None:
         metadata = self._metadata
@@ -82,13 +96,13 @@ class UsageJob(PeriodicService):
                 raise HandledByAnotherNode
             with suppress(Conflict):
                 if await take_step(metadata, self._now(), stored, self._instance_id):
-                    self._metrics.usage_progress(0.0, is_recounting=False)
+                    self._progress.publish((0.0, False))
                     return
 
     async def _measure_history(self, state: UsageState) -> None:
         if state.step != self._measured_step and state.recount_started_at is None:
             totals = await Ledger(self._metadata, state).totals([HISTORY_ID, FIRM_ID])
-            self._metrics.history_size(totals[HISTORY_ID].bytes, totals[FIRM_ID].bytes)
+            self._history_size.publish((totals[HISTORY_ID].bytes, totals[FIRM_ID].bytes))
             self._measured_step = state.step
 
     async def _has_work(self, state: UsageState) -> bool:
@@ -96,11 +110,13 @@ class UsageJob(PeriodicService):
         try:
             entries = await read_after(self._recent, Cursor.parse(state.cursor), 1)
         except CursorExpired:
-            self._metrics.usage_progress(0.0, is_recounting=True)
+            self._progress.publish((0.0, True))
             return True
         is_recounting = state.recount_started_at is not None
         lag = max(0, self._now() - entries[0].value.at) if entries else 0
-        self._metrics.usage_progress(lag / 1e6, is_recounting)
+        self._progress.publish((lag / 1e6, is_recounting))
+        if self._lease.is_contested and state.holder not in ("", self._instance_id):
+            return True  # that node may be gone, and only the recorded holder purges for quotas
         return bool(entries or is_recounting or state.has_moved or state.carries or state.version != VERSION)
 
     def _is_leased_to_another(self, stored: Stored[UsageState]) -> bool:

@@ -56,6 +56,7 @@ class DeliveryContext:
     The dependencies that all delivery loops share.
 
     :param recent_metadata: a view that may be a few seconds old, in which the dispatcher looks for webhooks.
+    :param relies_on_holder: returns whether this node leaves polling to the holder of the maintenance lease.
     """
 
     instance_id: str
@@ -66,6 +67,7 @@ class DeliveryContext:
     clock: IReactorTime
     metrics: Metrics
     recent_metadata: IMetadataStore | None = None
+    relies_on_holder: Callable[[], bool] = lambda: False
 
 
 class Delivery:
@@ -225,12 +227,13 @@ class Dispatcher(PeriodicService):
         )
         self._deliveries: dict[str, Delivery] = {}
         self._idle_until = 0.0
+        self._is_kicked = False
         self._expiry: IDelayedCall | None = None
         """Ends the deliveries when the lease runs out. It is ``None`` unless this node holds the lease."""
 
     def kick(self) -> None:
         """Read the webhooks soon, because they have changed."""
-        self._idle_until = 0.0
+        self._idle_until, self._is_kicked = 0.0, True
         self.job.trigger()
 
     def stopService(self) -> Deferred[None]:
@@ -245,6 +248,9 @@ class Dispatcher(PeriodicService):
 
     async def _check(self) -> None:
         context = self._context
+        is_kicked, self._is_kicked = self._is_kicked, False
+        if context.relies_on_holder() and self._expiry is None and not is_kicked:
+            return
         if context.clock.seconds() < self._idle_until:
             return
         # Set this before the read, so that a kick during the read is not lost.

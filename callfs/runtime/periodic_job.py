@@ -33,17 +33,32 @@ class LeaseState:
     """
     Whether this node holds a lease. A node that has no competitors always does.
 
+    :ivar is_contested: whether nodes compete for the lease, so that normally only one holds it.
     :ivar on_acquired: the functions to call when this node becomes the holder.
+    :ivar published: the encoded results that this node passes to the others while it is the holder, by name.
+    :ivar received: those of another holder, as of the last poll.
+    :ivar on_received: the functions to call after each poll that finds another holder.
     """
 
-    def __init__(self) -> None:
-        self.is_held = True
+    def __init__(self, is_contested: bool = False) -> None:
+        self.is_contested = is_contested
+        self.is_held = not is_contested
         self.on_acquired: list[Callable[[], None]] = []
+        self.published: dict[str, bytes] = {}
+        self.received: dict[str, bytes] = {}
+        self.on_received: list[Callable[[], None]] = []
+
+    def receive(self, results: dict[str, bytes]) -> None:
+        """Record that another node holds the lease, and has published these results."""
+        self.is_held, self.published, self.received = False, {}, results
+        for listener in self.on_received:
+            listener()
 
     def set_held(self, is_held: bool) -> None:
         """Record the result of an attempt to hold the lease."""
         was_held, self.is_held = self.is_held, is_held
         if is_held and not was_held:
+            self.received = {}
             for listener in self.on_acquired:
                 listener()
 
@@ -79,6 +94,7 @@ class PeriodicJob:
     ) -> None:
         self._lease = lease or LeaseState()
         self._lease.on_acquired.append(self.trigger)
+        self._has_lost_lease = False
         self.name = name
         self._work = work
         self._interval_seconds = interval_seconds
@@ -151,16 +167,23 @@ class PeriodicJob:
     def should_stop(self) -> bool:
         """Return whether a long run should stop. Runs call this between steps, and each call counts as progress."""
         self._reset_watchdog()
-        return not (self.is_running and self._lease.is_held)
+        # A run that has skipped a step must not continue if the lease returns.
+        self._has_lost_lease |= not self._lease.is_held
+        return not self.is_running or self._has_lost_lease
 
     @returns_deferred
     async def _run(self) -> None:
         if not self.is_running:
             return
+        self._has_lost_lease = False
         try:
             if not self._lease.is_held:
                 raise HandledByAnotherNode
             await self._work()
+        except HandledByAnotherNode:
+            self._reset_watchdog()
+            self._is_overdue = False
+            self._metrics.job_overdue(self.name, False)
         except RunSkipped:
             self._reset_watchdog()
         except Exception as error:

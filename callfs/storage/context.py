@@ -26,7 +26,7 @@ from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import JobRunner, SynchronousRunner
 from callfs.storage.alarms import Alarms
 from callfs.storage.placement.cluster import Cluster
-from callfs.storage.placement.rules import backend_of
+from callfs.storage.placement.rules import LOCAL_BACKEND, backend_of
 from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
 
@@ -167,6 +167,16 @@ class StorageContext:
         if self.recent_metadata is None:
             return self
         return replace(self, metadata=self.recent_metadata, recent_metadata=None, cache=ClusterCache())
+
+    @property
+    def is_diskless(self) -> bool:
+        """Whether this node stores neither blobs nor a copy of the Raft state."""
+        return LOCAL_BACKEND not in self.backends and not self.settings.has_metadata_replica
+
+    @property
+    def relies_on_holder(self) -> bool:
+        """Whether this node has nothing of its own to watch, and another node has the maintenance lease."""
+        return self.is_diskless and not self.maintenance.is_held
 
     def earliest(self) -> int:
         """Return a time that has certainly been reached. Only this may decide that data has expired."""

@@ -21,7 +21,7 @@ from callfs.backends.localfs.root import DataDirectory
 from callfs.backends.peer.tls import UnusableCertificates
 from callfs.cli.backups.order import Order
 from callfs.cli.backups.pruning import advise_after_pruning, prune, rotate
-from callfs.cli.backups.recording import BackupFailed, record_exception, record_success
+from callfs.cli.backups.recording import BackupFailed, record_exception, record_in_store, record_success
 from callfs.cli.backups.report import report_cluster, report_node
 from callfs.cli.connect import connect
 from callfs.cli.exporting.services import Services
@@ -80,16 +80,19 @@ async def create_backup(
         created, removed = await _making_room(attempt, jobs, config, order)
         record(lost=sorted(created.lost))
         if not created.lost:
-            record_success(config, created.generation, created.builder.inventory)
+            last = record_success(config, created.generation, created.builder.inventory)
+            await record_in_store(config, store, order.directory, last)
         if not (is_cluster and created.lost):
             removed += await jobs.run(rotate, config, order, created.generation)
         record(removed_backups=removed)
     except Exception as error:
         record_exception(config, order.directory, error)
+        await record_in_store(config, store, order.directory, error)
         raise
     failure = _shortfall(created, is_cluster, removed)
     if failure is not None:
         record_exception(config, order.directory, failure)
+        await record_in_store(config, store, order.directory, failure)
     elif order.omits_secrets:
         click.echo(omitted_secrets_note(config))
     if order.offsite is not None:

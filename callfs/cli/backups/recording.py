@@ -7,13 +7,18 @@ from contextlib import suppress
 from pathlib import Path
 
 import click
+from msgspec.structs import replace
 
 from callfs.backends.localfs.backup_hold import BackupInProgress
 from callfs.cli.output import os_error_text
 from callfs.cli.store_job import format_error
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
-from callfs.jobs.health.last_backup import LastBackup, read_backups, record_backup, record_failure
+from callfs.errors import CallFSError
+from callfs.jobs.health.arrays import is_on_other_disk
+from callfs.jobs.health.last_backup import LastBackup, read_backups, record_backup, record_directory, record_failure
+from callfs.jobs.health.stored_backups import store_backup, store_failure
+from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.catalog import Inventory
 from callfs.offline.generation import (
     CLUSTER,
@@ -23,6 +28,7 @@ from callfs.offline.generation import (
     read_manifest,
 )
 from callfs.offline.reporting import CommandFailed
+from callfs.runtime.clock import system_clock
 
 
 class BackupFailed(CommandFailed):
@@ -50,12 +56,12 @@ def is_scheduled(directory: Path) -> bool:
     return os.environ.get("BACKUP_DIRECTORY") == str(directory)
 
 
-def record_success(config: Config, generation: Path, inventory: Inventory) -> None:
-    """Record a complete and verified backup for the status."""
+def record_success(config: Config, generation: Path, inventory: Inventory) -> LastBackup | None:
+    """Record a complete and verified backup for the status, and return the record unless it is ignored."""
     about = read_manifest(generation)
     if (lost := larger_predecessor(generation)) is not None:
         click.echo(f"Warning: the status ignores this backup until {lost} is restored or moved away.", err=True)
-        return
+        return None
     last = LastBackup(
         at=about.at,
         store_id=about.store_id,
@@ -67,6 +73,23 @@ def record_success(config: Config, generation: Path, inventory: Inventory) -> No
         record_backup(config, last, is_scheduled=is_scheduled(generation.parent))
     except OSError as error:
         click.echo(f"Warning: the status will not show this backup: {os_error_text(error)}", err=True)
+    return last
+
+
+async def record_in_store(
+    config: Config, store: IMetadataStore, directory: Path, outcome: LastBackup | Exception | None
+) -> None:
+    """Record a backup or its failure in the metadata store, if this node has no disk to record it on."""
+    if record_directory(config) is not None or outcome is None:
+        return
+    try:
+        if isinstance(outcome, LastBackup):
+            await store_backup(store, replace(outcome, is_external=is_on_other_disk(directory, ())), system_clock())
+        elif not isinstance(outcome.__cause__, BackupInProgress):
+            reason = format_error(outcome) or type(outcome).__name__
+            await store_failure(store, str(Path.cwd() / directory), reason, system_clock())
+    except (CallFSError, UnicodeError) as error:
+        click.echo(f"Warning: the status will not show the outcome of this backup: {error}", err=True)
 
 
 def record_if_newest(config: Config | None, generation: Path, inventory: Inventory) -> None:

@@ -5,6 +5,7 @@ The overall verdict is the worst of the findings. A check that fails or times ou
 knowledge is never reported as safe. The main process assesses redundancy and asks each peer to check itself. While
 the daemon is down, the commands run the checks of the machine in their own process.
 
+- ``stored_backups``: the backups that diskless nodes have made
 - ``last_backup``: the record that a verified backup leaves on its node
 - ``backups``: the age of the last backup of the whole store
 - ``failed_backup``: the finding of a backup job that has just failed

@@ -27,10 +27,12 @@ from callfs.jobs.health.store import (
     node_subject,
     unreachable,
 )
+from callfs.jobs.health.stored_backups import read_stored_backups
 from callfs.jobs.health.sync_targets import check_sync_targets
 from callfs.jobs.redundancy.description import describe, describe_nodes
 from callfs.jobs.redundancy.status import Status, Survey, read_status
 from callfs.jobs.services import new_job
+from callfs.jobs.shared_results import SharedResult
 from callfs.jobs.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm
 from callfs.model import Instance
 from callfs.runtime.deferreds import shielded, with_timeout
@@ -43,6 +45,8 @@ LOCAL_SECONDS = 8.0
 """The timeout of each check that a node runs on itself."""
 _PEER_SECONDS = LOCAL_SECONDS + 2
 _VERSION_SECONDS = 2.0
+_DISKLESS = ""
+"""Stands for all diskless nodes among the recorded backups."""
 _CLUSTER_SECONDS = 20.0
 _MAX_BACKUP_SKEW = 3600 * MICROSECONDS
 
@@ -75,15 +79,22 @@ class _Round:
     The observations of one assessment, for the checks that compare nodes.
 
     :param survey: the state of the nodes and files, or ``None`` if the store did not respond.
-    :param has_listed_peers: whether the store returned the nodes.
+    :param nodes: the URL of each node, or ``None`` if the store did not return them.
     :param job_alarms: the names of the alarms in this node's report that its jobs have raised.
     """
 
     in_background: bool
     reports: dict[str, SelfReport] = field(default_factory=dict)
     survey: Survey | None = None
-    has_listed_peers: bool = False
+    nodes: dict[str, str] | None = None
     job_alarms: set[str] = field(default_factory=set)
+
+
+class _Shared(msgspec.Struct, frozen=True):
+    """An assessment by the holder of the maintenance lease, and the URL of each node that it has covered."""
+
+    assessment: Assessment
+    nodes: dict[str, str]
 
 
 class Reports(Protocol):
@@ -163,6 +174,28 @@ class Inspector:
         self._disks = [self.instance_id] if store_type == "sqlite" else ["any node"]
         self._needs_backup = store_type == "sqlite"
         context.alarms.on_change = self._export_alarms
+        self._shared = SharedResult(context.maintenance, "assessment", _Shared)
+
+    def adopt(self, max_age_seconds: float, must_be_new: bool = False) -> Assessment | None:
+        """
+        On a diskless node, export and return the lease holder's assessment, if it is recent and covers this node.
+
+        :param must_be_new: whether to refuse one that is not newer than this node's latest.
+        """
+        context, shared = self._context, self._shared.received()
+        if shared is None or not context.relies_on_holder or self.instance_id not in shared.nodes:
+            return None
+        age_seconds = abs(self.now() - shared.assessment.at) / MICROSECONDS
+        if age_seconds > max_age_seconds:
+            return None
+        if self._latest is not None and self._latest[1].at >= shared.assessment.at:
+            return None if must_be_new else self._latest[1]
+        findings = [each for each in shared.assessment.findings if each.alarm != "notification"]
+        assessment = replace(shared.assessment, findings=findings + self.check_notifications())
+        self._export(assessment, _Round(True, job_alarms=set(context.alarms.active)))
+        self.peers = {node: url for node, url in shared.nodes.items() if node != self.instance_id}
+        self.sees_cluster, self._latest = True, (context.clock.seconds() - age_seconds, assessment)
+        return assessment
 
     async def recent(self, max_age_seconds: float = 1.5 * INTERVAL_SECONDS) -> Assessment:
         """Return the latest assessment, or a new background assessment if that is too old."""
@@ -196,7 +229,11 @@ class Inspector:
             found = redundancy.with_backup(found)
         assessment = Assessment(self.instance_id, self.now(), [*found, backup], backup_at, protected_at)
         self._export(assessment, seen)
-        self.sees_cluster = seen.has_listed_peers and survey is not None
+        self.sees_cluster = seen.nodes is not None and survey is not None
+        if seen.nodes is not None and survey is not None:
+            self._shared.publish(_Shared(assessment, seen.nodes))
+        else:
+            self._shared.withdraw()
         self._latest = context.clock.seconds(), assessment
         return assessment
 
@@ -207,7 +244,7 @@ class Inspector:
             self._disks = list(seen.survey.cluster.topology.zones)
             self._needs_backup = any(each.verdict is Verdict.NO_REDUNDANCY for each in found)
         if not self._backups and not self._disks:
-            return Finding("backup", "not checked: no node has a disk on which to record backups"), None
+            return Finding("backup", "not checked: no node has a disk, and no backup is recorded"), None
         finding, at = check_backups(
             self._backups, self._disks, self.now(), self._max_backup_age, self._needs_backup
         )
@@ -256,6 +293,8 @@ class Inspector:
         found = await self._retention.check() + await read_alarm(context, CORRUPTION, CORRUPTION_SECONDS)
         found += await check_early_purges(context.metadata, context.now())
         found += await check_sync_targets(context)
+        if stored := await read_stored_backups(context.metadata):
+            self._backups[_DISKLESS] = stored
         if not seen.in_background:  # this cannot find a problem
             found += await describe_history(context.metadata, context.clock, context.now())
         return found
@@ -279,9 +318,10 @@ class Inspector:
         return [replace(each, node=self.instance_id) for each in report.findings]
 
     async def _check_peers(self, seen: _Round) -> list[Finding]:
-        peers = [node for node in await self._context.metadata.instances() if node.id != self.instance_id]
+        registered = await self._context.metadata.instances()
+        peers = [node for node in registered if node.id != self.instance_id]
         self.peers = {node.id: node.api_endpoint for node in peers}
-        seen.has_listed_peers = True
+        seen.nodes = {node.id: node.api_endpoint for node in registered}
         checks = [(node_subject(node), self._check_peer(node, seen)) for node in peers]
         return await run_checks(checks, _CLUSTER_SECONDS, self._context.clock)
 
@@ -353,7 +393,8 @@ class StatusWatch(Service):
 
     def __init__(self, context: StorageContext, inspector: Inspector) -> None:
         async def assess() -> None:
-            await inspector.recent(INTERVAL_SECONDS / 2)  # the notifier may just have made one
+            if inspector.adopt(1.5 * INTERVAL_SECONDS) is None:
+                await inspector.recent(INTERVAL_SECONDS / 2)  # the notifier may just have made one
 
         self._job = new_job(context, "status", "status", "assessment_failed", assess, INTERVAL_SECONDS)
 

@@ -6,6 +6,8 @@ Cleanup jobs and the consistency check.
 - ``lineages``: deletes the records by which the history followed files
 - ``garbage``: deletes the blobs in the garbage queue
 - ``orphans``: finds and quarantines orphaned blobs
+- ``bucket_sweep``, ``bucket_ranges``: do so for the bucket, with stored state and in ranges of IDs
+- ``statistics``: counts the store for the metrics
 - ``fsck``: the consistency check
 - ``fsck_repair``: repairs the problems that the consistency check finds
 - ``fsck_hold``: keeps the unreferenced blobs that predate a restore or a salvage

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, TypeVar
 
 from twisted.application.service import Service
-from twisted.internet.defer import CancelledError, Deferred, gatherResults
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.defer import CancelledError, Deferred, gatherResults, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -18,12 +19,15 @@ from callfs.errors import Conflict, FileNotFound, ResourceLocked
 from callfs.fs import write_locks
 from callfs.fs.copies.unfinished import has_temporary_name
 from callfs.fs.deliveries import delete_expired_deliveries
+from callfs.jobs.maintenance.bucket_sweep import BucketSweep
 from callfs.jobs.maintenance.expiry import Expiry
 from callfs.jobs.maintenance.garbage import GarbageQueue
 from callfs.jobs.maintenance.lineages import delete_unused_lineages
 from callfs.jobs.maintenance.orphans import Sweep
+from callfs.jobs.maintenance.statistics import SlowReader, Statistics
 from callfs.jobs.maintenance.upload_marks import delete_outdated_marks
 from callfs.jobs.maintenance.vacancies import delete_expired_vacancies
+from callfs.jobs.progress import StoredProgress, has_elapsed
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import NoteCopy, PurgeLinks, Remove, TakeApart
 from callfs.metadata.decisions.root_values import copies_in
@@ -32,7 +36,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import ROOT_USER, Principal
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
-from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob
+from callfs.runtime.periodic_job import HandledByAnotherNode, LeaseState, PeriodicJob, RunSkipped
 from callfs.storage.alarms import Alarms
 from callfs.storage.context import microseconds
 from callfs.storage.placement.rules import LOCAL_BACKEND
@@ -44,7 +48,9 @@ T = TypeVar("T")
 
 _LINEAGE_INTERVAL_SECONDS = 6 * 3600.0
 _LINK_PURGE_BATCH_SIZE = 1000
-_INODES_PER_INTERVAL = 1_000_000
+_SCHEDULE_CHECK_SECONDS = 300.0
+KICK_SECONDS = 1.0
+"""The minimum time between two wake-ups by requests, in a cluster."""
 _TREE_PURGE_BATCH_SIZE = 25
 """Number of inodes purged per command. This keeps the store's writer busy for less than 10 ms."""
 
@@ -56,10 +62,8 @@ class Janitor(Service):
     A service that runs the cleanup jobs, periodically and on :meth:`kick`.
 
     Each kind of work on each backend is a separate job, so a hung backend blocks nothing else. Only the owning node
-    cleans a local disk. On shared storage, all nodes collect garbage concurrently, which at worst deletes a blob
-    twice. They sweep one at a time, each with its own record of its previous pass.
-
-    All state is in the store or on disk, except for the findings of the sweep's last pass.
+    cleans a local disk. The periodic work on the store and the bucket needs the maintenance lease, and is safe if
+    two nodes do it: at worst, a blob is deleted twice.
 
     :param metadata: an open metadata store.
     :param backends: this node's backends, by name.
@@ -68,6 +72,8 @@ class Janitor(Service):
     :param now: a function that returns the current wall-clock timestamp.
     :param earliest: see :meth:`callfs.storage.context.StorageContext.earliest`. It defaults to ``now``.
     :param clock: the clock that schedules the jobs.
+    :param lease: the state of the maintenance lease.
+    :param slow_reader: provides the store for the statistics, if not ``metadata``.
     """
 
     def __init__(
@@ -82,6 +88,8 @@ class Janitor(Service):
         locks: ILockService | None = None,
         earliest: Callable[[], int] | None = None,
         alarms: Alarms | None = None,
+        lease: LeaseState | None = None,
+        slow_reader: SlowReader | None = None,
     ) -> None:
         self._earliest = earliest or now
         self._alarms = alarms or Alarms()
@@ -92,16 +100,26 @@ class Janitor(Service):
         self._clock = clock
         self._metrics = metrics
         self._cancellable: set[Deferred[Any]] = set()
-        self._counts_to_skip = 0
+        self._lease = lease or LeaseState()
+        self._has_disk = LOCAL_BACKEND in backends
+        self._kick_pause: IDelayedCall | None = None
+        self._is_kick_pending = False
+        self._requested: set[str] = set()
+        self._counter = Statistics(
+            metadata,
+            slow_reader or (lambda: nullcontext(metadata)),
+            self._lease,
+            now,
+            metrics,
+            settings.statistics_interval_seconds,
+        )
         self._statistics = self._job("statistics", self._update_statistics, settings.statistics_interval_seconds)
         self._links = self._job("links", self._purge_links, settings.link_purge_interval_seconds)
         self._copies = self._job("copies", self._remove_copies, settings.copies_interval_seconds)
         self._write_locks = self._job(
             "write_locks", self._delete_expired_locks, settings.link_purge_interval_seconds
         )
-        self._removed_trees = self._job(
-            "removed_trees", self._purge_removed_trees, settings.garbage_interval_seconds
-        )
+        self._removed_trees = self._job_on_demand("removed_trees", self._purge_removed_trees)
         self._expiry = Expiry(
             metadata,
             now,
@@ -111,8 +129,8 @@ class Janitor(Service):
             self._collect,
             lambda: self._history.should_stop(),
         )
-        self._history: PeriodicJob = self._job("history", self._expire_history, settings.garbage_interval_seconds)
-        self._lineages_due_seconds = clock.seconds() + _LINEAGE_INTERVAL_SECONDS
+        self._history: PeriodicJob = self._job_on_demand("history", self._expiry.run)
+        self._lineages = self._rare_job("lineages", self._delete_unused_records, _LINEAGE_INTERVAL_SECONDS)
         self._garbage = [self._garbage_job(name, backend) for name, backend in backends.items()]
         self._staging = [self._staging_job(name, backend) for name, backend in backends.items()]
         sweeps = [
@@ -130,7 +148,7 @@ class Janitor(Service):
         Service.startService(self)
         for job in (self._history, self._removed_trees, *self._garbage, *self._restores, self._statistics):
             job.start(immediately=True)
-        for job in (self._links, self._copies, self._write_locks, *self._staging, *self._sweeps):
+        for job in (self._lineages, self._links, self._copies, self._write_locks, *self._staging, *self._sweeps):
             job.start()
 
     @returns_deferred
@@ -139,8 +157,11 @@ class Janitor(Service):
         if not self.running:
             return
         Service.stopService(self)
+        if self._kick_pause is not None:
+            self._kick_pause.cancel()
+            self._kick_pause = None
         jobs = (self._removed_trees, *self._garbage, *self._restores, self._statistics, self._links)
-        jobs += (self._history, self._copies, self._write_locks, *self._staging, *self._sweeps)
+        jobs += (self._history, self._lineages, self._copies, self._write_locks, *self._staging, *self._sweeps)
         stopped = [job.stop() for job in jobs]
         for pending in list(self._cancellable):
             pending.cancel()
@@ -154,15 +175,33 @@ class Janitor(Service):
 
     def kick(self) -> None:
         """Schedule a check for expired history, removed trees and garbage. Repeated calls are coalesced."""
-        self._history.trigger()
+        if not self.running or not (self._has_disk or self._lease.is_held):
+            return  # no space is freed here, and the holder polls
+        if self._kick_pause is not None:
+            self._is_kick_pending = True
+            return
+        if self._lease.is_contested:
+            self._kick_pause = self._clock.callLater(KICK_SECONDS, self._end_kick_pause)
+        self._request(self._history)
         self._collect()
 
+    def _end_kick_pause(self) -> None:
+        is_pending, self._is_kick_pending, self._kick_pause = self._is_kick_pending, False, None
+        if is_pending:
+            self.kick()
+
+    def _request(self, job: PeriodicJob) -> None:
+        self._requested.add(job.name)
+        job.trigger()
+
     def _collect(self) -> None:
-        self._removed_trees.trigger()
+        self._request(self._removed_trees)
         for job in self._garbage:
             job.trigger()
 
-    def _job(self, name: str, work: Callable[[], Awaitable[None]], interval_seconds: float) -> PeriodicJob:
+    def _job(
+        self, name: str, work: Callable[[], Awaitable[None]], interval_seconds: float, is_shared: bool = True
+    ) -> PeriodicJob:
         def failed(error: Exception) -> None:
             self._metrics.error("janitor", type(error).__name__)
             # If the change was applied despite the error, the next run repeats it harmlessly.
@@ -176,7 +215,45 @@ class Janitor(Service):
             clock=self._clock,
             metrics=self._metrics,
             on_failure=failed,
+            lease=self._lease if is_shared else None,
         )
+
+    def _job_on_demand(self, name: str, work: Callable[[], Awaitable[None]]) -> PeriodicJob:
+        """Return a job that the holder of the lease runs periodically, and any node after :meth:`_request`."""
+
+        async def run() -> None:
+            if not self._lease.is_held and name not in self._requested:
+                raise HandledByAnotherNode
+            self._requested.discard(name)
+            await work()
+
+        job = self._job(name, run, self._settings.garbage_interval_seconds, is_shared=False)
+        self._lease.on_acquired.append(job.trigger)
+        return job
+
+    def _rare_job(
+        self,
+        name: str,
+        work: Callable[[], Awaitable[None]],
+        interval_seconds: float,
+        is_urgent: Callable[[], Awaitable[bool]] = lambda: succeed(False),
+    ) -> PeriodicJob:
+        """Return a shared job whose interval may exceed a node's life, so its last completion is stored."""
+        if not self._lease.is_contested:
+            return self._job(name, work, interval_seconds)
+        completion = StoredProgress(self._metadata, self._now, name, int)
+
+        async def run_if_due() -> None:
+            if (last_at := await completion.load()) is None:
+                await completion.save(last_at := self._now())
+            if not (await is_urgent() or has_elapsed(interval_seconds, last_at, self._now())):
+                raise RunSkipped
+            await work()
+            if not job.should_stop():
+                await completion.save(self._now())
+
+        job = self._job(name, run_if_due, min(interval_seconds, _SCHEDULE_CHECK_SECONDS))
+        return job
 
     def _garbage_job(self, name: str, backend: IBlobBackend) -> PeriodicJob:
         queue = GarbageQueue(
@@ -191,7 +268,9 @@ class Janitor(Service):
         )
         # A bucket can hold garbage for weeks, because backups refer to it. A disk needs its space back.
         drain = partial(queue.drain, self._now if name == LOCAL_BACKEND else self._earliest)
-        job = self._job(f"garbage_{name}", drain, self._settings.garbage_interval_seconds)
+        job = self._job(
+            f"garbage_{name}", drain, self._settings.garbage_interval_seconds, is_shared=name != LOCAL_BACKEND
+        )
         return job
 
     def _staging_job(self, name: str, backend: IBlobBackend) -> PeriodicJob:
@@ -199,11 +278,15 @@ class Janitor(Service):
             before_at = self._earliest() - microseconds(self._settings.staged_age_seconds)
             self._metrics.staged_removed(name, await backend.remove_stale_staged(before_at))
 
-        return self._job(f"staging_{name}", remove_stale, self._settings.staging_interval_seconds)
+        interval_seconds = self._settings.staging_interval_seconds
+        if name == LOCAL_BACKEND:
+            return self._job(f"staging_{name}", remove_stale, interval_seconds, is_shared=False)
+        return self._rare_job(f"staging_{name}", remove_stale, interval_seconds)
 
     def _sweep_jobs(self, name: str, backend: IBlobBackend) -> tuple[PeriodicJob, PeriodicJob]:
         """Return the job that restores wrongly quarantined blobs, and the sweep job."""
-        sweep = Sweep(
+        is_shared = name != LOCAL_BACKEND
+        sweep = (BucketSweep if is_shared else Sweep)(
             backend=backend,
             metadata=self._metadata,
             settings=self._settings,
@@ -216,9 +299,15 @@ class Janitor(Service):
         )
         interval_seconds = self._settings.sweep_interval_seconds
         restoring = self._job(
-            f"put_back_{name}", self._with_sweep_lock(name, sweep.restore_referenced), interval_seconds
+            f"put_back_{name}", self._with_sweep_lock(name, sweep.restore_referenced), interval_seconds, is_shared
         )
-        sweeping = self._job(f"sweep_{name}", self._with_sweep_lock(name, sweep.run), interval_seconds)
+        run = self._with_sweep_lock(name, sweep.run)
+        sweeping: PeriodicJob
+        if isinstance(sweep, BucketSweep):
+            self._lease.on_received.append(sweep.clear_alarm)
+            sweeping = self._rare_job(f"sweep_{name}", run, interval_seconds, sweep.has_inherited_alarm)
+        else:
+            sweeping = self._job(f"sweep_{name}", run, interval_seconds, is_shared=False)
         return restoring, sweeping
 
     def _with_sweep_lock(self, name: str, work: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
@@ -258,15 +347,7 @@ class Janitor(Service):
             self._cancellable.discard(pending)
 
     async def _update_statistics(self) -> None:
-        """Count the store. That reads every inode, so a large store skips runs to keep the average cost level."""
-        if self._counts_to_skip:
-            self._counts_to_skip -= 1
-            self._metrics.garbage_queue_length(await self._cancel_on_stop(self._metadata.count_garbage()))
-            return
-        counted = await self._cancel_on_stop(self._metadata.statistics())
-        self._counts_to_skip = (counted.files + counted.directories) // _INODES_PER_INTERVAL
-        self._metrics.stored(counted.files, counted.directories, counted.bytes)
-        self._metrics.garbage_queue_length(counted.garbage)
+        await self._cancel_on_stop(Deferred.fromCoroutine(self._counter.update()))
 
     async def _purge_removed_trees(self) -> None:
         """
@@ -292,14 +373,11 @@ class Janitor(Service):
         if await remove_abandoned(self._metadata, self._now, self._earliest(), delay):
             self.kick()
 
-    async def _expire_history(self) -> None:
-        await self._expiry.run()
-        if self._clock.seconds() >= self._lineages_due_seconds:
-            self._lineages_due_seconds = self._clock.seconds() + _LINEAGE_INTERVAL_SECONDS
-            await delete_unused_lineages(self._metadata, self._now, self._history.should_stop)
-            await delete_expired_deliveries(self._metadata, self._earliest())
-            await delete_expired_vacancies(self._metadata, self._earliest(), self._history.should_stop)
-            await delete_outdated_marks(self._metadata, self._now(), self._history.should_stop)
+    async def _delete_unused_records(self) -> None:
+        await delete_unused_lineages(self._metadata, self._now, self._lineages.should_stop)
+        await delete_expired_deliveries(self._metadata, self._earliest())
+        await delete_expired_vacancies(self._metadata, self._earliest(), self._lineages.should_stop)
+        await delete_outdated_marks(self._metadata, self._now(), self._lineages.should_stop)
 
     async def _delete_expired_locks(self) -> None:
         await write_locks.delete_expired(self._metadata, self._earliest())

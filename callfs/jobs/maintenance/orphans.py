@@ -7,7 +7,7 @@ deletes content without being told to, so each step has a safeguard:
 - A blob is examined only if both its ID and its modification time are older than the grace period. No upload takes
   that long between commit and publication.
 - A blob is left alone unless two passes, at least the grace period apart, find it orphaned. The first pass's
-  findings are kept in memory, so a restart only delays the sweep.
+  findings are kept in memory for a disk, so a restart only delays the sweep. For the bucket, see ``bucket_sweep``.
 - A blob that predates a restore or a salvage stays until the operator decides; see ``fsck_hold``.
 - A command separates detection from action. ``Condemn`` skips blobs that are referenced by then, and prevents any
   later command from referencing the others. The sweep acts only on the blobs that the command returns.
@@ -152,18 +152,24 @@ async def restore_referenced(backend: IBlobBackend, metadata: IMetadataStore, me
     return restored
 
 
-class _Stopped(Exception):
-    """The node is shutting down, so the pass is abandoned."""
+class Stopped(Exception):
+    """The node is shutting down or has lost the maintenance lease, so the pass is abandoned."""
 
 
-class _Pass:
-    """The findings of one pass over all blobs. ``candidates`` maps each orphan to the time it was first seen."""
+class Pass:
+    """
+    The findings of one pass.
 
-    def __init__(self, seen_before: dict[str, float], seconds: float) -> None:
-        self._seen_before = seen_before
-        self._seconds = seconds
+    :ivar before_at: the time before which a blob is old enough to be examined.
+    :ivar candidates: the orphans, or the first of them if ``has_overflowed``.
+    """
+
+    def __init__(self, before_at: int, is_held: Callable[[str], bool]) -> None:
+        self.before_at = before_at
         self.orphaned_blob_count = 0
-        self.candidates: dict[str, float] = {}
+        self.candidates: list[str] = []
+        self.has_overflowed = False
+        self._is_held = is_held
         self._examined = UploadCount()
         self._orphaned = UploadCount()
 
@@ -177,13 +183,25 @@ class _Pass:
         """The number of examined uploads that have orphaned blobs."""
         return self._orphaned.uploads
 
-    def add(self, old: Sequence[str], orphans: Sequence[str]) -> None:
-        """Record a page of blobs that are old enough, and the orphans among them."""
-        self._examined.add(old)
+    async def examine(self, page: Sequence[BlobStat], backend: IBlobBackend, metadata: IMetadataStore) -> None:
+        """Find and record the orphans in a page of the listing."""
+        eligible = [blob.id for blob in page if is_old(blob, self.before_at) and not self._is_held(blob.id)]
+        self.add(page, await find_orphans(eligible, backend, metadata))
+
+    def add(self, page: Sequence[BlobStat], orphans: Sequence[str]) -> None:
+        """Record a page of the listing, and the orphans in it."""
+        self._examined.add(blob.id for blob in page if is_old(blob, self.before_at))
         self._orphaned.add(orphans)
         self.orphaned_blob_count += len(orphans)
-        for blob_id in orphans[: MAX_CANDIDATES - len(self.candidates)]:
-            self.candidates[blob_id] = self._seen_before.get(blob_id, self._seconds)
+        room = MAX_CANDIDATES - len(self.candidates)
+        self.candidates += orphans[:room]
+        self.has_overflowed |= len(orphans) > room
+
+    def count(self, examined: int, orphaned: int) -> None:
+        """Include the uploads that an earlier listing has counted."""
+        self._examined.uploads += examined
+        self._orphaned.uploads += orphaned
+        self.orphaned_blob_count += orphaned
 
 
 class Sweep:
@@ -221,7 +239,8 @@ class Sweep:
         self._stopping = stopping
         self._seen: dict[str, float] = {}
         self._subject = f"orphan sweep of {backend.name}"
-        self._alarms.expect(f"sweep_{backend.name}", self._subject)
+        self._alarm_name = f"sweep_{backend.name}"
+        self._alarms.expect(self._alarm_name, self._subject)
 
     async def run(self) -> None:
         """
@@ -233,7 +252,7 @@ class Sweep:
         try:
             found = await self._scan()
             condemned = await self._recently_condemned()
-        except _Stopped:
+        except Stopped:
             return
         self._metrics.sweep_passed(found.orphaned_blob_count, self._backend.name)
         verdict = check_orphan_ratio(found.examined, found.orphaned_upload_count)
@@ -242,19 +261,18 @@ class Sweep:
         step = (
             "run callfs fsck for details, and connect the right store if this one is wrong or outdated. Only if it "
             "is right, stop the daemon and run callfs fsck --repair --force; in S3, move the listed orphans away. "
-            "Then restart the daemon"
+            "Then restart the daemon; with over a million objects, first let callfs redundancy scrub finish"
         )
         finding = warning(self._subject, text, step)
-        self._alarms.set(f"sweep_{self._backend.name}", finding if verdict is Verdict.ALARM else None)
+        self._alarms.set(self._alarm_name, finding if verdict is Verdict.ALARM else None)
+        confirmed = await self._remember(found, verdict)
         if verdict is not Verdict.OK:
-            self._seen = {}
             self._report_suspended(verdict, found)
             return
-        self._seen = found.candidates
         # Quarantined blobs still count toward the ratio, so a wrong store cannot lose a few more blobs on every
         # pass.
         if check_orphan_ratio(found.examined + condemned, found.orphaned_upload_count + condemned) is Verdict.OK:
-            await self._condemn(self._confirmed_orphans(found))
+            await self._condemn(confirmed)
         await self._purge()
 
     async def restore_referenced(self) -> None:
@@ -265,16 +283,15 @@ class Sweep:
         """
         await restore_referenced(self._backend, self._metadata, self._metrics)
 
-    async def _scan(self) -> _Pass:
-        before_at = self._earliest() - microseconds(self._settings.sweep_grace_seconds)
-        found = _Pass(self._seen, self._clock.seconds())
-        is_held = await held_blobs(self._metadata)
+    def _old_before(self) -> int:
+        return self._earliest() - microseconds(self._settings.sweep_grace_seconds)
+
+    async def _scan(self) -> Pass:
+        found = Pass(self._old_before(), await held_blobs(self._metadata))
         async for page in blob_pages(self._backend):
             if self._stopping():
-                raise _Stopped
-            old = [blob.id for blob in page if is_old(blob, before_at)]
-            candidates = [blob_id for blob_id in old if not is_held(blob_id)]
-            found.add(old, await find_orphans(candidates, self._backend, self._metadata))
+                raise Stopped
+            await found.examine(page, self._backend, self._metadata)
         return found
 
     async def _recently_condemned(self) -> int:
@@ -282,12 +299,12 @@ class Sweep:
         after, count = "", UploadCount()
         while page := await self._metadata.condemned_blobs(self._now() + 1, after, PAGE_SIZE):
             if self._stopping():
-                raise _Stopped
+                raise Stopped
             count.add(page)
             after = page[-1]
         return count.uploads
 
-    def _report_suspended(self, verdict: Verdict, found: _Pass) -> None:
+    def _report_suspended(self, verdict: Verdict, found: Pass) -> None:
         """Log why the sweep is not proceeding."""
         if verdict is Verdict.ALARM:
             self._metrics.error("janitor", "sweep_alarm")
@@ -301,10 +318,12 @@ class Sweep:
             judged=found.examined,
         )
 
-    def _confirmed_orphans(self, found: _Pass) -> list[str]:
-        """Return the orphans that were first seen at least one grace period ago."""
-        latest = self._clock.seconds() - self._settings.sweep_grace_seconds
-        return [blob_id for blob_id, since in found.candidates.items() if since <= latest]
+    async def _remember(self, found: Pass, verdict: Verdict) -> list[str]:
+        """Keep the orphans for the next pass, and return those that were first seen at least a grace period ago."""
+        seconds, current = self._clock.seconds(), found.candidates if verdict is Verdict.OK else []
+        self._seen = {blob_id: self._seen.get(blob_id, seconds) for blob_id in current}
+        latest = seconds - self._settings.sweep_grace_seconds
+        return [blob_id for blob_id, since in self._seen.items() if since <= latest]
 
     async def _condemn(self, confirmed: list[str]) -> None:
         for start in range(0, len(confirmed), PAGE_SIZE):

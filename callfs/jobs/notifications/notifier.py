@@ -23,6 +23,7 @@ from twisted.logger import Logger
 
 from callfs.config.schema import Config, NotificationsConfig
 from callfs.config.secret import Secret
+from callfs.errors import CallFSError
 from callfs.jobs.health.inspector import Inspector
 from callfs.jobs.notifications import delivery
 from callfs.jobs.notifications.delivery import Attempt, Outcome, receiver_name
@@ -46,6 +47,7 @@ from callfs.jobs.notifications.rules import (
     is_told,
     plan,
 )
+from callfs.jobs.progress import StoredProgress
 from callfs.jobs.services import new_job
 from callfs.runtime.deferreds import shielded, with_timeout
 from callfs.runtime.threads import JobRunner
@@ -127,6 +129,8 @@ class Notifier(Service):
         self._receipts: dict[str, Receipt] = {}
         self._peers: dict[str, str] = {}
         self._on_disk = Saved()
+        self._stored = StoredProgress(context.metadata, context.now, "notifications", dict[str, Receipt])
+        self._in_store: dict[str, Receipt] | None = None
         self._url_errors: dict[Secret, str] = {}
         self._delivered: set[str] = set()
         """The names of the receivers that have got a message since :meth:`report_now` was last called."""
@@ -225,7 +229,8 @@ class Notifier(Service):
 
     async def _assess(self, is_urgent: bool) -> list[Finding] | None:
         if self.waiting_for is None:
-            return (await self._inspector.assess(in_background=not is_urgent)).findings
+            adopted = None if is_urgent else self._inspector.adopt(1.5 * ROUND_SECONDS, must_be_new=True)
+            return (adopted or await self._inspector.assess(in_background=not is_urgent)).findings
         if self._clock.seconds() - self._started_seconds < _STARTUP_SECONDS:
             return None
         return [startup_problem(self._inspector.instance_id, f"it serves no requests, and is {self.waiting_for}")]
@@ -326,8 +331,22 @@ class Notifier(Service):
             self._on_disk = await with_timeout(reading, _DISK_SECONDS, self._clock, TimeoutError)
         self._receipts = merge(self._receipts, self._on_disk.receipts)
         self._peers = self._on_disk.peers if self._inspector.peers is None else self._inspector.peers
+        await self._sync_with_store()
+
+    async def _sync_with_store(self) -> None:
+        """Merge the receipts of a diskless node with those in the store, which outlast all such nodes."""
+        if not (self._context.is_diskless and self._inspector.sees_cluster) or self._receipts == self._in_store:
+            return
+        with suppress(CallFSError):  # the next round tries again
+            stored = await self._stored.load() or {}
+            self._receipts = merge(self._receipts, stored)
+            receipts = dict(self._receipts)
+            if stored | receipts != stored:
+                await self._stored.save(stored | receipts)
+            self._in_store = receipts
 
     async def _save(self) -> None:
+        await self._sync_with_store()
         if (saved := Saved(dict(self._receipts), self._peers)) != self._on_disk:
             with suppress(TimeoutError):
                 writing = self._disk.run(write_saved, self._paths, saved)

@@ -30,7 +30,7 @@ from callfs.jobs.purge.store_purge import StorePurge, StoreTools
 from callfs.jobs.purge.trace_purge import TracePurge
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
-from callfs.runtime.periodic_job import PeriodicJob, PeriodicService
+from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob, PeriodicService
 from callfs.storage.context import StorageContext
 
 INTERVAL_SECONDS = 10.0
@@ -114,6 +114,8 @@ class EarlyPurge(PeriodicService):
         return await self._disk.free(self._disk.min_free_bytes + request.size)
 
     async def _run(self) -> None:
+        if self._context.relies_on_holder:
+            raise HandledByAnotherNode
         if not await self._collector.look_for_history(is_polling=True):
             return
         await self._in_background(self._keep_margins)

@@ -5,17 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing
 
-from twisted.logger import Logger
-
 from callfs.backends.interfaces import BlobMissing
 from callfs.errors import ServiceUnavailable
 from callfs.jobs.maintenance.blob_inventory import Inventory
 from callfs.jobs.maintenance.orphans import blob_pages
-from callfs.jobs.stored_alarms import BUCKET_CONTENT, store_alarm
 from callfs.model import BlobPlacement, Inode, LocalPlacement
 from callfs.runtime.deferreds import gather_all, returns_deferred
 from callfs.storage.context import StorageContext
-from callfs.storage.findings import Finding, Verdict
 from callfs.storage.marks import mark
 from callfs.storage.placement.rules import backend_of
 
@@ -23,17 +19,17 @@ PAGE_SIZE = 500
 _LIST_PAGE_SIZE = 1000
 _BATCH_SIZE = 64
 
-_log = Logger()
 
-
-async def take_inventory(context: StorageContext, placement: BlobPlacement, should_stop: Callable[[], bool]) -> int:
+async def take_inventory(
+    context: StorageContext, placement: LocalPlacement, should_stop: Callable[[], bool]
+) -> int:
     """
-    Mark the blobs that are missing from this node's disk or from the bucket, or that have the wrong size.
+    Mark the blobs that are missing from this node's disk, or that have the wrong size.
 
     :return: the number of new marks.
     :raises callfs.errors.ServiceUnavailable: the disk is not mounted, and would look empty.
     """
-    node = placement.instance_id if isinstance(placement, LocalPlacement) else None
+    node = placement.instance_id
     with closing(Inventory()) as inventory:
         after = ""
         while not should_stop() and (page := await context.metadata.list_blobs(after, PAGE_SIZE, node)):
@@ -41,28 +37,35 @@ async def take_inventory(context: StorageContext, placement: BlobPlacement, shou
                 inventory.expect, [blob for blob, path in page if path and blob.placement == placement]
             )
             after = page[-1][0].id
-        expected = len(inventory)
-        if expected:
-            async for listed in blob_pages(context.backends[backend_of(placement)], _LIST_PAGE_SIZE):
-                if should_stop():
-                    return 0
-                await context.jobs.run(inventory.mark_seen, listed)
-        is_implausible = node is None and len(inventory) > 1 and 2 * len(inventory) > expected
-        if is_implausible and await _confirm_any(context, placement, inventory, should_stop):
-            await _report_wrong_bucket(context, len(inventory), expected)
-            return 0
-        after, count = "", 0
-        while not is_implausible and not should_stop() and (missing := inventory.missing(after, _BATCH_SIZE)):
-            if node is not None and not await context.has_disk():
-                raise ServiceUnavailable("the data directory is missing; check that its disk is mounted")
-            count += sum(await gather_all([_mark_if_missing(context, placement, each) for each in missing]))
-            after = missing[-1]
-        if node is None and not should_stop():
-            await store_alarm(context, BUCKET_CONTENT, None)
-        return count
+        await compare_with_listing(context, placement, inventory, should_stop)
+        return await mark_missing(context, placement, inventory, should_stop)
 
 
-async def _confirm_any(
+async def compare_with_listing(
+    context: StorageContext, placement: BlobPlacement, inventory: Inventory, should_stop: Callable[[], bool]
+) -> None:
+    """List a whole backend, unless no blob is expected there."""
+    if len(inventory):
+        async for listed in blob_pages(context.backends[backend_of(placement)], _LIST_PAGE_SIZE):
+            if should_stop():
+                return
+            await context.jobs.run(inventory.mark_seen, listed)
+
+
+async def mark_missing(
+    context: StorageContext, placement: BlobPlacement, inventory: Inventory, should_stop: Callable[[], bool]
+) -> int:
+    """Mark the unseen blobs that the backend confirms as missing, and return the number of new marks."""
+    after, count = "", 0
+    while not should_stop() and (missing := inventory.missing(after, _BATCH_SIZE)):
+        if isinstance(placement, LocalPlacement) and not await context.has_disk():
+            raise ServiceUnavailable("the data directory is missing; check that its disk is mounted")
+        count += sum(await gather_all([_mark_if_missing(context, placement, each) for each in missing]))
+        after = missing[-1]
+    return count
+
+
+async def confirm_any(
     context: StorageContext, placement: BlobPlacement, inventory: Inventory, should_stop: Callable[[], bool]
 ) -> bool:
     """Return whether a blob is really missing. The files may have been deleted during the inventory."""
@@ -72,23 +75,6 @@ async def _confirm_any(
         if await _file_lacking(context, placement, after):
             return True
     return False
-
-
-async def _report_wrong_bucket(context: StorageContext, missing: int, expected: int) -> None:
-    context.metrics.error("repair", "most_of_the_bucket_missing")
-    _log.critical(
-        "{count} of {all} blobs are missing from the bucket listing, so nothing will be rebuilt. Check that the "
-        "correct bucket is configured",
-        event="most_of_the_bucket_missing",
-        count=missing,
-        all=expected,
-    )
-    text = f"{missing} of {expected} objects are missing from S3; they are not rebuilt, in case the bucket is wrong"
-    step = (
-        "correct the bucket's settings or restore its objects, or run callfs fsck to list the affected files; "
-        "then run callfs redundancy scrub"
-    )
-    await store_alarm(context, BUCKET_CONTENT, Finding("redundancy", text, step, Verdict.UNAVAILABLE))
 
 
 @returns_deferred

@@ -11,6 +11,7 @@ from callfs.cluster.interfaces import ClusterStatus
 from callfs.jobs.redundancy.reconciler import Reconciler, workers_of
 from callfs.jobs.redundancy.safe_stop import release_reservation
 from callfs.jobs.redundancy.status import Status, read_status
+from callfs.jobs.shared_results import SharedResult
 from callfs.metadata.records import prefix_range
 from callfs.metadata.storage.layout import Group
 from callfs.metadata.storage.stored import COPIES, written_at
@@ -40,6 +41,19 @@ class Backlog:
     oldest_at: int
 
 
+@dataclass(frozen=True)
+class _Gauges:
+    """The metrics that describe the whole cluster."""
+
+    lost: int
+    unreadable: int
+    at_risk: int
+    below_target: int
+    unprotected: int
+    is_incomplete: bool
+    repairs: int
+
+
 class Monitor(PeriodicService):
     """
     A service that assesses the cluster periodically. Its first run releases this node's stop reservation.
@@ -56,6 +70,7 @@ class Monitor(PeriodicService):
         self._pending_since: dict[str, int] = {}
         self._not_before_seconds = 0.0
         self._has_released = False
+        self._gauges = SharedResult(context.maintenance, "redundancy", _Gauges)
         job = PeriodicJob(
             "redundancy",
             self.update,
@@ -74,6 +89,7 @@ class Monitor(PeriodicService):
     def _failed(self, error: Exception) -> None:
         self._context.metrics.error("redundancy", type(error).__name__)
         self._context.metrics.redundancy_incomplete(True)
+        self._gauges.withdraw()
         log_failed(_log, "redundancy could not be assessed; it will be retried", error, event="assessment_failed")
 
     async def update(self) -> None:
@@ -82,25 +98,47 @@ class Monitor(PeriodicService):
         if not self._has_released:
             await release_reservation(context, own_id)
             self._has_released = True
+        if context.relies_on_holder and not self._pending_since and (gauges := self._gauges.received()):
+            self._export(gauges)
+            metrics.replication_backlog(0, 0, 0)
+            return
         began_seconds = context.clock.seconds()
         if began_seconds < self._not_before_seconds:
             return
         status = await read_status(context.recent, self.raft_status(), skip_suspected=True)
-        own = (await self.backlog(context.recent, status)).get(own_id, Backlog(0, 0, context.now()))
+        backlog = await self.backlog(context.recent, status)
+        own = backlog.get(own_id, Backlog(0, 0, context.now()))
         self._not_before_seconds = began_seconds + _REST_FACTOR * (context.clock.seconds() - began_seconds)
         files = status.files()
-        metrics.lost_files(files[Condition.LOST])
-        metrics.deficient_files(
+        gauges = _Gauges(
+            lost=files[Condition.LOST],
             unreadable=files[Condition.UNREADABLE],
             at_risk=files[Condition.AT_RISK],
             below_target=files[Condition.BELOW_TARGET],
             unprotected=files[Condition.UNPROTECTED],
+            is_incomplete=bool(status.survey.gaps()),
+            repairs=sum(
+                count for each, count in status.counted if each.is_pending and each.group.layout.form != COPIES
+            ),
         )
-        metrics.redundancy_incomplete(bool(status.survey.gaps()))
-        metrics.repairs_waiting(
-            sum(count for each, count in status.counted if each.is_pending and each.group.layout.form != COPIES)
-        )
+        self._export(gauges)
+        if backlog:
+            self._gauges.withdraw()  # each node measures its own share
+        else:
+            self._gauges.publish(gauges)
         metrics.replication_backlog(own.waiting, own.failing, max(0, context.now() - own.oldest_at) / MICROSECONDS)
+
+    def _export(self, gauges: _Gauges) -> None:
+        metrics = self._context.metrics
+        metrics.lost_files(gauges.lost)
+        metrics.deficient_files(
+            unreadable=gauges.unreadable,
+            at_risk=gauges.at_risk,
+            below_target=gauges.below_target,
+            unprotected=gauges.unprotected,
+        )
+        metrics.redundancy_incomplete(gauges.is_incomplete)
+        metrics.repairs_waiting(gauges.repairs)
 
     async def backlog(self, context: StorageContext, status: Status) -> dict[str, Backlog]:
         """Return the backlog of each node that has one, including the tasks that format 2 queued."""

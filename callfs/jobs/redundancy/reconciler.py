@@ -22,6 +22,7 @@ from callfs.jobs.redundancy.lost_nodes import LostNodes
 from callfs.jobs.redundancy.rebalancing import Rebalancer
 from callfs.jobs.redundancy.walker import Walker
 from callfs.jobs.services import new_job
+from callfs.jobs.shared_results import SharedResult
 from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
 from callfs.metadata.storage.layout import BUCKET, Group, Layout
@@ -29,7 +30,7 @@ from callfs.metadata.storage.stored import Goal, stored_of
 from callfs.model import Inode
 from callfs.paths import shortened
 from callfs.runtime.deferreds import MAX_CONCURRENT, TaskGroup, gather_all, returns_deferred
-from callfs.runtime.periodic_job import PeriodicJob
+from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob
 from callfs.storage.cluster_state import probe_cluster, read_cluster, read_groups
 from callfs.storage.content.executor import Change, change_layout, layout_of
 from callfs.storage.content.read import Unreadable
@@ -85,9 +86,14 @@ class Reconciler(Service):
         self._resting_until: dict[str, float] = {}
         self._tasks = TaskGroup()
         self._retried_seconds = -math.inf
+        self._has_work = SharedResult(context.maintenance, "repairs", bool)
+        self._must_look = False
+        """Whether this node has reason to expect work, whatever the holder of the maintenance lease has seen."""
 
     def _new_job(self, name: str, event: str, work: Callable[[], Awaitable[None]], seconds: float) -> PeriodicJob:
-        return new_job(self._context, "replication", name, event, work, seconds, _OVERDUE_SECONDS)
+        return new_job(
+            self._context, "replication", name, event, work, seconds, _OVERDUE_SECONDS, is_shared=name == "walks"
+        )
 
     def startService(self) -> None:
         """Start the jobs."""
@@ -109,6 +115,7 @@ class Reconciler(Service):
 
     def kick(self) -> None:
         """Schedule a round, because there may be work. Repeated calls are coalesced."""
+        self._must_look = True
         self._job.trigger()
 
     def retry_now(self) -> None:
@@ -157,6 +164,9 @@ class Reconciler(Service):
 
     async def reconcile(self) -> None:
         """Run rounds until one leaves nothing that can be done immediately."""
+        must_look, self._must_look = self._must_look, False
+        if self._context.relies_on_holder and self._has_work.received() is False and not must_look:
+            raise HandledByAnotherNode
         self._resting_until = {}
         while self._context.metadata.supports(Feature.FORMAT_3) and not self._job.should_stop():
             if not await self._round():
@@ -170,7 +180,9 @@ class Reconciler(Service):
         hopeful = Planner(cluster=cluster, receivers=cluster.receivers(), lost=self._lost_nodes.lost)
         all_groups = await read_groups(context.recent, cluster)
         groups = [each for each in all_groups if hopeful.plan(each.layout, each.goal)]
+        self._has_work.publish(bool(groups))
         if groups:
+            self._must_look = True
             cluster = await probe_cluster(context, skip_suspected=True)
         elif self._rebalancer.may_have_work(cluster):
             cluster = await read_cluster(context)

@@ -63,6 +63,14 @@ class _Progress(msgspec.Struct):
 
 
 _RECORDS = RecordKind("job/scrub", _Progress)
+_SHARED = ""
+"""The name of the record of all diskless nodes, of which only the holder of the maintenance lease scrubs."""
+
+
+async def forget_schedule(context: StorageContext, instance_id: str) -> None:
+    """Delete a node's own record, which older releases also kept for diskless nodes."""
+    if (stored := await _RECORDS.read(context.metadata, instance_id)) is not None:
+        await context.metadata.apply(WriteRecords(at=context.now(), lock="scrub", writes=(stored.delete(),)))
 
 
 class ScrubSchedule:
@@ -91,6 +99,14 @@ class ScrubSchedule:
         self._progress: _Progress | None = None
         self._is_requested = False
         self._aged_seconds = 0.0
+        self._name = _SHARED if context.is_diskless else context.settings.instance_id
+        self._is_outdated = False
+        if context.is_diskless:
+            context.maintenance.on_received.append(self._hand_over)
+
+    def _hand_over(self) -> None:
+        self._is_outdated = True
+        self._report_if_overdue(_Progress())
 
     def request(self) -> None:
         """Make a pass due. It follows the current one, which may already have passed the damage."""
@@ -98,8 +114,8 @@ class ScrubSchedule:
 
     async def resume(self) -> str | None:
         """Return the blob ID after which the pass continues, or ``None`` if no pass is due."""
-        if self._progress is None:
-            self._progress = await self._load()
+        if self._progress is None or self._is_outdated:
+            self._progress, self._is_outdated = await self._load(), False
             self._on_loaded(self._progress.unresolved)
         progress = self._aged(self._progress)
         # The checks are not exactly punctual, and one that is slightly early must not postpone the pass.
@@ -126,7 +142,7 @@ class ScrubSchedule:
 
     async def save(self) -> None:
         """Store the state. A failure only costs the progress since the last success."""
-        if self._progress is None:
+        if self._progress is None or self._is_outdated:
             return
         self._report_if_overdue(self._aged(self._progress))
         async with self._saving:
@@ -138,7 +154,7 @@ class ScrubSchedule:
             if self._file is not None:
                 await context.jobs.run(_write, self._file, msgspec.json.encode(progress))
             else:
-                old = await _RECORDS.read(context.metadata, name := context.settings.instance_id)
+                old = await _RECORDS.read(context.metadata, name := self._name)
                 write = _RECORDS.create(name, progress) if old is None else old.replace(progress)
                 await context.metadata.apply(WriteRecords(at=context.now(), lock="scrub", writes=(write,)))
 
@@ -156,7 +172,8 @@ class ScrubSchedule:
         if self._file is not None:
             progress = await context.jobs.run(_read, self._file)
         else:
-            stored = await _RECORDS.read(context.metadata, context.settings.instance_id)
+            stored = await _RECORDS.read(context.metadata, self._name)
+            stored = stored or await _RECORDS.read(context.metadata, context.settings.instance_id)
             progress = stored.value if stored else None
         progress = progress or _Progress(after="")
         progress.saved_at = progress.saved_at or context.earliest()

@@ -1,7 +1,7 @@
 """
 The scrubber, the one background job that detects damage. It sets and clears marks, and repairs inline content.
 
-It takes an inventory of this node's disk at startup and hourly, and of the bucket at startup and at least daily.
+It takes an inventory of this node's disk at startup and hourly, and of the bucket at least daily.
 A slow pass verifies every local blob, and the inline content; ``scrub_schedule`` decides when. The marked pieces of
 lost files are verified again whenever they change, so a restored blob or a remounted disk takes effect at once.
 A lost file in the history is healed once the same content has been uploaded again.
@@ -23,10 +23,11 @@ from twisted.logger import Logger
 from callfs.backends.interfaces import BlobMissing, BlobStat, DiskReadFailed, OutOfResources, ReadDenied
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import CallFSError, PeerUnavailable
+from callfs.jobs.redundancy.bucket_inventory import BucketInventory
 from callfs.jobs.redundancy.inline_scrub import InlineScrub
 from callfs.jobs.redundancy.inventory import take_inventory
 from callfs.jobs.redundancy.scrub_schedule import ScrubSchedule, Unresolved
-from callfs.jobs.services import new_job
+from callfs.jobs.services import is_responsible, new_job
 from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
 from callfs.metadata.storage.layout import (
@@ -39,7 +40,7 @@ from callfs.metadata.storage.layout import (
     parse_groups,
 )
 from callfs.metadata.storage.stored import COPIES, damaged_ids
-from callfs.model import INLINE, BlobRef, Inode, LocalPlacement, S3Placement
+from callfs.model import INLINE, BlobRef, Inode, LocalPlacement
 from callfs.runtime.deferreds import TaskGroup, gather_all, returns_deferred
 from callfs.runtime.periodic_job import PeriodicJob, RunSkipped
 from callfs.storage.cluster_state import read_cluster, read_groups
@@ -50,7 +51,6 @@ from callfs.storage.context import StorageContext, do_nothing
 from callfs.storage.display import display_path
 from callfs.storage.findings import Finding, Verdict
 from callfs.storage.marks import log_corrupt, mark
-from callfs.storage.placement.cluster import responsible_node
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
 from callfs.storage.shards.labels import label_shards
 
@@ -133,14 +133,19 @@ class Scrubber(Service):
         self._inventory = self._new_job("shard_census", "shard_watch_failed", self.check_disk, INVENTORY_SECONDS)
         self._pass = self._new_job("scrub", "scrub_failed", self.verify_disk, self._schedule.check_seconds)
         bucket_seconds = min(settings.interval_seconds, _MAX_BUCKET_INVENTORY_SECONDS)
-        self._bucket = self._new_job("bucket_census", "bucket_census_failed", self.check_bucket, bucket_seconds)
+        check_seconds = min(bucket_seconds, INVENTORY_SECONDS)
+        self._bucket = self._new_job(
+            "bucket_census", "bucket_census_failed", self._check_bucket_if_due, check_seconds
+        )
+        self._bucket_inventory = BucketInventory(context, bucket_seconds, self._bucket.should_stop)
         self._jobs = [self._recheck]
         self._jobs += [self._inventory, self._pass] if LOCAL_BACKEND in context.backends else [self._pass]
         self._jobs += [self._bucket] if S3_BACKEND in context.backends else []
 
     def _new_job(self, name: str, event: str, work: Callable[[], Awaitable[None]], seconds: float) -> PeriodicJob:
         overdue_seconds = _PASS_OVERDUE_SECONDS if name == "scrub" else None
-        return new_job(self._context, "scrub", name, event, work, seconds, overdue_seconds)
+        is_shared = name == "bucket_census" or self._context.is_diskless
+        return new_job(self._context, "scrub", name, event, work, seconds, overdue_seconds, is_shared)
 
     def _take_over(self, unresolved: Unresolved) -> None:
         """Check again what raised an alarm before the restart."""
@@ -171,6 +176,7 @@ class Scrubber(Service):
     def scrub_now(self) -> None:
         """Schedule an inventory and a pass, in addition to the periodic ones."""
         self._schedule.request()
+        self._bucket_inventory.request()
         for job in self._jobs:
             job.trigger()
 
@@ -204,14 +210,19 @@ class Scrubber(Service):
     async def check_bucket(self) -> None:
         """Take an inventory of the bucket, if this node is responsible for it."""
         if self._context.metadata.supports(Feature.FORMAT_3) and await self._minds_bucket():
-            await take_inventory(self._context, S3Placement(), self._bucket.should_stop)
+            await self._bucket_inventory.run()
+
+    async def _check_bucket_if_due(self) -> None:
+        if not await self._bucket_inventory.is_due():
+            raise RunSkipped
+        await self.check_bucket()
 
     async def _minds_bucket(self) -> bool:
         return S3_BACKEND in self._context.backends and await self._is_responsible(BUCKET)
 
     async def _is_responsible(self, key: str) -> bool:
         live = [node.id for node in (await read_cluster(self._context)).nodes.values() if node.has_heartbeat]
-        return responsible_node(key, live) == self._own_id
+        return is_responsible(self._context, key, live)
 
     async def verify_disk(self) -> None:
         """Run or resume a pass over the local blobs, and any inline content that it is responsible for."""

@@ -1,8 +1,8 @@
 """
 The walks that bring goals up to date after a policy change, a directory move or an upgrade, and for tiering.
 
-Each step is idempotent and the cursor advances by compare-and-set, so a walk needs no lease. The live nodes divide
-the walks among themselves only to avoid duplicate work.
+Each step is idempotent and the cursor advances by compare-and-set, so any node may take it. One node is
+responsible for each walk only to avoid duplicate work.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 
 from callfs import paths
 from callfs.errors import Conflict
+from callfs.jobs.services import is_responsible
 from callfs.metadata.commands import UpdateGoal, WriteRecords
 from callfs.metadata.decisions.placement.goals import with_current_goal
 from callfs.metadata.records import RecordKind, SetRecord, Stored
@@ -25,7 +26,6 @@ from callfs.model import Inode
 from callfs.runtime.deferreds import gather_all, returns_deferred
 from callfs.storage.cluster_state import read_cluster
 from callfs.storage.context import StorageContext, microseconds
-from callfs.storage.placement.cluster import responsible_node
 from callfs.storage.tree_walk import with_deep_descendants
 
 PAGE_SIZE = 500
@@ -78,11 +78,11 @@ class Walker:
             if not pending and not backlog:
                 return
             live = [node.id for node in (await read_cluster(self._context.recent)).nodes.values() if node.is_up]
-            own_id, has_more = self._context.settings.instance_id, False
+            has_more = False
             for walk, is_tiering in pending:
-                if responsible_node(walk.name, live) == own_id and not self._should_stop():
+                if is_responsible(self._context, walk.name, live) and not self._should_stop():
                     has_more |= await self._step(walk, is_tiering)
-            for node in (each.by for each in backlog if responsible_node(each.by, live) == own_id):
+            for node in (each.by for each in backlog if is_responsible(self._context, each.by, live)):
                 has_more |= await self._convert_queue(node)
 
     @returns_deferred

@@ -109,6 +109,8 @@ class ClusterRestore(Restore):
         """Return the data directory with the identity that the store expects, or ``None`` if none is needed."""
         root_ids = {each.id: each.root_id for each in instances}
         if self._instance_id not in root_ids:
+            if self._config.backend.localfs_root_path is None and not self._config.raft_metadata:
+                return None  # a diskless node may have any name
             raise NoBackup(
                 f"{self._generation} is a backup of the nodes {', '.join(sorted(root_ids))}, but this node is "
                 f"{self._instance_id}; set instance_discovery.instance_id to the node that this one replaces, or "

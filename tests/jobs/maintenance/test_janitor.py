@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, MetadataUnavailable, OutcomeUnknown
-from callfs.jobs.maintenance import janitor as janitor_module
+from callfs.jobs.maintenance import statistics
 from callfs.jobs.maintenance.garbage import BATCH_SIZE, MAX_RETRY_SECONDS
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
@@ -45,8 +45,8 @@ class JanitorCase(EngineCase):
         return (await self.store.statistics()).garbage
 
     async def at_rest(self) -> None:
-        """Wait until no run is under way: each of the ten jobs has its next run and its time limit before it."""
-        await settled(lambda: len(self.clock.getDelayedCalls()) == 20)
+        """Wait until no run is under way: each of the 11 jobs has its next run and its time limit before it."""
+        await settled(lambda: len(self.clock.getDelayedCalls()) == 22)
 
     async def has_blobs(self, count: int) -> None:
         """Wait until so many blobs are there and the queue is no longer than they."""
@@ -65,7 +65,7 @@ class TestCounting(JanitorCase):
         assert self.metrics.of["error", "janitor", "CancelledError"] == 0
 
     async def test_a_large_store_is_counted_less_often(self) -> None:
-        TestCase.patch(self, janitor_module, "_INODES_PER_INTERVAL", 2)
+        TestCase.patch(self, statistics, "INODES_PER_INTERVAL", 2)
         for name in "abc":
             await self.put(f"/{name}", b"x")
         self.janitor.startService()
@@ -77,7 +77,7 @@ class TestCounting(JanitorCase):
         assert counts == [1, 1, 1, 2]
 
     async def test_garbage_is_counted_in_every_run(self) -> None:
-        TestCase.patch(self, janitor_module, "_INODES_PER_INTERVAL", 1)
+        TestCase.patch(self, statistics, "INODES_PER_INTERVAL", 1)
         await self.put("/a", b"x")
         self.janitor.startService()
         await self.at_rest()

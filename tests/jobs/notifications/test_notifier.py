@@ -40,7 +40,7 @@ class World:
         self.findings, self.nodes, self.broken = [], {}, set()
         self.inbox = {MAIL: [], CHAT: [], MONITOR: []}
         self.sender, self.delay_seconds = None, 0
-        self.blind = {}
+        self.blind, self.store = {}, None
 
     def deliver(self, messages, heartbeat_url=None):
         errors = []
@@ -70,9 +70,16 @@ class World:
             return result
 
         self.stop(name)
-        inspector = SimpleNamespace(instance_id=name, peers=None, sees_cluster=False, assess=assess)
+        inspector = SimpleNamespace(
+            instance_id=name, peers=None, sees_cluster=False, assess=assess, adopt=lambda *_, **__: None
+        )
         context = SimpleNamespace(
-            clock=self.clock, now=lambda: self.clock.seconds() * 1e6, metrics=Metrics(), alarms=Alarms()
+            clock=self.clock,
+            now=lambda: self.clock.seconds() * 1e6,
+            metrics=Metrics(),
+            alarms=Alarms(),
+            metadata=self.store,
+            is_diskless=self.store is not None,
         )
         node = Notifier(
             self.config(name), context, inspector, ask, SimpleNamespace(run=run), disk or SynchronousRunner()
@@ -125,6 +132,30 @@ def test_a_message_a_daily_reminder_and_the_end(world):
     assert world.after(60) == [RESOLVED]
     assert world.body == "Resolved: disk.\n\nNext step: none. No action is needed."
     assert world.after(600) == []
+
+
+class OneRecord:
+    """A metadata store with room for one record."""
+
+    rows = ()
+
+    async def records(self, start, end, limit):
+        return self.rows
+
+    async def apply(self, command):
+        self.rows = [(command.writes[-1].key, command.writes[-1].new)]
+
+
+def test_replacing_all_diskless_nodes_repeats_nothing_and_loses_nothing(world):
+    world.store = OneRecord()
+    world.start("a")
+    assert world.after(60, FULL) == [NEEDED]
+    world.stop("a")
+    world.start("b")
+    assert world.after(300, FULL) == []
+    world.stop("b")
+    world.start("c")
+    assert world.after(300) == [RESOLVED]
 
 
 def test_a_new_problem_beside_an_old_one(world):

@@ -1,0 +1,99 @@
+"""
+Unregisters diskless nodes that have stopped, so that they can be replaced under other names.
+
+A node that has ever registered a data directory is never forgotten here, and neither is a member of a Raft cluster.
+Forgetting a running node loses nothing, because its next heartbeat registers it again.
+"""
+
+from __future__ import annotations
+
+from twisted.logger import Logger
+
+from callfs.errors import CallFSError, Conflict, PeerUnavailable
+from callfs.jobs.clock import ClockWatch
+from callfs.jobs.health.inspector import Reports
+from callfs.jobs.leases import LeaseWatch
+from callfs.jobs.redundancy.safe_stop import release_reservation
+from callfs.jobs.redundancy.scrub_schedule import forget_schedule
+from callfs.jobs.services import new_job
+from callfs.metadata.commands import ForgetInstance
+from callfs.metadata.records import Stored
+from callfs.model import Instance
+from callfs.runtime.deferreds import gather_all, returns_deferred
+from callfs.runtime.periodic_job import PeriodicService
+from callfs.storage.context import StorageContext
+
+SILENCE_SECONDS = 120.0
+INTERVAL_SECONDS = 10.0
+_PROBE_SECONDS = 5.0
+
+_log = Logger()
+
+
+class Departures(PeriodicService):
+    """
+    The job that forgets crashed nodes. It must not run in a Raft cluster.
+
+    :param endpoint: the URL with which this node registers.
+    """
+
+    def __init__(self, context: StorageContext, reports: Reports, clock_watch: ClockWatch, endpoint: str) -> None:
+        super().__init__(
+            new_job(context, "janitor", "departures", "janitor_failed", self._run, INTERVAL_SECONDS, is_shared=True)
+        )
+        self._context = context
+        self._reports = reports
+        self._clock_watch = clock_watch
+        self._endpoint = endpoint
+        self._heartbeats = LeaseWatch(context.clock, SILENCE_SECONDS)
+
+    @returns_deferred
+    async def leave(self) -> None:
+        """Unregister this node if it is diskless. Call this after its last request and heartbeat."""
+        context = self._context
+        if not context.is_diskless:
+            return
+        try:
+            for node in await self._diskless_nodes():
+                # Another endpoint means that a successor with the same ID is already running.
+                if (node.id, node.api_endpoint) == (context.settings.instance_id, self._endpoint):
+                    await self._clock_watch.save_time()  # its heartbeat may be the only evidence of the time
+                    await self._forget(node)
+        except CallFSError as error:
+            text = "this node could not unregister: {reason}; another node will forget it"
+            _log.warn(text, event="node_not_forgotten", reason=error.message)
+
+    async def _diskless_nodes(self) -> list[Instance]:
+        return [node for node in await self._context.metadata.instances() if node.root_id is None]
+
+    async def _run(self) -> None:
+        read_seconds = self._context.clock.seconds()
+        heartbeats = [
+            Stored(node.id, node.id, node, b"%d" % node.last_seen_at)
+            for node in await self._diskless_nodes()
+            if node.id != self._context.settings.instance_id
+        ]
+        silent = [each.value for each in self._heartbeats.expired(heartbeats, read_seconds)]
+        responses = await gather_all([self._responds(node) for node in silent])
+        for node, responds in zip(silent, responses, strict=True):
+            if not responds and not self.job.should_stop():
+                await self._forget(node)
+
+    @returns_deferred
+    async def _responds(self, node: Instance) -> bool:
+        """Return whether a node is running. Another node that has inherited its address does not count."""
+        try:
+            await self._reports.of_peer(node, False, _PROBE_SECONDS)
+        except PeerUnavailable:
+            return False
+        return True
+
+    async def _forget(self, node: Instance) -> None:
+        context = self._context
+        try:
+            await context.metadata.apply(ForgetInstance(at=context.now(), instance_id=node.id, only_diskless=True))
+        except Conflict:
+            return  # it has returned with a disk, or the walker has yet to turn its replications into goals
+        _log.info("the diskless node {node} has stopped and was forgotten", event="node_departed", node=node.id)
+        await release_reservation(context, node.id)
+        await forget_schedule(context, node.id)

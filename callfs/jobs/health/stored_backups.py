@@ -1,0 +1,31 @@
+"""The last backup that a diskless node has made. It is recorded in the metadata store, which outlasts the node."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from callfs.jobs.health.last_backup import LastBackup
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import RecordKind
+
+_BACKUPS = RecordKind("job/last-backup", LastBackup)
+"""Named by the scope and by whether the backup omits S3, so that a partial backup does not hide a whole one."""
+
+
+async def read_stored_backups(store: IMetadataStore) -> list[LastBackup]:
+    """Return the recorded backups."""
+    return [each.value for each in await _BACKUPS.read_page(store)]
+
+
+async def store_backup(store: IMetadataStore, backup: LastBackup, at: int) -> None:
+    """Record a complete and verified backup."""
+    writes = _BACKUPS.put(f"{backup.scope} {'partial' if backup.omits_s3 else 'whole'}", backup)
+    await store.apply(WriteRecords(at=at, lock="last backup", writes=writes))
+
+
+async def store_failure(store: IMetadataStore, directory: str, reason: str, at: int) -> None:
+    """Record that a later backup into the directory of a recorded one has failed."""
+    for backup in await read_stored_backups(store):
+        if backup.destination.rpartition("/")[0] == directory:
+            await store_backup(store, replace(backup, failure=reason), at)
