@@ -121,13 +121,15 @@ class NodeRestore(Restore):
 def _target(config: Config, generation: Path, manifest: About, keys: Keyring) -> RestoreTarget | None:
     """Return the data directory to restore to, or ``None`` for a node without one."""
     instance_id = config.instance_discovery.instance_id
-    if manifest.instance_id != instance_id:
+    root = config.backend.localfs_root_path
+    had_disk = (generation / BLOBS).exists() or (generation / "identity.json").exists()
+    is_diskless = root is None and not had_disk and not config.raft_metadata  # such a node may have any name
+    if manifest.instance_id != instance_id and not is_diskless:
         raise NoBackup(
             f"{generation} is a backup of node {manifest.instance_id}, but this node is {instance_id}; set "
             f"instance_discovery.instance_id to {manifest.instance_id}, or specify a backup of this node"
         )
-    root = config.backend.localfs_root_path
-    if not (generation / BLOBS).exists() and not (generation / "identity.json").exists():
+    if not had_disk:
         return None
     if root is None:
         raise NoBackup(
