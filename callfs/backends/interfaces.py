@@ -249,8 +249,12 @@ class IBlobBackend(Interface):
         :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
         """
 
-    def delete(blob_id: str) -> Deferred[None]:
-        """Delete a blob durably. Deleting a missing blob is not an error."""
+    def delete(blob_id: str, size: int | None = None) -> Deferred[None]:
+        """
+        Delete a blob durably. Deleting a missing blob is not an error.
+
+        :param size: the blob's size, if known. A bucket then needs no request for a sidecar that cannot exist.
+        """
 
     def set_aside(blob_id: str) -> Deferred[None]:
         """

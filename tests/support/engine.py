@@ -256,7 +256,7 @@ class SteppedBackend:
         return inner.write_sidecar(blob_id, sidecar) if ISidecarBackend.providedBy(inner) else succeed(None)
 
     @returns_deferred
-    async def delete(self, blob_id: str) -> None:
+    async def delete(self, blob_id: str, size: int | None = None) -> None:
         """See :meth:`IBlobBackend.delete`; the step ``delete`` comes for all, and one with the id for each."""
         await self.steps.pass_by("delete")
         await self.steps.pass_by(f"delete {blob_id}")

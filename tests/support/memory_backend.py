@@ -145,7 +145,7 @@ class MemoryBackend:
             self._blobs[blob_id].sidecar = sidecar
 
     @returns_deferred
-    async def delete(self, blob_id: str) -> None:
+    async def delete(self, blob_id: str, size: int | None = None) -> None:
         self._blobs.pop(blob_id, None)
 
     @returns_deferred

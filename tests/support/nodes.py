@@ -150,7 +150,7 @@ class RemoteBlobs:
         return _RemoteReader(await self._disk.open(blob_id), self._network, self._instance_id)
 
     @returns_deferred
-    async def delete(self, blob_id: str) -> None:
+    async def delete(self, blob_id: str, size: int | None = None) -> None:
         """See :meth:`IBlobBackend.delete`."""
         await self._disk.delete(blob_id)
 

@@ -178,7 +178,7 @@ class LocalBackend:
         """See :meth:`ISyncingBackend.sync`."""
         return self._change("sync", self._layout.blob_path, blob_id, self._sync)
 
-    def delete(self, blob_id: str) -> Deferred[None]:
+    def delete(self, blob_id: str, size: int | None = None) -> Deferred[None]:
         return self._change("delete", self._layout.blob_path, blob_id, self._delete)
 
     def set_aside(self, blob_id: str) -> Deferred[None]:

@@ -142,7 +142,7 @@ class PeerBackend:
         return PeerReader(self._peer, path, size, open_stream(self._peer, response, offset, size - offset))
 
     @returns_deferred
-    async def delete(self, blob_id: str) -> None:
+    async def delete(self, blob_id: str, size: int | None = None) -> None:
         if _ID.fullmatch(blob_id) is None:
             return
         try:

@@ -328,8 +328,8 @@ class S3Backend:
         """See :meth:`ISidecarBackend.write_sidecar`."""
         return self._change("write_sidecar", blob_id, lambda: self._sidecars.restore(blob_id, sidecar))
 
-    def delete(self, blob_id: str) -> Deferred[None]:
-        return self._change("delete", blob_id, lambda: self._delete(blob_id))
+    def delete(self, blob_id: str, size: int | None = None) -> Deferred[None]:
+        return self._change("delete", blob_id, lambda: self._delete(blob_id, size))
 
     def set_aside(self, blob_id: str) -> Deferred[None]:
         """See :meth:`IBlobBackend.set_aside`. A missing blob is not an error."""
@@ -457,9 +457,10 @@ class S3Backend:
                     removed += 1
         return removed
 
-    async def _delete(self, blob_id: str) -> None:
+    async def _delete(self, blob_id: str, size: int | None) -> None:
         await self._objects.delete(self._keys.blob(blob_id))
-        await self._sidecars.delete(blob_id)
+        if size is None or size > CHUNK_BYTES:
+            await self._sidecars.delete(blob_id)
 
     async def _copy(self, from_blob_id: str, to_blob_id: str) -> BlobStat:
         self._copy_targets.add(to_blob_id)

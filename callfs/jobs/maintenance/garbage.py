@@ -121,7 +121,7 @@ class GarbageQueue:
     @returns_deferred
     async def _delete(self, row: Garbage) -> bool:
         try:
-            await self._backend.delete(row.blob.id)
+            await self._backend.delete(row.blob.id, row.blob.size)
         except Exception as error:
             self._metrics.garbage_failed(self._name)
             text = "blob {blob_id} could not be deleted; it will be retried"
