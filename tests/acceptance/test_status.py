@@ -15,7 +15,7 @@ from callfs.cli.doctor import check_daemon
 from callfs.client import Client
 from callfs.config.loader import load
 from callfs.daemon.health import _component
-from callfs.fs.policies import SEARCH_PAGE_SIZE
+from callfs.fs import policies
 from callfs.jobs.health.last_backup import LastBackup, record_backup
 from callfs.metadata.sqlite.errors import to_client_error
 from callfs.model import Instance
@@ -27,10 +27,12 @@ from tests.support.advice import follows_advice
 from tests.support.cluster import instance_of, running_cluster
 from tests.support.daemon import callfs
 from tests.support.damage import flip, sidecar_path
+from tests.support.limited_daemon import limited
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.route_table import described_routes
 from tests.support.s3 import end_shared_servers
 from tests.support.waiting import eventually
+from tests.tiers import sized
 
 pytestmark = pytest.mark.timeout(180)
 CONTENT = os.urandom(10_000)
@@ -253,10 +255,11 @@ def test_a_database_server(tmp_path):
 
 @pytest.mark.slow
 def test_finding_policies(start_daemon):
-    node = start_daemon()
+    page_size = sized(50, policies.SEARCH_PAGE_SIZE)
+    node = start_daemon(launcher=limited(policies, "SEARCH_PAGE_SIZE", page_size))
     client = node.client()
     # The files in /m put the last directory on the second page.
-    for path in ("/a/b/file", "/plain/file", "/z/file", *(f"/m/{number}" for number in range(SEARCH_PAGE_SIZE))):
+    for path in ("/a/b/file", "/plain/file", "/z/file", *(f"/m/{number}" for number in range(page_size))):
         client.stored(path)
     set_policy(node, "/", history={"keep": 60})
     set_policy(node, "/a/b", storage={"survive": 0}, quota={"files": 5})

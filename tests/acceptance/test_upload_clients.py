@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import random
-import shutil
 import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Page, sync_playwright
+from playwright.sync_api import Page
 from tusclient.client import TusClient
 from tusclient.exceptions import TusCommunicationError
 
-from tests.support.browser import QUIET, WAIT_MS
+from tests.support.browser import WAIT_MS, chromium
 from tests.support.daemon import Daemon
 from tests.support.http import Client
 from tests.support.manual import block
 from tests.support.npm import package_file
 from tests.support.tcpswitch import TcpSwitch
+from tests.tiers import sized
 
 CONTENT = random.Random("clients").randbytes(30_000_000)
 
@@ -88,10 +88,7 @@ class TestJavaScript:
     @pytest.fixture
     def page(self, daemon: Daemon, line: TcpSwitch, script: Path) -> Iterator[Page]:
         """An empty page of the daemon, with a file in it, over a line that can be interrupted."""
-        program = shutil.which("chromium")
-        assert program, "chromium is missing: install it with 'apt-get install chromium'"
-        with sync_playwright() as playwright:
-            browser = playwright.chromium.launch(executable_path=program, args=list(QUIET))
+        with chromium(is_complete=sized(False, True)) as browser:
             page = browser.new_context(bypass_csp=True).new_page()
             page.set_default_timeout(WAIT_MS)
             page.goto(f"http://127.0.0.1:{line.port}/health")
@@ -107,7 +104,6 @@ class TestJavaScript:
                 [f"http://127.0.0.1:{line.port}", daemon.keys["alice"]],
             )
             yield page
-            browser.close()
 
     def test_example(self, page: Page, alice: Client, film: Path) -> None:
         """The guide's lines store a file."""

@@ -8,12 +8,14 @@ from playwright.sync_api import expect
 from standardwebhooks import Webhook
 
 from callfs.client import Client
-from callfs.fs.policies import ESTIMATE_PAGE_SIZE
+from callfs.fs import policies
 from tests.browser.test_admin_accounts import submit
 from tests.browser.test_admin_health import assert_accessible_at_both_widths, row
 from tests.support.browser import button, dialog, sign_in
 from tests.support.feed import LOOPBACK, Receiver
+from tests.support.limited_daemon import limited
 from tests.support.waiting import eventually
+from tests.tiers import sized
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -40,9 +42,13 @@ def test_choosing_a_folder(blank, daemon, admin, home):
     expect(blank.get_by_role("heading", level=1)).to_have_text(f"Policy of {home}")
 
 
-def test_a_storage_change_is_estimated_first(blank, daemon, admin, alice, home):
-    alice.stored(f"{home}/large", os.urandom(100_000))
-    for number in range(ESTIMATE_PAGE_SIZE):
+def test_a_storage_change_is_estimated_first(blank, start_daemon, request):
+    page_size = sized(50, policies.ESTIMATE_PAGE_SIZE)
+    daemon = start_daemon(launcher=limited(policies, "ESTIMATE_PAGE_SIZE", page_size))
+    admin, alice, home = Client(daemon.origin, daemon.keys["carol"]), daemon.client(), "/folder"
+    request.addfinalizer(admin.close)
+    alice.stored(f"{home}/large", os.urandom(120_000 - 10 * page_size))
+    for number in range(page_size):
         alice.stored(f"{home}/small/{number}", bytes(10))
     sign_in(blank, daemon.origin, daemon.keys["carol"], f"admin/policies{home}")
     button(blank, "Edit storage").click()
@@ -54,7 +60,7 @@ def test_a_storage_change_is_estimated_first(blank, daemon, admin, alice, home):
     dialog(blank).get_by_label("Zone failures").fill("2")
     blank.clock.set_fixed_time("2026-01-01")  # The estimate never runs out of time.
     button(dialog(blank), "Estimate…").click()
-    expect(dialog(blank)).to_contain_text("Files2,001 files")
+    expect(dialog(blank)).to_contain_text(f"Files{page_size + 1:,} files")
     expect(dialog(blank)).to_contain_text("120 KB now, 120 KB afterwards")
     expect(dialog(blank)).to_contain_text("Survive 2 needs 3 zones")
     assert_accessible_at_both_widths(blank)

@@ -1,5 +1,6 @@
 """The browser and the server match names by the same rule."""
 
+import json
 import random
 import sys
 import unicodedata
@@ -15,7 +16,7 @@ BOTH = """async ([texts, names, folder]) => {
   const search = (text) => get(urlOf(folder, searchQuery(text), "search")).then(namesOf);
   const results = [];
   for (const text of texts) results.push([names.filter(matcher(text)), folder && (await search(text))]);
-  return results;
+  return JSON.stringify(results); // Playwright transfers one string much faster than many
 }"""
 ALPHABET = "aAbsSßẞiIİ\u0131éÉeΣ\u03c3ςάøæﬁǅかが\u3099ｶﾞ한ᄒ\u1161😀\u0301\u0345\uff0f\uff0a\uff41\u00a0 .-!^[]\\"
 
@@ -24,7 +25,7 @@ def test_examples(page, alice, home):
     for name in words.NAMES:
         assert alice.request("PUT", f"/v1/files{home}/{quote(name)}", b"").status == 201
     cases = words.WORDS | words.PATTERNS | {" \u0301": set(words.NAMES)}
-    results = page.evaluate(BOTH, [list(cases), words.NAMES, home])
+    results = json.loads(page.evaluate(BOTH, [list(cases), words.NAMES, home]))
     for (text, expected), (in_browser, on_server) in zip(cases.items(), results, strict=True):
         assert set(in_browser) == set(on_server) == expected, text
 
@@ -39,7 +40,7 @@ def test_random_names(page):
     texts = [text(3) for _ in range(300)]
     texts += [f"*{text(3, ALPHABET + '??**')}{rng.choice('*?')}" for _ in range(300)]
     texts += [f"*[{rng.choice(('', '!'))}{text(4, 'abséß--]^')}]*" for _ in range(200)]
-    results = page.evaluate(BOTH, [texts, names, None])
+    results = json.loads(page.evaluate(BOTH, [texts, names, None]))
     assert sum(0 < len(found) < len(names) for found, _ in results) > len(texts) / 2
     for each, (found, _) in zip(texts, results, strict=True):
         rule = NamePattern(each, ignore_accents=True) if "*" in each else NameWords(each)

@@ -65,6 +65,7 @@ def test_uploads(node):
 
 
 def test_command_line(node):
+    node.fork_commands()
     assert "--verify" in node.run(block("cli"))
     outputs = {each: node.run(each) for each in blocks("commands")}
     assert node.read("here/spring/1.jpg") == "one\n"

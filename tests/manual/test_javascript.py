@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-import shutil
-
 import pytest
-from playwright.sync_api import sync_playwright
 
-from tests.support.browser import QUIET
+from tests.support.browser import chromium
 from tests.support.daemon import Daemon
 from tests.support.manual import block
+from tests.tiers import sized
 
 
 @pytest.mark.browser
 def test_browser_examples(tmp_path, request):
     """The examples store, read and list files with fetch and WebSockets, from a page of the same origin."""
-    program = shutil.which("chromium")
-    assert program, "chromium is missing: install it with 'apt-get install chromium'"
     daemon = Daemon(tmp_path)
     request.addfinalizer(daemon.close)
     daemon.start()
     given = f'const base = "{daemon.origin}", key = "{daemon.keys["alice"]}";\n'
     said: list[str] = []
-    with sync_playwright() as playwright:
-        page = playwright.chromium.launch(executable_path=program, args=list(QUIET)).new_page()
+    with chromium(is_complete=sized(False, True)) as browser:
+        page = browser.new_page()
         page.goto(f"{daemon.origin}/")
         page.on("console", lambda message: said.append(message.text))
         page.evaluate(f"async () => {{\n{given}{block('rest', 'await fetch')}\n}}")

@@ -47,6 +47,7 @@ def test_drop_in_files(machine):
 
 
 def test_users(node):
+    node.fork_commands()
     assert "alice" not in node.run(block("users", "callfs user add alice")).partition("USER")[2]
     assert "disabled" in node.run(block("users", "callfs user set bob"))
     assert "admin bob" in node.run(block("users", "callfs group add"))

@@ -42,7 +42,7 @@ def node(node):
     """A new installation with the files that the page assumes."""
     node.write("projects/report/summary.txt", "Summary\n")
     node.write("projects/plan.txt", "The real plan\n")
-    node.run('echo "$KEY" | callfs login "$BASE"; callfs sync projects :/projects')
+    node.fork_commands().run('echo "$KEY" | callfs login "$BASE"; callfs sync projects :/projects')
     return node
 
 

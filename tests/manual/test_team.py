@@ -25,6 +25,7 @@ def test_set_up_a_team(new_machine):
     machine = new_machine()
     machine.run("export CALLFS_AUTH__RESTRICT_NEW_USERS=true")
     start_on_one_machine(machine)
+    machine.fork_commands()
     configuration = machine.read("node-1/config.yaml")
     machine.run('echo "$KEY" | callfs login "$BASE"')
     add_people(machine)
@@ -53,7 +54,7 @@ def test_set_up_a_team(new_machine):
 @pytest.mark.tools
 def test_a_working_day(https_node):
     """Two people edit one document in turn, the share is renamed, and a rollback restores the morning's state."""
-    node = https_node
+    node = https_node.fork_commands()
     node.configure(block("home-server", "restrict_new_users"))
     node.run("systemctl reload callfs")
     add_people(node)
@@ -101,6 +102,7 @@ def test_a_working_day(https_node):
 
 
 def test_permissions(node):
+    node.fork_commands()
     node.run('echo "$KEY" | callfs login "$BASE"; callfs user add bob --restricted; callfs group add team bob')
     node.run("call -X POST $BASE/v1/files/projects/")
     for each in blocks("sharing"):

@@ -15,9 +15,11 @@ from xml.etree import ElementTree
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError, ReadTimeoutError
 
+from callfs.fs.buckets import multipart
 from tests.support.cluster import Cluster, at_once, metadata_server
 from tests.support.daemon import callfs
 from tests.support.http import Client
+from tests.support.limited_daemon import limited
 from tests.support.s3_api import RawS3, error_of, new_bucket, refused, s3_address, s3_client, s3_settings
 from tests.support.waiting import eventually
 from tests.tiers import sized
@@ -462,10 +464,12 @@ def test_concurrent_parts_stay_within_a_directory_quota(s3, daemon, carol, bucke
 
 
 def test_the_number_of_uploads_is_limited(start_s3):
-    daemon = start_s3()
+    assert multipart.MAX_OPEN_UPLOADS == 1000
+    limit = sized(20, multipart.MAX_OPEN_UPLOADS)
+    daemon = start_s3(launcher=limited(multipart, "MAX_OPEN_UPLOADS", limit))
     alice, bob = RawS3(daemon), RawS3(daemon, "bob")
     assert alice("PUT", "/first").status == alice("PUT", "/second").status == bob("PUT", "/third").status == 200
-    for number in range(1000):
+    for number in range(limit):
         assert alice("POST", f"/first/{number}?uploads").status == 200
     assert error_of(alice("POST", "/second/key?uploads")) == (503, "SlowDown")
     assert bob("POST", "/third/key?uploads").status == 200

@@ -21,7 +21,7 @@ NOW = 1_700_000_000_500_000
 BEFORE, AT, AFTER = http_date(NOW - 5_000_000), http_date(NOW), http_date(NOW + 5_000_000)
 TAG, OTHER = '"a"', '"b"'
 
-opaque = st.text(st.characters(codec="latin-1", categories=(), include_characters="!#ab,*/W~\xff"), max_size=4)
+opaque = st.text("!#ab,*/W~\xff", max_size=4)
 tags = st.builds(lambda weak, text: ("W/" if weak else "") + f'"{text}"', st.booleans(), opaque)
 tag_lists = st.lists(tags, min_size=1, max_size=4)
 some_headers = st.fixed_dictionaries(
