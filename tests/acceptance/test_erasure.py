@@ -188,7 +188,7 @@ class TestThreeNodes:
         eventually(lambda: client.get("/f").body == CONTENT, within_seconds=30)
 
 
-@pytest.mark.slow
+@pytest.mark.full  # test_a_node_is_lost also kills a Raft node under load
 def test_with_metadata_in_a_raft_cluster(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     """It is the same where the nodes keep the metadata themselves."""
     with running_raft_cluster(tmp_path, settings=CODING) as cluster:

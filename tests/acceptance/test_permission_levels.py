@@ -168,6 +168,7 @@ def check_level(client, level, exceptions, alice, carol, shared, make_own):
 @pytest.mark.parametrize("level", [READ, APPEND, WRITE, MANAGE], ids=lambda level: level.label)
 class TestLevels:
     @pytest.mark.parametrize(("user", "subject"), [("rita", "group:team"), ("bob", "user:bob")])
+    @pytest.mark.full_if(user="rita", level=[APPEND, WRITE])
     def test_grant(self, connect, alice, carol, home, shared, level, user, subject):
         client, own = connect(user), carol.made(f"{home}-own")
         grant(carol, own, subject, MANAGE)

@@ -15,6 +15,7 @@ from tests.support.browser import DESKTOP, PHONE, button, dialog, sign_in
 from tests.support.cluster import instance_of
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.waiting import eventually
+from tests.tiers import sized
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -28,9 +29,10 @@ def tab(page, name):
 
 
 def assert_accessible_at_both_widths(page):
-    for size in (PHONE, DESKTOP):
+    """Check one color scheme at each width, or both in the full tier."""
+    for size, scheme in ((PHONE, "light"), (DESKTOP, "dark")):
         page.set_viewport_size(size)
-        assert_accessible(page)
+        assert_accessible(page, sized([scheme], ["dark", "light"]))
 
 
 @pytest.mark.parametrize("is_limited_admin", [False, True])

@@ -365,7 +365,9 @@ def test_details(page, alice, bob, admin, home):
 
 
 @pytest.mark.parametrize(
-    "size", [PHONE, {"width": 768, "height": 700}, DESKTOP], ids=["phone", "tablet", "desktop"]
+    "size",
+    [PHONE, pytest.param({"width": 768, "height": 700}, marks=pytest.mark.full), DESKTOP],
+    ids=["phone", "tablet", "desktop"],
 )
 def test_layout(blank, daemon, alice, home, size):
     """Long names stay on one line, all actions are on the screen, and selecting an entry does not move the rows."""

@@ -148,6 +148,7 @@ def test_swipe(browser, daemon, alice, album):
             expect_viewed(page, name)
 
 
+@pytest.mark.full_if(url="public")
 def test_without_javascript(browser, url):
     with window(browser, java_script_enabled=False) as page:
         page.goto(url)
@@ -205,6 +206,7 @@ def test_the_default_rate_limit_allows_a_large_gallery_and_seeking(blank, start_
 
 
 @pytest.mark.parametrize("viewport", [DESKTOP, PHONE], ids=["desktop", "phone"])
+@pytest.mark.full_if(viewport=DESKTOP)
 def test_pages_are_accessible_and_fit(browser, daemon, alice, album, viewport):
     alice.stored(f"{album}/{'long' * 50}.jpg", plain())
     alice.stored(f"{album}/{'long' * 50}.wav", silence(1))

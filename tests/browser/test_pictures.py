@@ -117,6 +117,7 @@ def test_the_page_of_a_file_falls_back_to_the_original(blank, daemon, alice, hom
 
 
 @pytest.mark.parametrize(("ratio", "width"), [(1, 1600), (2, 2560)])
+@pytest.mark.full_if(ratio=1)
 def test_renditions(browser, daemon, alice, home, ratio, width):
     for name in ("a.jpg", "b.jpg"):
         alice.stored(f"{home}/{name}", photo(size=(3000, 2000)))

@@ -187,6 +187,7 @@ def test_text_is_recognized_by_its_content(page, alice, home):
 
 
 @pytest.mark.parametrize("charset", ["us-ascii", "iso-8859-1"])
+@pytest.mark.full_if(charset="us-ascii")
 def test_ascii_with_another_label_becomes_utf_8(page, alice, home, charset):
     path = store(alice, f"{home}/a.txt", b"plain", f"text/plain; charset={charset}")
     start_editing(page, "a.txt", "Grüße")

@@ -134,6 +134,7 @@ def test_pipe_that_breaks(files: Client, home: str, daemon: Daemon) -> None:
     assert unfinished() == before
 
 
+@pytest.mark.full_if(transport="tls")
 def test_pipe_with_conditions(files: Client, home: str) -> None:
     """A long pipe replaces what it may replace."""
     stored = files.write(f"{home}/f", b"x")
@@ -144,6 +145,7 @@ def test_pipe_with_conditions(files: Client, home: str) -> None:
     assert files.read(f"{home}/f") == CONTENT
 
 
+@pytest.mark.full_if(transport="tls")
 def test_pipe_to_an_older_server(files: Client, home: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Where there are no uploads that can be resumed it goes in one request."""
     monkeypatch.setattr(piped_uploads, "UPLOADS", "/v1/none")
@@ -151,6 +153,7 @@ def test_pipe_to_an_older_server(files: Client, home: str, monkeypatch: pytest.M
     assert files.read(f"{home}/f") == CONTENT
 
 
+@pytest.mark.full_if(transport="tls")
 def test_interrupted_download_is_resumed(
     files: Client, shaky: Client, line: TcpSwitch, home: str, tmp_path: Path
 ) -> None:
@@ -174,6 +177,7 @@ def test_interrupted_download_is_resumed(
     assert [each.name for each in tmp_path.iterdir()] == ["f"]
 
 
+@pytest.mark.full_if(transport="tls")
 def test_part_of_older_content_is_not_used(files: Client, home: str, tmp_path: Path) -> None:
     """A part of what the file was before is thrown away."""
     files.write(f"{home}/f", CONTENT)

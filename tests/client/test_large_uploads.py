@@ -66,6 +66,7 @@ def test_by_the_next_program(files: Client, home: str, film: Path) -> None:
     assert files.read(f"{home}/f") == CONTENT
 
 
+@pytest.mark.full_if(transport="tls")
 def test_finished_before(files: Client, home: str, film: Path, cache: Path) -> None:
     """What a program finished, and couldn't forget any more, doesn't count once the file has gone."""
     kept: dict[Path, str] = {}
@@ -93,6 +94,7 @@ def test_replaces_only_when_asked(files: Client, home: str, film: Path) -> None:
     assert files.stat(f"{home}/f").size == len(CONTENT)
 
 
+@pytest.mark.full_if(transport="tls")
 def test_server_without_such_uploads(files: Client, home: str, film: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An older one gets the whole file in one request."""
     monkeypatch.setattr(resumed_uploads, "UPLOADS", "/v1/nothing")

@@ -18,6 +18,7 @@ from callfs.config.schema import VALUE_TYPES
 from callfs.config.sources import ConfigurationError
 from tests.config.support import AUTH
 from tests.support.examples import examples
+from tests.tiers import sized
 
 pytestmark = pytest.mark.slow
 
@@ -63,7 +64,7 @@ def as_tree(given: dict[str, Any]) -> dict[str, Any]:
     return tree
 
 
-@examples(200)
+@examples(sized(60, 200))
 @given(settings, st.dictionaries(st.sampled_from(sorted(VALUE_TYPES)), TEXTS.filter(lambda text: "\0" not in text)))
 def test_any_values(folder: Path, in_file: dict[str, Any], in_environment: dict[str, str]) -> None:
     """Whatever a known key is set to, in the file or the environment."""

@@ -809,7 +809,7 @@ class TestRenames(IdentityCase):
 
     async def test_any_history_with_renames_and_saves(self):
         await self.grant("/", "user:alice", Level.WRITE)
-        for seed in range(sized(6, 40)):
+        for seed in range(sized(2, 40)):
             choose, top, states = random.Random(seed), f"/{seed}", {}
             await self.put(f"{top}/f")
             # A file that is saved over an unrelated one joins its history. Later rollbacks may then report it.

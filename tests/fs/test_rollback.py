@@ -43,7 +43,7 @@ class TestRollback(RollbackCase):
 
     async def test_any_history_of_writes_and_deletions(self):
         """Each rollback is itself a part of the history that later ones go through."""
-        for seed in range(sized(8, 40)):
+        for seed in range(sized(3, 40)):
             choose, top, states = random.Random(seed), f"/{seed}", {}
             await self.put(f"{top}/f")
             for number in range(60):

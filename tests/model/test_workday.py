@@ -17,7 +17,7 @@ from tests.model.workday.office import Office
 from tests.tiers import sized, slow_after
 
 
-@pytest.mark.parametrize("seed", chosen_seeds(slow_after(4, range(sized(16, 1000)))))
+@pytest.mark.parametrize("seed", chosen_seeds(slow_after(4, range(sized(8, 1000)))))
 def test_a_working_day(daemons, seed, tmp_path):
     is_current = seed % 2 == 0
     sharing = "explicit" if seed % 4 in (0, 3) else "modes"

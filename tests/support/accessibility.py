@@ -14,14 +14,16 @@ _TOO_WIDE = """() => [document.documentElement, ...document.querySelectorAll("ma
     .filter((each) => each.scrollWidth > each.clientWidth).map((each) => each.tagName)"""
 
 
-def assert_accessible(page):
-    """Assert that the page has no serious violation in light or dark mode, and does not scroll sideways."""
+def assert_accessible(page, schemes=("dark", "light")):
+    """Assert that the page has no serious violation in these color schemes, and does not scroll sideways."""
     if not page.evaluate("'axe' in window"):
         page.evaluate(package_file("axe-core", "4.14.1", "axe.min.js").read_text())
         page.evaluate(_DISABLE_LESSER_RULES)
-    # The schemes differ only in their colors.
-    for scheme, options in (("dark", {"runOnly": ["color-contrast", "link-in-text-block"]}), ("light", {})):
+    for scheme in schemes:
+        # The schemes differ only in their colors.
+        options = {"runOnly": ["color-contrast", "link-in-text-block"]} if scheme == "dark" else {}
         page.emulate_media(color_scheme=scheme)
         violations = page.evaluate(_RUN, options)
         assert not violations, "\n".join([f"in {scheme} mode:", *violations])
+    page.emulate_media(color_scheme="light")
     assert not page.evaluate(_TOO_WIDE), "the page scrolls sideways"

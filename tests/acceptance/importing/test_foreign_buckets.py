@@ -109,6 +109,7 @@ def test_tags_that_the_server_does_not_count(node, admin, top):
 
 @pytest.mark.parametrize("failing", ["a", "b"])
 @pytest.mark.parametrize("failure", [(500, "InternalError"), (403, "AccessDenied"), (None, "")])
+@pytest.mark.full_if(failing="b", failure=[(500, "InternalError"), (None, "")])
 def test_a_failed_tag_request_costs_only_its_object(node, admin, top, failing, failure):
     with foreign_bucket(dict.fromkeys("abc", b"1")) as server:
         server.refusals = {"policy": (501, "NotImplemented"), f"{failing}?tagging": failure}

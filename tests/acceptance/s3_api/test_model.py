@@ -217,7 +217,7 @@ class Model:
 
 @pytest.mark.full_if(nodes=["postgres", "redis", "raft"], is_versioned=False)
 @pytest.mark.parametrize("is_versioned", [False, True], ids=["plain", "versioned"])
-@pytest.mark.full_if(nodes="redis")
+@pytest.mark.full_if(nodes=["redis", "raft"])
 def test_random_operations(nodes, is_versioned):
     clients = [s3_client(node) for node in nodes]
     for seed in range(sized(1, 10)):

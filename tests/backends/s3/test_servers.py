@@ -62,7 +62,23 @@ class _Contract(_Server, BlobBackendContract):
     provider = S3Backend
 
 
-class SeaweedfsTests(_Contract, TestCase):
+class _SteadyContract(_Contract):
+    """For servers that list and store many small objects as Amazon's does."""
+
+    @pytest.mark.full
+    async def test_list_in_pages(self) -> None:
+        await super().test_list_in_pages()
+
+    @pytest.mark.full
+    async def test_list_while_deleting(self) -> None:
+        await super().test_list_while_deleting()
+
+    @pytest.mark.full
+    async def test_many_at_once(self) -> None:
+        await super().test_many_at_once()
+
+
+class SeaweedfsTests(_SteadyContract, TestCase):
     server_name = "seaweedfs"
 
     async def test_encryption(self) -> None:
@@ -74,7 +90,7 @@ class SeaweedfsTests(_Contract, TestCase):
         assert 'set backend.s3_server_side_encryption to ""' in str(error)
 
 
-class GarageTests(_Contract, TestCase):
+class GarageTests(_SteadyContract, TestCase):
     server_name = "garage"
 
     async def test_encryption(self) -> None:
@@ -87,7 +103,7 @@ class GarageTests(_Contract, TestCase):
         await self.backend_on({}, server_side_encryption="").verify_or_claim("a" * 32, True, names_nothing)
 
 
-class RcloneTests(_Contract, TestCase):
+class RcloneTests(_SteadyContract, TestCase):
     server_name = "rclone"
 
 

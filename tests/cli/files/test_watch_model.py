@@ -21,7 +21,7 @@ from tests import tiers
 from tests.support.following import Following, local_snapshot, log_in, remote_snapshot, without_attributes
 
 NAMES = "abc"
-SEEDS = range(int(os.environ.get("WATCH_SEEDS", 150 if tiers.selected == "full" else 6)))
+SEEDS = range(int(os.environ.get("WATCH_SEEDS", 150 if tiers.selected == "full" else 3)))
 
 
 class Killed(BaseException):
