@@ -12,6 +12,7 @@ The server process, which builds a node from the configuration, starts it and st
 ``s3_api.py``             Builds the S3 API and its listener
 ``sftp.py``               Builds the SFTP server and its listener
 ``space.py``              Builds the early purge of history, and connects the writes to it
+``rewinds.py``            Builds the service that notices lost commits of PostgreSQL or Redis
 ``metadata.py``           Builds the metadata store and the lock service
 ``cluster.py``            Builds the node's Raft member
 ``startup_checks.py``     Checks that metadata store, data directory and bucket belong together

@@ -25,7 +25,7 @@ from callfs.ids import is_blob_id
 from callfs.metadata.export_format import FORMAT
 
 _OWN_DIRECTORIES = ("blobs", "sums", "staging", "aside", "uploads", "held", "held.new")
-_OWN_FILES = ("lock", "adopt", "scrubbed", "scrubbed.new", "identity.json.new")
+_OWN_FILES = ("lock", "adopt", "scrubbed", "scrubbed.new", "witness", "witness.new", "identity.json.new")
 _ALSO_EXPECTED = ("identity.json", "lost+found", "raft", *DEFAULT_FILE_NAMES)
 _OWN_SUBDIRECTORY = re.compile(r"(blobs|sums)/[0-9a-z]{2}|uploads/results")
 _OWN_DATA_MARKERS = (("identity.json", "lock"), ("backup.json", "metadata.jsonl"), ("callfs.sqlite3",))
@@ -102,7 +102,7 @@ async def bucket_notice(loaded: LoadedConfig, bucket: SharedBucket) -> str | Non
     advice = (
         "they must be outside of this node's prefix. If the node has content in S3, move them elsewhere and import "
         f"them from there. Otherwise set {setting}, restart the node, and run: "
-        f"{_import_command(loaded, '--exclude', 'callfs-store', url)}"
+        f"{_import_command(loaded, '--exclude', 'callfs-store', '--exclude', 'callfs-witness', url)}"
     )
     return _notice(url, [key.removeprefix(prefix) for key in keys], advice)
 

@@ -22,6 +22,7 @@ from callfs.errors import CallFSError, MetadataUnavailable, PeerUnavailable
 from callfs.jobs.health.acme import AcmeState
 from callfs.jobs.health.backups import check_scheduled_backup
 from callfs.jobs.health.encryption import check_encryption
+from callfs.jobs.health.eviction import ReadPolicy, check_eviction
 from callfs.jobs.health.inspector import LOCAL_SECONDS, Check, SelfReport, run_checks
 from callfs.jobs.health.last_backup import LastBackup, read_backups, record_directory
 from callfs.jobs.health.machine import check_machine, machine_id
@@ -56,6 +57,7 @@ class NodeReports:
     :param jobs: threads that stay available while the disk is busy.
     :param readiness: the check behind ``/health/ready``.
     :param acme: returns the state of automatic HTTPS, if that is enabled.
+    :param eviction_policy: ``None`` unless the store is in Redis.
     :ivar loaded: the configuration in effect. The service sets it at startup and after each reload.
     """
 
@@ -69,7 +71,9 @@ class NodeReports:
         jobs: ThreadRunner,
         readiness: Callable[[], Awaitable[Parts]],
         acme: Callable[[], AcmeState | None] = lambda: None,
+        eviction_policy: ReadPolicy | None = None,
     ) -> None:
+        self._eviction_policy = eviction_policy
         self._acme = acme
         self.loaded = LoadedConfig(config, {})
         self._context = context
@@ -130,6 +134,8 @@ class NodeReports:
         )
         yield "encryption", self._check_encryption, probe_seconds
         yield "metadata store and backends", self._check_components, probe_seconds
+        if self._eviction_policy is not None:
+            yield "eviction policy", partial(check_eviction, self._eviction_policy), probe_seconds
         # Counting takes seconds, and otherwise cannot find a problem.
         if config.integrity.strict and self._disk is not None:
             placement = LocalPlacement(config.instance_discovery.instance_id)

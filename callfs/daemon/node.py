@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
+from twisted.application.service import Service
 from twisted.internet.protocol import Factory
 from twisted.python.threadpool import ThreadPool
 
@@ -27,6 +28,7 @@ from callfs.daemon.listen import alternative_service
 from callfs.daemon.metadata import Locks, build_locks, build_store, extra_connection, inline_space_check
 from callfs.daemon.process import CLOCK, random_source, wall_clock
 from callfs.daemon.process_model import ProcessModel
+from callfs.daemon.rewinds import build_rewind_watch
 from callfs.daemon.settings import (
     configured_users,
     encode_secrets,
@@ -84,6 +86,7 @@ from callfs.jobs.usage import UsageJob
 from callfs.jobs.webhooks import DeliveryContext, Dispatcher
 from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.server_store import ServerStore
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.failpoints import Failpoint
 from callfs.runtime.periodic_job import LeaseState
@@ -268,6 +271,7 @@ class Node:
     :param processes: the process model, which coordinates with the node's other processes.
     :param raw_store: ``store`` without metrics instrumentation.
     :param jobs: all background jobs. Only the main process starts them.
+    :param rewind_watch: the one job that workers start too. ``None`` unless the store is on a database server.
     :param s3_api: ``None`` unless ``s3.listen_addr`` is set.
     :param sftp_listener: ``None`` unless ``sftp.listen_addr`` is set.
     :param challenge_listener: ``None`` unless ``server.acme_domains`` is set.
@@ -290,6 +294,7 @@ class Node:
     clock_watch: ClockWatch
     maintenance_lease: MaintenanceLease | None
     departures: Departures | None
+    rewind_watch: Service | None
     janitor: Janitor
     reconciler: Reconciler
     scrubber: Scrubber
@@ -525,6 +530,7 @@ def build(
         queries,
         readiness,
         lambda: renewal.state if renewal else None,
+        getattr(raw_store, "eviction_policy", None),
     )
     inspector = Inspector(
         storage, reports, monitor.raft_status, config.metadata_store.type, config.integrity.max_backup_age
@@ -549,11 +555,17 @@ def build(
         jobs.add("the check for departed nodes", departures)
     if disk is not None:
         jobs.add("the disk check", disk.watch)
+    status_watch, rewind_watch = StatusWatch(storage, inspector), None
+    if isinstance(raw_store, ServerStore):
+        rewind_watch = build_rewind_watch(
+            storage, raw_store, disk, bucket, scrubber, processes, status_watch.assess_soon
+        )
+        jobs.add("the rewind watch", rewind_watch)
     jobs.add("the janitor", janitor)
     jobs.add("the reconciler", reconciler)
     jobs.add("the scrubber", scrubber)
     jobs.add("the redundancy monitor", monitor)
-    jobs.add("the status assessment", StatusWatch(storage, inspector), stops_first=True)
+    jobs.add("the status assessment", status_watch, stops_first=True)
     jobs.add("the notifier", notifier, stops_first=True)
     jobs.add("the feed trimmer", trimmer)
     jobs.add("the webhook dispatcher", dispatcher, stops_first=True)  # so that another node takes over at once
@@ -660,6 +672,7 @@ def build(
         clock_watch=clock_watch,
         maintenance_lease=lease,
         departures=departures,
+        rewind_watch=rewind_watch,
         janitor=janitor,
         reconciler=reconciler,
         scrubber=scrubber,

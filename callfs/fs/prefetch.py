@@ -19,6 +19,9 @@ class _NotPrefetched(Exception):
 class Prefetched:
     """A cache of facts. They are not one consistent view, and are never read again until :meth:`forget`."""
 
+    may_rewind = False
+    """It changes only effects, which are never applied here."""
+
     def __init__(self, metadata: IMetadataStore) -> None:
         self._metadata = metadata
         self._facts: dict[tuple[Any, ...], Any] = {}

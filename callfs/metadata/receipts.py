@@ -46,9 +46,14 @@ class Receipt(NamedTuple):
 
 
 class Receipts:
-    """The latest acknowledged command of each connection. Heartbeats and other bookkeeping are ignored."""
+    """
+    The latest acknowledged command of each connection. Heartbeats and other bookkeeping are ignored.
+
+    :ivar on_feed_bypassed: called after each command for which :func:`bypasses_feed` holds.
+    """
 
     def __init__(self, look_up: LookUp) -> None:
+        self.on_feed_bypassed: Callable[[], None] = lambda: None
         self._look_up = look_up
         self._latest: dict[Hashable, Receipt] = {}
 
@@ -58,11 +63,27 @@ class Receipts:
 
         :param connection: identifies the connection on which the server confirmed the command.
         """
-        if getattr(command, "principal", None) is None and not bypasses_feed(command):
+        if bypasses_feed(command):
+            self.on_feed_bypassed()
+        elif getattr(command, "principal", None) is None:
             return receipt
         superseded = self._latest.get(connection)
         self._latest[connection] = receipt
         return superseded
+
+    def outstanding(self) -> list[Receipt]:
+        """Return the receipts that are still needed, for the process that takes over from this one."""
+        return list(self._latest.values())
+
+    def take_over(self, receipts: Collection[Receipt]) -> None:
+        """Add the receipts of another process."""
+        self._latest.update({each.command_id: each for each in receipts})
+
+    async def proves_loss(self, receipts: Collection[Receipt]) -> bool:
+        """Like :meth:`find_loss`, but for receipts that are kept elsewhere."""
+        others = Receipts(self._look_up)
+        others.take_over(receipts)
+        return await others.find_loss()
 
     async def find_loss(self) -> bool:
         """

@@ -132,7 +132,8 @@ backend:
   # New files up to this size are stored inline in the metadata store; at most 64KiB. The default, 0, disables it.
   # auto is 16KiB with SQLite, 4KiB with Raft, and 0 with PostgreSQL, Redis or ha.replication_enabled.
   inline_max_size: auto
-  # Delay before the S3 objects and shards of a deleted or replaced file are removed
+  # Delay before the S3 objects and shards of a deleted or replaced file are removed. With PostgreSQL or Redis, it
+  # also applies to replaced files on the disk, and must cover the time that a failover or restore can lose.
   #garbage_delay: 1h
   # S3
   #s3_bucket_name: null

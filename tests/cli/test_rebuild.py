@@ -63,7 +63,9 @@ class Disks:
 
     def rebuild(self):
         roots = [DataDirectory(self.folder / str(node), secrets.token_bytes) for node in range(4)]
-        self.tree = RecoveredTree([survey.LocalDisk(root, Instance(root.path.name, "", "", 0)) for root in roots])
+        self.tree = RecoveredTree(
+            {root.path.name: survey.LocalDisk(root, Instance(root.path.name, "", "", 0)) for root in roots}
+        )
         self.tree.scan()
         records = list(self.tree.records(0))
         self.garbage = {each.blob.id for each in records if isinstance(each, GarbageRecord)}

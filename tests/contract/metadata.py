@@ -36,6 +36,7 @@ from tests.contract.metadata_queues import GarbageContract, InstanceContract, Li
 from tests.contract.metadata_races import RaceContract
 from tests.contract.metadata_reading import ListingContract, ReadingContract
 from tests.contract.metadata_records import FeedContract, Format3RulesContract, RecordContract
+from tests.contract.metadata_replaced import ReplacedContentContract
 from tests.contract.metadata_search import SearchContract
 from tests.contract.metadata_storage import StorageContract
 from tests.contract.metadata_trees import MoveContract, TreeRemovalContract
@@ -84,6 +85,7 @@ class MetadataContract(
     HistoryContract,
     KeyListingContract,
     MultipartContract,
+    ReplacedContentContract,
     VersionContract,
     PublishingContract,
     EncryptionContract,

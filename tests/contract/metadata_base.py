@@ -84,6 +84,10 @@ class StoreTests:
         """The paths of all that is below a directory."""
         return [inode.path for inode in await self.store.walk(directory, limit=100_000)]
 
+    def replaced_due_at(self, command: Any) -> int:
+        """Return the time from which a local copy that the command has replaced may be deleted."""
+        return command.garbage_not_before_at if self.store.may_rewind else command.at
+
     async def garbage_ids(self, kind: str = "localfs", instance_id: str | None = "node-1") -> set[str]:
         """The blobs in the garbage queue, whenever they are due."""
         entries = await self.store.garbage(2**62, kind, instance_id, 100_000)

@@ -72,7 +72,7 @@ class RelocationContract(CopiesTests):
         relocated = (await self.apply(command)).inode
         assert relocated == msgspec.structs.replace(inode, generation=inode.generation + 1, blob=new)
         assert await self.existing("/a/f") == relocated == await self.store.get_by_id(inode.id)
-        assert await self.due() == {old.id: command.at}
+        assert await self.due() == {old.id: self.replaced_due_at(command)}
         assert await self.store.list_blobs() == [(new, "/a/f")]
         assert (await self.store.statistics()).bytes == new.size
         assert await self.store.verify() == []
@@ -92,7 +92,10 @@ class RelocationContract(CopiesTests):
         command = self.make.relocate(inode, new)
         assert (await self.apply(command)).inode.blob == new
         assert (await self.existing("/f")).blob == new
-        assert await self.due() == {old.id: command.garbage_not_before_at, on_other.id: command.at}
+        assert await self.due() == {
+            old.id: command.garbage_not_before_at,
+            on_other.id: self.replaced_due_at(command),
+        }
         assert await self.store.named_blobs([new.id, on_node.id]) == {new.id, on_node.id}
         assert await self.store.verify() == []
 
@@ -116,7 +119,7 @@ class RelocationContract(CopiesTests):
         command = self.make.relocate(inode, replica)
         inode = (await self.apply(command)).inode
         assert (await self.existing("/f")).blob == replica
-        assert await self.due() == {old.id: command.at}
+        assert await self.due() == {old.id: self.replaced_due_at(command)}
         assert await self.store.verify() == []
 
     async def test_only_what_is_as_expected_is_relocated(self) -> None:

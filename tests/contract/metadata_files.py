@@ -184,13 +184,13 @@ class ReplacementContract(StoreTests):
         assert await self.existing("/a") == before
 
     async def test_replaced_bytes_become_garbage(self) -> None:
-        """The old blob and its replicas are queued: local ones at once, others not before the command says."""
+        """The old blob and its replicas are queued, each with the time from which it may be deleted."""
         blob = self.make.replicated_blob(NODE, S3Placement())
         await self.apply(self.make.create("/f", blob=blob))
         command = self.make.put("/f")
         await self.apply(command)
-        (local,) = await self.store.garbage(command.at, "localfs", "node-1")
-        assert (local.blob.id, local.not_before_at) == (blob.id, command.at)
+        (local,) = await self.store.garbage(self.replaced_due_at(command), "localfs", "node-1")
+        assert (local.blob.id, local.not_before_at) == (blob.id, self.replaced_due_at(command))
         assert (local.blob.size, local.blob.sha256, local.blob.placement) == (7, blob.sha256, NODE)
         assert await self.store.garbage(command.garbage_not_before_at - 1, "s3", None) == []
         (remote,) = await self.store.garbage(command.garbage_not_before_at, "s3", None)

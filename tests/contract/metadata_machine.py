@@ -70,7 +70,7 @@ class MetadataMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.store = self.call(type(self).open_store)
-        self.model = MetadataModel(self.store.enforces_mode, self.store.rules >= 3)
+        self.model = MetadataModel(self.store.enforces_mode, self.store.rules >= 3, self.store.may_rewind)
         self.make = Commands()
         self.contents: dict[str, bytes] = {}
 

@@ -57,7 +57,10 @@ class MetadataModel:
     :param has_system_attributes: whether implicit directories and the writers of files are recorded.
     """
 
-    def __init__(self, enforces_mode: bool = False, has_system_attributes: bool = False) -> None:
+    def __init__(
+        self, enforces_mode: bool = False, has_system_attributes: bool = False, may_rewind: bool = False
+    ) -> None:
+        self.may_rewind = may_rewind
         self.has_system_attributes = has_system_attributes
         self.enforces_mode = enforces_mode
         self.inodes: dict[str, Inode] = {"/": ROOT_INODE}
@@ -214,7 +217,9 @@ class MetadataModel:
         for copy in inode.blob.stored_blobs():
             if copy.id not in new:
                 local = isinstance(copy.placement, LocalPlacement) and not inode.blob.shards
-                self.garbage[copy.id] = command.at if local else command.garbage_not_before_at
+                self.garbage[copy.id] = (
+                    command.at if local and not self.may_rewind else command.garbage_not_before_at
+                )
         self.replications.pop(inode.blob.id, None)
         relocated = self.inodes[inode.path] = msgspec.structs.replace(
             inode, generation=inode.generation + 1, blob=command.blob
@@ -351,7 +356,8 @@ class MetadataModel:
             self.replications.pop(inode.blob.id, None)
         for copy in () if inode.blob is None else inode.blob.stored_blobs():
             local = isinstance(copy.placement, LocalPlacement) and not (inode.blob and inode.blob.shards)
-            self.garbage[copy.id] = command.at if local else command.garbage_not_before_at
+            waits = self.may_rewind and not isinstance(command, Remove)
+            self.garbage[copy.id] = command.at if local and not waits else command.garbage_not_before_at
 
     def forget(self, inode: Inode, command: Remove | Move) -> None:
         """An inode goes with its links."""

@@ -13,7 +13,8 @@ from callfs.errors import InsufficientStorage, MetadataUnavailable, PermissionDe
 from callfs.fs.usage.records import STATE_NAME, STATES
 from callfs.ids import new_blob_id
 from callfs.jobs.feed_trimming import FeedTrimmer
-from callfs.jobs.purge import candidates, disk_purge, store_purge
+from callfs.jobs.maintenance import garbage
+from callfs.jobs.purge import candidates, collector, disk_purge, store_purge
 from callfs.jobs.purge.early_purge import EarlyPurge
 from callfs.jobs.purge.quota_purge import QuotaPurge
 from callfs.jobs.purge.space_requests import Resource, SpaceRequests
@@ -31,7 +32,8 @@ from callfs.storage.placement.cluster import Cluster, NodeState
 from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_history_usage import HistoryCase
-from tests.support.engine import ADMIN, ALICE, BOB, NODE, SECOND
+from tests.metadata.postgres.binding import PostgresBinding
+from tests.support.engine import ADMIN, ALICE, BOB, NODE, SECOND, EngineCase
 from tests.support.nodes import NodesCase
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
@@ -166,6 +168,33 @@ class TestStore(PurgeCase):
         results = iter([fail(InsufficientStorage("full")), succeed("link")])
         apply = self.requests.retrying(lambda command: next(results))
         assert await apply(ConsumeLink(at=0, token_hash=b"x")) == "link"
+
+
+class TestWithoutHistory(PostgresBinding, EngineCase):
+    """Only replaced blobs can give way."""
+
+    async def open_store(self, _name):
+        return await super().open_store()
+
+    async def test_replaced_blobs_are_reclaimable_and_go_only_for_a_write_that_then_fits(self):
+        self.addCleanup(task.deferLater, reactor, 0)
+        self.patch(PeriodicJob, "should_stop", lambda job: False)
+        self.patch(garbage, "BATCH_SIZE", 1)
+        versions = [(await self.put("/f", bytes(FILE))).inode.blob.id for _ in range(4)]
+        disk, context = Disk(self.backend), replace(self.filesystem.context, clock=reactor, metrics=Metrics())
+        purge = EarlyPurge(
+            context, self.filesystem.users, disk, StoreTools(measure=None, vacuum=None, trim_feed=None)
+        )
+        await disk.leave(MIB)
+        await purge._run()
+        assert purge.reclaimable_bytes == 3 * FILE
+        self.patch(collector, "_MIN_COUNTED_ROWS", 1)
+        self.requests = SpaceRequests(purge.handle, reactor, 60)
+        assert await self.requests.should_reserve_in_steps(2 * FILE)
+        assert not await PurgeCase.ask(self, Resource.DISK, 4 * FILE)
+        assert set(await self.blob_ids()) == set(versions)
+        assert await PurgeCase.ask(self, Resource.DISK, 2 * FILE)
+        assert set(await self.blob_ids()) == set(versions[2:])
 
 
 class TestDisk(PurgeCase):

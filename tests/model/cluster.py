@@ -198,7 +198,7 @@ class Daemon(Process):
         self.scrubber.on_checked = self.heartbeat.beat_soon
         settings = JanitorSettings(
             instance_id=node.id,
-            garbage_delay_seconds=10.0,
+            garbage_delay_seconds=context.settings.garbage_delay_seconds,
             copies_interval_seconds=3600.0,
             link_purge_interval_seconds=30.0,
         )
@@ -290,6 +290,10 @@ class Cluster:
         }
         self._ids = Random(random.random())
         self.log(f"{self.zone_count} zones, bucket {bool(self.bucket)}, {self._settings}")
+
+    def set_garbage_delay(self, seconds):
+        """Change the setting for the daemons that start from now on."""
+        self._settings["garbage_delay_seconds"] = seconds
 
     def log(self, text):
         self.events.append(f"{self.clock.seconds():8.1f} s, step {self.scheduler.steps}: {text}")

@@ -8,6 +8,7 @@ from tests.model.cluster import REPAIR_DELAY_SECONDS, Cluster
 from tests.model.encryption import EncryptionSteps
 from tests.model.faults import Faults
 from tests.model.properties import Properties
+from tests.model.rewinds import Rewinds
 
 EPISODES = 2
 STEPS = 30
@@ -22,9 +23,11 @@ class History:
     :param store: an open and empty metadata store.
     :param directory: an empty directory for backups.
     :param has_keys: whether the history also enables, rotates and disables encryption, and rewrites content.
+    :param checkpoint: see :class:`Rewinds`. It is ``None`` if the store cannot go back in time.
     """
 
-    def __init__(self, store, seed, directory, has_keys=False):
+    def __init__(self, store, seed, directory, has_keys=False, checkpoint=None):
+        self._checkpoint = checkpoint
         self.cluster = cluster = Cluster(store, seed, has_keys)
         self._properties = cluster.observed_store = Properties(cluster)
         self._faults = faults = Faults(cluster, self._properties)
@@ -97,11 +100,19 @@ class History:
         await self._bad_year.restart_often_while_a_disk_rots()
         await clients.back_up_by_calendar_with_a_wrong_clock()
         await self._repair_from_backup()
+        if self._checkpoint is not None:
+            await self._rewind()
         assert list(await cluster.store.verify()) == []
 
     async def _repair_from_backup(self):
-        """This is the last step, so that the seeds keep their histories."""
+        """This follows the episodes, so that the seeds keep their histories."""
         await self._clients.rot_and_repair()
+        await self._settle()
+        for path in self._clients.contents:
+            await self._clients.read(path)
+
+    async def _rewind(self):
+        await Rewinds(self.cluster, self._properties, self._faults, self._clients, self._checkpoint).lose_commits()
         await self._settle()
         for path in self._clients.contents:
             await self._clients.read(path)

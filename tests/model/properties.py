@@ -80,10 +80,20 @@ class Properties:
     def __getattr__(self, name):
         return partial(self._poll, name) if name in _POLLED else getattr(self._store, name)
 
-    async def _poll(self, name, *arguments):
-        if (name, arguments) not in self._polled:
-            self._polled[name, arguments] = await getattr(self._store, name)(*arguments)
-        return self._polled[name, arguments]
+    async def _poll(self, name, *arguments, **options):
+        if (call := (name, arguments, *options.items())) not in self._polled:
+            self._polled[call] = await getattr(self._store, name)(*arguments, **options)
+        return self._polled[call]
+
+    def checkpoint(self, checkpoint_of_store):
+        """Return a function that takes the store back to its present state, with what is known about it here."""
+        rewind_store, policies = checkpoint_of_store(), dict(self._policies)
+
+        def rewind():
+            rewind_store()
+            self._policies, self._polled = policies, {}
+
+        return rewind
 
     async def files(self):
         return [inode for inode in await self._store.walk("/") if inode.blob is not None]

@@ -30,6 +30,7 @@ class Histories(OnDisk):
     """A mixin that adds one test for each of the class's seeds."""
 
     base_folder = FAST_FOLDER
+    checkpoint = None
 
     def __init_subclass__(cls, seeds, encrypted):
         for seed in chosen_seeds(seeds):
@@ -49,7 +50,7 @@ class Histories(OnDisk):
         self.patch(walker, "PAGE_SIZE", 2)
         self.patch(reconciler, "PAGE_SIZE", 2)
         self.patch(rewrite, "_PAGE_SIZE", 3)
-        history = History(await self.open_store(), seed, self.folder(), has_keys)
+        history = History(await self.open_store(), seed, self.folder(), has_keys, self.checkpoint)
         try:
             await history.run()
         finally:

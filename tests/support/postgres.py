@@ -297,6 +297,27 @@ def standby_of(primary: PostgresServer, synchronous: bool = False) -> Iterator[S
         standby.close()
 
 
+class BaseBackup(Standby):
+    """A base backup for a point-in-time restore. The primary's own log serves as the archive."""
+
+    def restore_to(self, moment: str) -> None:
+        """End the primary, and start a new one with the commits up to a time on the primary's clock."""
+        self.primary.kill()
+        (self.data / "standby.signal").rename(self.data / "recovery.signal")
+        self._settings |= {
+            "restore_command": f"cp {self.primary.data}/pg_wal/%f %p",
+            "recovery_target_time": moment,
+            "recovery_target_action": "promote",
+        }
+        self.start()
+        eventually(lambda: self.execute("SELECT pg_is_in_recovery()") == [(False,)], what="the end of the restore")
+
+
+def base_backup_of(primary: PostgresServer) -> contextlib.closing[BaseBackup]:
+    """Keep a base backup for the time of a block."""
+    return contextlib.closing(BaseBackup(primary))
+
+
 def _text(value: object) -> str:
     return {True: "on", False: "off"}.get(value, str(value)) if isinstance(value, bool) else str(value)
 

@@ -52,14 +52,14 @@ class RedisServer:
         """As the configuration has it."""
         return f"127.0.0.1:{self.port}"
 
-    def start(self) -> RedisServer:
+    def start(self, *arguments: str) -> RedisServer:
         """Start, also again after an end, and wait until it answers."""
         if not self.configuration.exists():
             lines = [f"{key.replace('_', '-')} {value}" for key, value in self.options.items()]
             lines += [f"port {self.port}", "bind 127.0.0.1", f"dir {self.folder}", "daemonize no"]
             self.configuration.write_text("\n".join(lines) + "\n")
         with (self.folder / "log").open("ab") as log:
-            self._process = subprocess.Popen([self._program, str(self.configuration)], stdout=log)
+            self._process = subprocess.Popen([self._program, str(self.configuration), *arguments], stdout=log)
         eventually(self._answers, within_seconds=_START_SECONDS, what="the Redis server's start")
         return self
 

@@ -4,5 +4,6 @@
 - ``command``: the command and its report
 - ``adoption``: adopts a new data directory in place of a lost disk
 - ``rebuild``: the modes that recover metadata through :mod:`callfs.offline.salvage`
+- ``unclaimed``: adopts or discards the blobs that are newer than the metadata
 - ``remote_disk``: serves a stopped node's disk to the node that rebuilds the metadata
 """

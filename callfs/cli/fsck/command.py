@@ -244,7 +244,7 @@ class Findings:
 @click.option(
     "--adopt-unclaimed",
     is_flag=True,
-    help="After a restore, turn the blobs that are newer than the backup into private files at their paths.",
+    help="After a restore or a lossy failover, turn the blobs that are newer than the metadata into private files.",
 )
 @click.option(
     "--discard-unclaimed",
@@ -327,16 +327,16 @@ def fsck(
         return
     keys = command_keys(config)
     if modes:
-        from callfs.cli.fsck import rebuild
+        from callfs.cli.fsck import rebuild, unclaimed
 
         if salvage:
             rebuild.salvage(config, keys, nodes, backups, force)
         elif rebuild_metadata:
             rebuild.rebuild(config, keys, nodes)
         elif adopt_unclaimed:
-            rebuild.adopt_blobs(config, keys, nodes)
+            unclaimed.adopt_blobs(config, keys, nodes)
         elif discard_unclaimed:
-            rebuild.discard_blobs(config, keys)
+            unclaimed.discard_blobs(config, keys)
         else:
             rebuild.serve(config, keys)
         return
@@ -557,7 +557,7 @@ def _print_findings(findings: list[Finding], storage: Storage) -> None:
     if any(finding.kind is FindingKind.UNCLAIMED_BLOB for finding in findings):
         click.echo(
             "Unclaimed blobs may be files that are newer than the recovered metadata, and are kept. Run 'callfs "
-            "fsck --adopt-unclaimed' to get those on the disk back, or --discard-unclaimed to give all of them up.",
+            "fsck --adopt-unclaimed' to get them back, or --discard-unclaimed to give them up.",
             err=True,
         )
 

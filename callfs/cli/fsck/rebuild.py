@@ -6,12 +6,10 @@ import sqlite3
 import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
-from twisted.internet.threads import blockingCallFromThread
 from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.cluster.setup import _write_first_log_entry
@@ -24,17 +22,13 @@ from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.encryption.keys import Keyring
 from callfs.errors import StartupError
-from callfs.jobs.maintenance.fsck_hold import release_hold
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.catalog import index_error
-from callfs.offline.generation import read_identity
-from callfs.offline.keys import confirm_directory, confirm_store
 from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.salvage.recovered_tree import RECOVERED, RecoveredTree
 from callfs.offline.salvage.remains import keep_scratch_beside
 from callfs.offline.salvage.run import Salvage
 from callfs.offline.salvage.survey import LocalDisk, NodeDisk, locked_disk
-from callfs.offline.salvage.unclaimed import adopt_unclaimed
 from callfs.runtime.file_owner import preserve_ownership
 
 
@@ -75,75 +69,45 @@ def salvage(config: Config, keys: Keyring, urls: Sequence[str], backups: Path | 
     run_with_store("fsck --salvage", job, read_only=False)
 
 
-def adopt_blobs(config: Config, keys: Keyring, urls: Sequence[str]) -> None:
-    """Turn the unclaimed blobs into files, then exit."""
-
-    async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
-        environment = job_environment(reactor, pool)
-        async with _disks(config, keys, urls, environment) as (own, others):
-            await store.open(expected_id=read_identity(own.root.path).store_id)
-            await confirm_store(keys, store)
-            disks, registered = [own, *others], {(each.id, each.root_id) for each in await store.instances()}
-            for disk in disks:
-                if (disk.instance.id, disk.instance.root_id) not in registered:
-                    raise CommandFailed(
-                        f"the store does not know the disk of {disk.instance.id}. Nothing was changed"
-                    )
-            count, problems = await adopt_unclaimed(
-                store, environment, disks, partial(blockingCallFromThread, reactor)
-            )
-        record(files=count)
-        click.echo(f"Adopted {count_text(count, 'file')}. Each is private to the user who wrote it.")
-        if problems:
-            raise CommandFailed(
-                f"{count_text(problems, 'problem')}, as listed above. Shards on other nodes need --node"
-            )
-
-    run_with_store("fsck --adopt-unclaimed", job, read_only=False)
-
-
-def discard_blobs(config: Config, keys: Keyring) -> None:
-    """Turn the unclaimed blobs into orphans, then exit."""
-
-    async def job(store: IMetadataStore, _reactor: Any, _pool: ThreadPool) -> None:
-        root = config.backend.localfs_root_path
-        confirm_directory(keys, root)
-        await store.open(expected_id=None if root is None else read_identity(root).store_id)
-        await confirm_store(keys, store)
-        if await release_hold(store, wall_clock()):
-            click.echo("The unclaimed blobs of all nodes and the bucket now count as orphaned, and may be deleted.")
-        else:
-            click.echo("There are no unclaimed blobs.")
-
-    run_with_store("fsck --discard-unclaimed", job, read_only=False)
-
-
 @asynccontextmanager
 async def _disks(
     config: Config, keys: Keyring, urls: Sequence[str], environment: Environment
 ) -> AsyncIterator[tuple[LocalDisk, list[NodeDisk]]]:
-    """Provide this node's disk and those that other nodes serve. Their servers end if the block succeeds."""
+    """Provide this node's disk and those that other nodes serve."""
     with locked_disk(config, wall_clock(), keys) as own:
-        others: list[NodeDisk] = [await environment.in_thread(RemoteDisk, config, url) for url in urls]
-        _check_distinct([own, *others])
-        for disk in others:
-            keys.confirm(await environment.in_thread(disk.fingerprints), f"the disk of {disk.instance.id}")
-        # The index has the names and digests from encrypted labels and backups in the clear, as the database does.
-        beside = config.metadata_path if keys.path or config.encryption.key_file else None
-        try:
-            if beside is not None:
-                keep_scratch_beside(beside)
+        async with other_disks(config, keys, urls, environment, [own]) as others:
             yield own, others
-        except sqlite3.OperationalError as error:
-            if beside is not None:
-                raise OSError(
-                    f"cannot write a temporary index beside {beside} ({error}); check its disk and permissions"
-                ) from error
-            raise index_error(error) from error
-        for disk in others:
-            # The node needs nothing more, so its operator can simply interrupt the server.
-            with suppress(CommandFailed):
-                await environment.in_thread(disk.finish)
+
+
+@asynccontextmanager
+async def other_disks(
+    config: Config, keys: Keyring, urls: Sequence[str], environment: Environment, own: Sequence[NodeDisk]
+) -> AsyncIterator[list[NodeDisk]]:
+    """
+    Provide the disks that other nodes serve, and a place for the index. Their servers end if the block succeeds.
+
+    :param own: this node's disk, if it has one.
+    """
+    others: list[NodeDisk] = [await environment.in_thread(RemoteDisk, config, url) for url in urls]
+    _check_distinct([*own, *others])
+    for disk in others:
+        keys.confirm(await environment.in_thread(disk.fingerprints), f"the disk of {disk.instance.id}")
+    # The index has the names and digests from encrypted labels and backups in the clear, as the database does.
+    beside = config.metadata_path if keys.path or config.encryption.key_file else None
+    try:
+        if beside is not None:
+            keep_scratch_beside(beside)
+        yield others
+    except sqlite3.OperationalError as error:
+        if beside is not None:
+            raise OSError(
+                f"cannot write a temporary index beside {beside} ({error}); check its disk and permissions"
+            ) from error
+        raise index_error(error) from error
+    for disk in others:
+        # The node needs nothing more, so its operator can simply interrupt the server.
+        with suppress(CommandFailed):
+            await environment.in_thread(disk.finish)
 
 
 def serve(config: Config, keys: Keyring) -> None:

@@ -228,6 +228,8 @@ class Worker:
         if node.disk is not None:
             self._repeat(partial(self._check_disk, node.disk.watch), INTERVAL_SECONDS, immediately=True)
         await node.store.open()
+        if node.rewind_watch is not None:
+            node.rewind_watch.startService()
         node.site.ready = True
         self._serve(node)
         self._repeat(self._send_samples, _SAMPLES_INTERVAL_SECONDS)

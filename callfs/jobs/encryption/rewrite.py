@@ -27,7 +27,7 @@ from callfs.model import INLINE, BlobRef, Inode, S3Placement, encrypted_size
 from callfs.paths import ELLIPSIS
 from callfs.runtime.deferreds import gather_all, returns_deferred
 from callfs.storage.cluster_state import read_cluster, read_root
-from callfs.storage.content.executor import Change, change_layout, layout_of
+from callfs.storage.content.executor import Change, Changed, change_layout, layout_of
 from callfs.storage.content.inline import decrypt_inline, encrypt_inline
 from callfs.storage.content.inline_repair import is_intact
 from callfs.storage.content.read import Unreadable, require_blob
@@ -146,8 +146,8 @@ class _Batch:
                 reason = await self._rewrite_inline(inode, piece)
             elif (shortage := self._reserve(inode)) is not None:
                 self._lacking.append((*shortage, path))
-            elif (changed := await change_layout(context, inode, self._plan)) is not None:
-                self._count(changed.pieces, changed.bytes)
+            elif changes := await self._replace_pieces(inode):
+                self._count(sum(each.pieces for each in changes), sum(each.bytes for each in changes))
                 self._used.update(map(location_of, self._outdated(inode)))
         except (CancelledError, KeyUnavailable, MetadataUnavailable):
             raise
@@ -160,6 +160,19 @@ class _Batch:
             reason = f"internal error: {type(error).__name__}"
         if reason is not None:
             await self._fail(path, reason)
+
+    async def _replace_pieces(self, inode: Inode) -> list[Changed]:
+        """Replace a file's outdated pieces. Those in the bucket can need a second change."""
+        first = await change_layout(self._context, inode, self._plan)
+        if first is None:
+            return []
+        second = await change_layout(self._context, first.inode, self._plan) if self._spares_bucket(inode) else None
+        return [first] if second is None else [first, second]
+
+    def _spares_bucket(self, inode: Inode) -> bool:
+        """Return whether the disks go first, because their old copies would be kept as long as the bucket's."""
+        has_both = len({location_of(piece) == BUCKET for piece in self._outdated(inode)}) == 2
+        return has_both and self._keep_seconds > 0 and self._context.metadata.may_rewind
 
     def _count(self, blobs: int, size: int) -> None:
         self.progress.blobs += blobs
@@ -229,6 +242,8 @@ class _Batch:
             return None
         if damaged_ids(inode):
             raise Conflict(_DAMAGED)
+        if self._spares_bucket(inode):
+            outdated = [piece for piece in outdated if location_of(piece) != BUCKET]
         is_in_bucket = any(location_of(piece) == BUCKET for piece in outdated)
         return Change(
             cluster=self._cluster,

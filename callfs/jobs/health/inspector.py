@@ -31,6 +31,7 @@ from callfs.jobs.health.stored_backups import read_stored_backups
 from callfs.jobs.health.sync_targets import check_sync_targets
 from callfs.jobs.redundancy.description import describe, describe_nodes
 from callfs.jobs.redundancy.status import Status, Survey, read_status
+from callfs.jobs.rewinds.alarm import check_rewind
 from callfs.jobs.services import new_job
 from callfs.jobs.shared_results import SharedResult
 from callfs.jobs.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm
@@ -295,6 +296,7 @@ class Inspector:
         found += await check_sync_targets(context)
         if stored := await read_stored_backups(context.metadata):
             self._backups[_DISKLESS] = stored
+        found += await check_rewind(context.metadata)
         if not seen.in_background:  # this cannot find a problem
             found += await describe_history(context.metadata, context.clock, context.now())
         return found
@@ -392,11 +394,21 @@ class StatusWatch(Service):
     """A service that assesses the cluster once a minute."""
 
     def __init__(self, context: StorageContext, inspector: Inspector) -> None:
+        self._is_outdated = False
+
         async def assess() -> None:
-            if inspector.adopt(1.5 * INTERVAL_SECONDS) is None:
+            if self._is_outdated:
+                self._is_outdated = False
+                await inspector.assess(in_background=True)
+            elif inspector.adopt(1.5 * INTERVAL_SECONDS) is None:
                 await inspector.recent(INTERVAL_SECONDS / 2)  # the notifier may just have made one
 
         self._job = new_job(context, "status", "status", "assessment_failed", assess, INTERVAL_SECONDS)
+
+    def assess_soon(self) -> None:
+        """Schedule a new assessment, because an alarm has been stored."""
+        self._is_outdated = True
+        self._job.trigger()
 
     def startService(self) -> None:
         """Start the job. Its first run waits for one interval, during which the cluster settles."""

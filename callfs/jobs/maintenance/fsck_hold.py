@@ -1,5 +1,5 @@
 """
-The hold on blobs that predate a restore or a salvage.
+The hold on blobs that predate a restore, a salvage or a rewind.
 
 Recovered metadata may be older than the disks and the bucket, so a missing reference does not prove that a blob is
 unwanted. Such a blob is *unclaimed* instead of orphaned. It stays until the operator adopts or discards it.
@@ -8,9 +8,11 @@ unwanted. Such a blob is *unclaimed* instead of orphaned. It stays until the ope
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 import msgspec
 
+from callfs.errors import Conflict
 from callfs.ids import blob_created_at, is_blob_id
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.export_format import TableRecord
@@ -26,6 +28,14 @@ HOLD_KEY = _HOLDS.prefix + _NAME
 def hold_record(before_at: int) -> TableRecord:
     """Return the record with which an import holds the blobs that were created before a time."""
     return TableRecord(key=HOLD_KEY, value=msgspec.msgpack.encode(before_at))
+
+
+async def extend_hold(store: IMetadataStore, at: int, before_at: int) -> None:
+    """Hold the blobs that were created before a time, in addition to those that are held already."""
+    while (hold := await _HOLDS.read(store, _NAME)) is None or hold.value < before_at:
+        write = _HOLDS.create(_NAME, before_at) if hold is None else hold.replace(before_at)
+        with suppress(Conflict):
+            await store.apply(WriteRecords(at=at, lock=_NAME, writes=(write,)))
 
 
 async def held_blobs(store: IMetadataStore) -> Callable[[str], bool]:

@@ -17,7 +17,8 @@ from callfs.storage.context import StorageContext
 from callfs.storage.placement.rules import LOCAL_BACKEND
 
 _TREE_BATCH_SIZE = 50
-_MAX_DELAYED_ROWS = 10_000
+_MIN_COUNTED_ROWS = 2500
+_MAX_COUNTED_ROWS = 160_000
 
 Missing = Callable[[], Awaitable[int]]
 """Measures how many bytes are still to be freed."""
@@ -44,7 +45,7 @@ class Collector:
     """
     Does the janitor's work on demand.
 
-    :ivar has_history: whether a policy has ever kept history. If not, nothing is deleted sooner than usual.
+    :ivar has_history: whether a policy has ever kept history.
     """
 
     def __init__(self, context: StorageContext, pacer: Pacer) -> None:
@@ -98,14 +99,20 @@ class Collector:
         self._pacer.check()
         return await self._delete_garbage(is_urgent)  # the janitor may have queued some meanwhile
 
-    async def delayed_bytes(self, since_at: int) -> int:
-        """Return the size of the garbage on this node's disk that was not due yet at ``since_at``."""
-        context = self._context
+    async def delayed_bytes(self, since_at: int, wanted: int = 0) -> int:
+        """
+        Return the size of the garbage on this node's disk that was not due yet at ``since_at``.
+
+        :param wanted: the size from which the rest of a long queue need not be counted.
+        """
+        context, limit = self._context, _MIN_COUNTED_ROWS
         due_at = context.garbage_not_before(context.now())
-        rows = await context.metadata.garbage(
-            due_at, LOCAL_BACKEND, context.settings.instance_id, _MAX_DELAYED_ROWS
-        )
-        return sum(row.blob.size for row in rows if row.not_before_at > since_at)
+        while True:
+            rows = await context.metadata.garbage(due_at, LOCAL_BACKEND, context.settings.instance_id, limit)
+            size = sum(row.blob.size for row in rows if row.not_before_at > since_at)
+            if size >= wanted or len(rows) < limit or limit >= _MAX_COUNTED_ROWS:
+                return size
+            limit *= 4
 
     async def _delete_garbage(self, is_urgent: bool) -> bool:
         at = self._context.now()

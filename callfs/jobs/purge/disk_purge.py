@@ -81,9 +81,10 @@ class DiskPurge:
         missing = partial(self._missing, free_bytes)
         if not await self._is_reachable(missing):
             return Verdict.REFUSED
+        lacking = await self._collector.collect(missing, is_urgent=True)
         if not self._collector.has_history:
-            return Verdict.GRANTED
-        if (lacking := await self._collector.collect(missing, is_urgent=True)) > 0:
+            return Verdict.GRANTED if lacking <= 0 else Verdict.REFUSED
+        if lacking > 0:
             await self._evacuate(lacking)
         verdict = await self._purge(missing)
         # Another job or node may have turned the history into garbage meanwhile.
@@ -92,11 +93,11 @@ class DiskPurge:
         return verdict
 
     async def should_reserve_in_steps(self, declared_bytes: int) -> bool:
-        """Return whether an upload can fit, but reserving its whole size now would displace history."""
+        """Return whether an upload can fit, but reserving its whole size now would displace history or garbage."""
         missing = partial(self._missing, self.min_free_bytes + declared_bytes)
         if not await self._is_reachable(missing):
             return False
-        return self._collector.has_history and (self.candidates.weight > 0 or await missing() > 0)
+        return self.candidates.weight > 0 or await missing() > 0
 
     async def keep_margin(self) -> Verdict:
         """Purge until the disk has its margin, or will have it once the delayed garbage is due."""
@@ -106,7 +107,7 @@ class DiskPurge:
         if (lacking := await self._collector.collect(partial(self._missing, low))) <= 0:
             self.is_sparing = False
             return Verdict.GRANTED
-        if (delayed := await self._collector.delayed_bytes(began_at)) >= lacking:
+        if (delayed := await self._collector.delayed_bytes(began_at, lacking)) >= lacking:
             return Verdict.LATER
         self.is_sparing = await self._evacuation.can_write_elsewhere(await self._margin())
         self.candidates.refresh(_MAX_REFUSAL_AGE_SECONDS)
@@ -157,9 +158,9 @@ class DiskPurge:
     async def _history_needed(self, missing: Missing) -> int:
         """Collect what is due, and return the missing bytes that the delayed garbage does not cover."""
         began_at = self._context.now()
-        if (lacking := await self._collector.collect(missing)) <= 0 or not self._collector.has_history:
+        if (lacking := await self._collector.collect(missing)) <= 0:
             return lacking
-        delayed = await self._collector.delayed_bytes(began_at)
+        delayed = await self._collector.delayed_bytes(began_at, lacking)
         return await missing() - delayed
 
     async def _purge(self, missing: Missing) -> Verdict:

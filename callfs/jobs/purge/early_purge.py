@@ -67,6 +67,7 @@ class EarlyPurge(PeriodicService):
             )
         )
         self._context = context
+        self._delayed_bytes = 0
         self._release_caches = release_caches
         self._pacer = Pacer(context.clock, self.job.should_stop)
         self._collector = Collector(context, self._pacer)
@@ -77,8 +78,9 @@ class EarlyPurge(PeriodicService):
 
     @property
     def reclaimable_bytes(self) -> int:
-        """An estimate of the space that ordinary history occupies on this node's disk, and would give up."""
-        return 0 if self._disk is None or self._disk.is_sparing else self._disk.candidates.weight
+        """An estimate of the space on this node's disk that ordinary history and replaced blobs would give up."""
+        history = 0 if self._disk is None or self._disk.is_sparing else self._disk.candidates.weight
+        return history + self._delayed_bytes
 
     @returns_deferred
     async def handle(self, data: bytes) -> bytes:
@@ -116,6 +118,8 @@ class EarlyPurge(PeriodicService):
     async def _run(self) -> None:
         if self._context.relies_on_holder:
             raise HandledByAnotherNode
+        if self._disk is not None and self._context.metadata.may_rewind:
+            self._delayed_bytes = await self._collector.delayed_bytes(self._context.now())
         if not await self._collector.look_for_history(is_polling=True):
             return
         await self._in_background(self._keep_margins)

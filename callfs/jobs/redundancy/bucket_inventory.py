@@ -28,6 +28,7 @@ from callfs.jobs.maintenance.orphans import Pass
 from callfs.jobs.progress import has_elapsed
 from callfs.jobs.redundancy.inventory import PAGE_SIZE, compare_with_listing, confirm_any, mark_missing
 from callfs.jobs.stored_alarms import BUCKET_CONTENT, store_alarm
+from callfs.metadata.timeline import read_timeline
 from callfs.model import S3Placement
 from callfs.storage.context import StorageContext, microseconds
 from callfs.storage.findings import Finding, Verdict
@@ -67,7 +68,10 @@ class BucketInventory:
         progress = await self._progress.load() or InventoryProgress()
         if self._is_requested or progress.cursor or (self._is_new_holder and not progress.is_large):
             return True
-        return has_elapsed(self._interval_seconds, progress.began_at, self._context.now())
+        store, now = self._context.metadata, self._context.now()
+        if store.may_rewind and progress.began_at < (await read_timeline(store)).began_at <= now:
+            return True
+        return has_elapsed(self._interval_seconds, progress.began_at, now)
 
     async def run(self) -> None:
         """Start or continue a pass."""

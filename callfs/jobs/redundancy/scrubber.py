@@ -184,6 +184,11 @@ class Scrubber(Service):
         """Schedule the inventory of the bucket, which was unreachable at startup."""
         self._bucket.trigger()
 
+    def inventory_soon(self) -> None:
+        """Schedule the inventories, because the store has gone back in time."""
+        self._inventory.trigger()
+        self._bucket.trigger()
+
     async def check_disk(self) -> None:
         """Take an inventory of this node's disk."""
         context = self._context

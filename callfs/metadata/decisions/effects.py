@@ -30,7 +30,7 @@ class Retention(msgspec.Struct, frozen=True):
     The earliest times at which unreferenced blobs may be deleted.
 
     :param local_at: the time for blobs on a node's local disk. They can be deleted immediately, because readers
-        hold open file descriptors.
+        hold open file descriptors; but see :mod:`callfs.metadata.decisions.tree.replaced`.
     :param remote_at: the time for all other blobs, delayed so that active readers can finish. It also applies to
         shards in any location, because a reader opens some shards only after others fail.
     """

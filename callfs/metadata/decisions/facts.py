@@ -63,6 +63,8 @@ class Facts(Protocol):
     """Whether ``mode`` restricts access."""
     counts_foreign: bool
     """Whether directories track their foreign entry counts."""
+    may_rewind: bool
+    """See :class:`callfs.metadata.interfaces.IMetadataStore`."""
 
     def inode(self, inode_id: str) -> Inode | None:
         """Return the inode with this ID."""

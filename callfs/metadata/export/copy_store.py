@@ -26,6 +26,7 @@ from callfs.metadata.export_format import (
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import NO_ENCRYPTION, Encryption, encryption_of
+from callfs.metadata.timeline import Timeline, change_timeline
 
 Progress = Callable[[int], None]
 """A callback that receives the number of records processed since its previous call."""
@@ -152,6 +153,8 @@ class Import:
         :raises ImportMismatch: the reopened store has a different ID.
         :raises callfs.metadata.interfaces.StoreUnusable: the store cannot be opened.
         """
+        if self._store.may_rewind:  # the witnesses describe the old store, whose feed this one lacks
+            await change_timeline(self._store, self._now(), lambda _: Timeline(began_at=self._now()))
         # If the response is lost, reopening the store reveals the outcome.
         with suppress(OutcomeUnknown):
             await self._store.apply(FinishImport(at=self._now(), import_id=self._id, store_id=store_id))

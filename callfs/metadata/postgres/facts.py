@@ -50,6 +50,7 @@ class PostgresFacts:
     rules = LATEST_RULES
     enforces_mode = True
     counts_foreign = True
+    may_rewind = True
 
     def __init__(
         self, connection: Connection, path_pair: tuple[str, str] | None = None, blob_ids: Sequence[str] = ()

@@ -70,6 +70,7 @@ class PrefetchedFacts:
     enforces_mode = True
     # The scripts maintain the counts. A decision that did so would conflict with every write to the same directory.
     counts_foreign = False
+    may_rewind = True
 
     def __init__(self, results: Mapping[FactQuery, bytes]) -> None:
         self._results = results

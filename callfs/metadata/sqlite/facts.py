@@ -29,6 +29,7 @@ class SqliteFacts:
     """The implementation of :class:`callfs.metadata.decisions.facts.Facts` for a transaction and its cache."""
 
     counts_foreign = True
+    may_rewind = False
 
     def __init__(self, cache: TransactionCache, rules: int) -> None:
         self.rules = rules

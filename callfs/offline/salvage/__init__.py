@@ -10,6 +10,7 @@ Recovery of metadata from whatever is left.
 - ``access``: selects the links, accounts and other records
 - ``unclaimed``: adopts the blobs that are newer than a restored backup
 - ``survey``: lists the blobs of a stopped node, with their labels and digests
+- ``bucket``: does the same for the unreferenced objects in the bucket
 - ``recovered_tree``: merges the blobs of all disks into a file tree
 - ``reassembly``: verifies an erasure-coded file and recomputes its checksums
 """

@@ -55,10 +55,10 @@ class ContentFinder:
     """
 
     def __init__(self, remains: Remains, own: LocalDisk, disks: Sequence[NodeDisk], backup: Path | None) -> None:
-        self.labeled = RecoveredTree(disks)
         self._remains = remains
         self._own = own
         self._disks = {disk.instance.id: disk for disk in disks}
+        self.labeled = RecoveredTree(self._disks)
         self._keys = own.blobs.keys
         self._backup = None if backup is None else ClusterContent(backup, self._keys)
         self._database = scratch_database("CREATE TABLE used (id PRIMARY KEY) WITHOUT ROWID")

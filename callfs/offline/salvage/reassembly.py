@@ -12,9 +12,10 @@ from msgspec.structs import replace
 from callfs.backends.labels import ShardLabel
 from callfs.ids import is_blob_id
 from callfs.metadata.export_format import InodeRecord
-from callfs.model import MAX_SHARDS, ROOT_INODE, BlobRef, ErasurePlacement, LocalPlacement, Placement
+from callfs.metadata.storage.layout import placement_at
+from callfs.model import MAX_SHARDS, ROOT_INODE, BlobRef, ErasurePlacement, Placement
 from callfs.offline.content import Chunks, ContentReader, ContentUnreadable, ReadAt, encode_stripes
-from callfs.offline.salvage.survey import MAX_READ_BYTES, NodeDisk
+from callfs.offline.salvage.survey import MAX_READ_BYTES, BlobSource
 from callfs.storage.erasure.stripes import checksums
 
 
@@ -42,11 +43,11 @@ def is_plausible(label: ShardLabel) -> bool:
     )
 
 
-def reassemble(content: BlobRef, disks: Mapping[str, NodeDisk]) -> Reassembled | None:
+def reassemble(content: BlobRef, disks: Mapping[str, BlobSource]) -> Reassembled | None:
     """
     Decode a file. Return ``None`` if there are too few shards or its SHA-256 does not match. This call blocks.
 
-    :param disks: the disks of the shards, by node ID.
+    :param disks: the sources of the shards, by location.
     """
     layout, result = content.placement, None
     assert isinstance(layout, ErasurePlacement)
@@ -70,8 +71,8 @@ def reassemble(content: BlobRef, disks: Mapping[str, NodeDisk]) -> Reassembled |
 class _DiskBlobs:
     """The :class:`callfs.offline.content.RemoteBlobs` of stopped nodes. It reads ahead to save requests."""
 
-    def __init__(self, disks: Mapping[str, NodeDisk], block_bytes: int) -> None:
-        self._disks: dict[Placement, NodeDisk] = {LocalPlacement(node): disk for node, disk in disks.items()}
+    def __init__(self, disks: Mapping[str, BlobSource], block_bytes: int) -> None:
+        self._disks: dict[Placement, BlobSource] = {placement_at(node): disk for node, disk in disks.items()}
         self._block_bytes = block_bytes
 
     def reaches(self, placement: Placement) -> bool:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import hashlib
 import re
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import groupby
@@ -24,6 +24,7 @@ import msgspec
 from callfs.errors import InvalidPath
 from callfs.ids import blob_created_at, is_blob_id
 from callfs.metadata.export_format import GarbageRecord, InodeRecord
+from callfs.metadata.storage.layout import placement_at
 from callfs.metadata.storage.stored import Stored, implied_goal, with_stored
 from callfs.model import (
     ROOT_INODE,
@@ -32,12 +33,11 @@ from callfs.model import (
     BlobRef,
     Inode,
     InodeType,
-    LocalPlacement,
     Shard,
 )
 from callfs.offline.salvage.reassembly import is_plausible, reassemble
 from callfs.offline.salvage.remains import scratch_database
-from callfs.offline.salvage.survey import FoundBlob, NodeDisk
+from callfs.offline.salvage.survey import BlobSource, FoundBlob
 from callfs.paths import ancestors, canonical, name, parent
 from callfs.storage.placement.rules import with_copies
 
@@ -84,16 +84,17 @@ class RecoveredTree:
     """
     The file tree reconstructed from the labels of all blobs. Its methods block.
 
+    :param disks: the disks, and possibly the bucket, by location.
     :ivar unknown: the number of files whose original path is unknown or cannot be used.
     :ivar warnings: the messages about unreadable blobs.
     :ivar problems: one message for each file that has no intact content.
     """
 
-    def __init__(self, disks: Sequence[NodeDisk]) -> None:
+    def __init__(self, disks: Mapping[str, BlobSource]) -> None:
         self.unknown = 0
         self.warnings: list[str] = []
         self.problems: list[str] = []
-        self._disks = {disk.instance.id: disk for disk in disks}
+        self._disks = disks
         self._lock = threading.Lock()
         self._database = scratch_database(_TABLES)
 
@@ -177,7 +178,7 @@ class RecoveredTree:
                 # The digest of a damaged encrypted blob is unknown. This one matches no other version.
                 sha256 = hashlib.sha256(found.id.encode()).digest()
             version = _Version(
-                BlobRef(found.id, found.size, sha256, LocalPlacement(node)),
+                BlobRef(found.id, found.size, sha256, placement_at(node)),
                 label.user,
                 label.written_at or blob_created_at(found.id),
                 label.written_at or found.modified_at,
@@ -193,7 +194,7 @@ class RecoveredTree:
         label = labeled[-1][2]
         intact = {own.index: (node, blob) for node, blob, own in labeled if blob.sha256 == own.shard_sha256}
         sources = tuple(
-            Shard(index, blob.id, blob.size, blob.sha256, LocalPlacement(node))
+            Shard(index, blob.id, blob.size, blob.sha256, placement_at(node))
             for index, (node, blob) in sorted(intact.items())
         )
         content = BlobRef(label.coding_id, label.size, label.sha256, label.layout, shards=sources)
@@ -209,7 +210,7 @@ class RecoveredTree:
         for index, sha256 in enumerate(result.shard_digests):
             is_found = index in intact and intact[index][1].sha256 == sha256
             if (match := intact[index] if is_found else self._take_unlabeled(sha256)) is not None:
-                shards.append(Shard(index, match[1].id, match[1].size, sha256, LocalPlacement(match[0])))
+                shards.append(Shard(index, match[1].id, match[1].size, sha256, placement_at(match[0])))
         used = {shard.id for shard in shards}
         self._discard(_reference(node, blob) for node, blob in found if blob.id not in used)
         content = msgspec.structs.replace(content, shards=tuple(shards))
@@ -334,7 +335,7 @@ def _owner(version: _Version) -> str:
 
 
 def _reference(node: str, found: FoundBlob) -> BlobRef:
-    return BlobRef(found.id, found.size, found.sha256, LocalPlacement(node))
+    return BlobRef(found.id, found.size, found.sha256, placement_at(node))
 
 
 def _is_usable(path: str) -> bool:

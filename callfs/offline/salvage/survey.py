@@ -45,10 +45,8 @@ class FoundBlob(msgspec.Struct, frozen=True):
     error: str = ""
 
 
-class NodeDisk(Protocol):
-    """The disk of this node or another one. Its methods block, and raise ``OSError`` or ``CommandFailed``."""
-
-    instance: Instance
+class BlobSource(Protocol):
+    """A disk or the bucket. Its methods block, and raise ``OSError`` or ``CommandFailed``."""
 
     def survey(self, after: str, is_wanted: Callable[[str], bool] = bool) -> list[FoundBlob]:
         """Return the wanted blobs that follow the one with this ID, or an empty list after the last page."""
@@ -58,6 +56,12 @@ class NodeDisk(Protocol):
 
     def fingerprints(self) -> Fingerprints:
         """Return the keys that the blobs may be encrypted with."""
+
+
+class NodeDisk(BlobSource, Protocol):
+    """The disk of this node or another one."""
+
+    instance: Instance
 
     def adopt(self, store_id: str) -> None:
         """Durably assign the data directory to a store."""

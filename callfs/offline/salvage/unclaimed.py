@@ -1,10 +1,10 @@
-"""Turns the unclaimed blobs on the disks into files; see :mod:`callfs.jobs.maintenance.fsck_hold`."""
+"""Turns the unclaimed blobs into files; see :mod:`callfs.jobs.maintenance.fsck_hold`."""
 
 from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -24,18 +24,23 @@ from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.metadata.commands import CreateDirectory, CreateFile, SetEncryption
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import ROOT_INODE_ID, ROOT_USER, BlobRef, LocalPlacement, Principal
+from callfs.metadata.storage.layout import location_of
+from callfs.model import ROOT_INODE_ID, ROOT_USER, BlobRef, Principal
 from callfs.offline.generation import name_for
 from callfs.offline.keys import read_encryption
 from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.salvage.reassembly import reassemble
 from callfs.offline.salvage.recovered_tree import RECOVERED, RecoveredTree
-from callfs.offline.salvage.survey import MAX_READ_BYTES, NodeDisk
+from callfs.offline.salvage.survey import MAX_READ_BYTES, BlobSource
 from callfs.runtime.quantities import count_text
 
 
 async def adopt_unclaimed(
-    store: IMetadataStore, environment: Environment, disks: Sequence[NodeDisk], call: Callable[..., Any]
+    store: IMetadataStore,
+    environment: Environment,
+    sources: Mapping[str, BlobSource],
+    call: Callable[..., Any],
+    wait_for_writers: Callable[[], Awaitable[None]],
 ) -> tuple[int, int]:
     """
     Create a file for each unclaimed blob or set of shards. Return the numbers of files and of problems.
@@ -43,20 +48,25 @@ async def adopt_unclaimed(
     A file is private to its writer. It gets the path in its label if that is free, and replaces nothing.
     Content that the file at that path already has, as after a rewrite, stays unclaimed.
 
+    :param sources: the disks and the bucket, by location.
     :param call: runs a function on the reactor thread, and waits for its result.
+    :param wait_for_writers: returns once running nodes have published the blobs that were committed before.
     """
-    await _record_keys(store, environment, disks)
-    is_held, tree, now = await held_blobs(store), RecoveredTree(disks), environment.now()
+    await _record_keys(store, environment, sources.values())
+    is_held, tree, now = await held_blobs(store), RecoveredTree(sources), environment.now()
     await environment.in_thread(
         tree.survey, lambda each: is_held(each) and not call(store.named_blobs, [each]), False
     )
-    await environment.in_thread(tree.arrange)
+    if await environment.in_thread(tree.arrange):
+        await wait_for_writers()
     adopted, problems = 0, [*tree.warnings, *tree.problems]
-    duplicates, by_node = 0, {disk.instance.id: disk for disk in disks}
+    duplicates = 0
     fallback = f"{RECOVERED}-{name_for(now)}"
     for record in tree.records(now):
         if not isinstance(record, InodeRecord) or (inode := record.inode).id == ROOT_INODE_ID:
             continue
+        if inode.blob is not None and await store.named_blobs([each.id for each in inode.blob.stored_blobs()]):
+            continue  # a running node has published it since the survey
         try:
             if inode.is_directory:
                 with suppress(FileAlreadyExists, ParentNotADirectory):
@@ -66,7 +76,7 @@ async def adopt_unclaimed(
                 await _create_file(store, record, path := inode.path, now)
             except (FileAlreadyExists, ParentNotADirectory):
                 existing = await store.get(inode.path)
-                if existing and await environment.in_thread(_is_duplicate, inode.blob, existing.blob, by_node):
+                if existing and await environment.in_thread(_is_duplicate, inode.blob, existing.blob, sources):
                     duplicates += 1
                     continue
                 await _create_directory(store, fallback, ROOT_USER, now)
@@ -86,14 +96,14 @@ async def adopt_unclaimed(
     return adopted, len(problems)
 
 
-def _is_duplicate(found: BlobRef, existing: BlobRef | None, disks: Mapping[str, NodeDisk]) -> bool:
+def _is_duplicate(found: BlobRef, existing: BlobRef | None, disks: Mapping[str, BlobSource]) -> bool:
     """Return whether a file has the same content, and the disks prove that it is intact. This call blocks."""
     if existing is None or existing.sha256 != found.sha256:
         return False
     if existing.shards:
         return reassemble(existing, disks) is not None
     for copy in existing.stored_blobs():
-        if isinstance(copy.placement, LocalPlacement) and (disk := disks.get(copy.placement.instance_id)):
+        if disk := disks.get(location_of(copy)):
             with suppress(OSError, CommandFailed):
                 hasher = hashlib.sha256()
                 for offset in range(0, copy.size or 1, MAX_READ_BYTES):
@@ -111,7 +121,7 @@ def enabled_key_text(number: int) -> str:
     )
 
 
-async def _record_keys(store: IMetadataStore, environment: Environment, disks: Sequence[NodeDisk]) -> None:
+async def _record_keys(store: IMetadataStore, environment: Environment, disks: Iterable[BlobSource]) -> None:
     """Add the keys that the disks have used since the backup. No daemon could read the adopted files otherwise."""
     keys = (recorded := (await read_encryption(store)).fingerprints).copy()
     for disk in disks:

@@ -20,6 +20,7 @@ from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.content.executor import ROOT
 from callfs.storage.settings import ErasureSettings
 from tests.contract.backends import content, get
+from tests.metadata.postgres.binding import PostgresBinding
 from tests.support.encryption import KEYS, confirmed_keyring
 from tests.support.engine import DAY_SECONDS, NODE, SECOND, SteppedBackend, outcome
 from tests.support.nodes import NODES, NodesCase
@@ -77,6 +78,22 @@ class EncryptedCase(NodesCase):
         data[at] ^= 1
         await raw.delete(piece.id)
         await raw.store(piece.id, bytes(data))
+
+
+class PostgresTests(PostgresBinding, EncryptedCase):
+    options = {"replica_backend": "s3", "require_replica_success": True}
+
+    async def open_store(self, _name):
+        return await super().open_store()
+
+    async def test_old_copies_on_disks_do_not_stay_as_long_as_those_in_the_bucket(self):
+        await self.put_at(NODE, "/f", content(5000))
+        await self.use_key(1)
+        assert (await self.rewrite(keep_seconds=30 * DAY_SECONDS)).files == 1
+        assert await self.keys_of("/f") == {1}
+        context, day = self.filesystem.context, int(DAY_SECONDS) * SECOND
+        assert (await count_leftovers(context, "s3", ())).garbage_until == self.now() + 30 * day
+        assert self.now() < (await count_leftovers(context, "localfs", ())).garbage_until < self.now() + day
 
 
 class RewriteTests(EncryptedCase):

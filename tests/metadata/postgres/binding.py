@@ -13,6 +13,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.postgres.store import PostgresStore
 from tests.support.commands import Commands
 from tests.support.postgres import PostgresServer, shared_server
+from tests.support.rewinds import postgres_checkpoint
 
 _seeds = count(1000)
 
@@ -52,6 +53,10 @@ class PostgresBinding:
         if self.dsn is None:
             self.dsn = dsn
         return await self.opened(dsn)
+
+    def checkpoint(self) -> Callable[[], None]:
+        """Return a function that takes the first store back to its present state."""
+        return postgres_checkpoint(self.server(), self.dsn)
 
     async def open_other(self) -> IMetadataStore:
         """A second node on the first store's schema."""

@@ -16,6 +16,7 @@ from callfs.redis.access import RedisAccess
 from tests.contract.metadata_base import failure
 from tests.support.commands import Commands
 from tests.support.redis import RedisServer
+from tests.support.rewinds import redis_checkpoint
 
 _numbers = itertools.count()
 
@@ -70,6 +71,10 @@ class RedisBinding:
         if self.prefix is None:
             self.prefix = prefix
         return await self.opened(prefix)
+
+    def checkpoint(self) -> Callable[[], None]:
+        """Return a function that takes the first store back to its present state."""
+        return redis_checkpoint(self.server, self.prefix)
 
     async def open_other(self) -> IMetadataStore:
         """Another client of the first store."""

@@ -33,6 +33,12 @@ def _reports(server: RedisServer, wanted: list[str]) -> bool:
 class ServerSettingsTests(OwnServerBinding, TestCase):
     """Warnings and refusals, each with a way out that keeps the data."""
 
+    async def test_a_sentinel_is_refused_by_name(self) -> None:
+        sentinel = RedisServer().start("--sentinel")
+        self.addCleanup(sentinel.stop)
+        for db in (0, 1):
+            assert "Redis Sentinel" in await self.refused(address=sentinel.address, db=db)
+
     async def test_a_server_that_deletes_what_may_go(self) -> None:
         """Is used, and it is said what may be lost; not where its memory has no limit."""
         server = self.started(maxmemory_policy="volatile-lru")

@@ -25,7 +25,7 @@ from callfs.metadata.buckets.multipart import (
 )
 from callfs.metadata.buckets.objects import bucket_of
 from callfs.metadata.commands import Command, Written
-from callfs.metadata.decisions.effects import AddInode, Decision, DetachTree, Effect, RemoveInode, Retention
+from callfs.metadata.decisions.effects import AddInode, Decision, DetachTree, Effect, RemoveInode
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.purge import update_item
 from callfs.metadata.decisions.history.retention import hidden_directory_effects
@@ -35,6 +35,7 @@ from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.lookup import check_parents, new_directory, resolve_path
 from callfs.metadata.decisions.tree.preconditions import check_inside
 from callfs.metadata.decisions.tree.quotas import check_demands, part_demands
+from callfs.metadata.decisions.tree.replaced import replaced_retention, replaced_tree_mark
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import (
     FIRM_PATH,
@@ -120,7 +121,7 @@ def put_part(command: PutPart, facts: Facts) -> Decision:
     part = with_written_goal(command, part, None, hidden[: ITEM_DEPTH + 1])
     effects: list[Effect] = []
     if old is not None:
-        effects.append(RemoveInode(old, Retention(command.at, command.garbage_not_before_at)))
+        effects.append(RemoveInode(old, replaced_retention(facts, command.at, command.garbage_not_before_at)))
         effects += changes.record(facts, ChangeKind.DELETE, command.at, principal.user, (old, ()), None)
     effects.append(AddInode(part, command.content))
     effects += changes.record(facts, ChangeKind.CREATE, command.at, principal.user, None, (part, ()))
@@ -148,7 +149,8 @@ def complete_upload(command: CompleteUpload, facts: Facts) -> Decision:
     if (used := usage.get(account)) is not None:
         command = replace(command, usage=usage | {account: used + -state_of(item).parts})
     written = put_file(command, facts)
-    return Decision(written.result, (*written.effects, *remove_upload(facts, item, command.at, principal.user)))
+    removal = remove_upload(facts, item, command.at, principal.user)
+    return Decision(written.result, (*written.effects, *removal, *replaced_tree_mark(facts, item)))
 
 
 def abort_upload(command: AbortUpload, facts: Facts) -> Decision:

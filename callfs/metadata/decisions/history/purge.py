@@ -15,6 +15,7 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.losses import trace_purge
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
+from callfs.metadata.decisions.tree.replaced import replaced_retention, replaced_tree_mark
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.access import access_to_item, place_by_rules
 from callfs.metadata.history.items import (
@@ -36,13 +37,19 @@ def purge(command: Purge, facts: Facts) -> Decision:
     if len(command.paths) > MAX_PURGE_PATHS:
         raise BadRequest(f"more than {MAX_PURGE_PATHS} paths in one purge")
     chains = _permitted_chains(command, facts)
-    retention = Retention(command.at, command.garbage_not_before_at)
+    deleted = Retention(command.at, command.garbage_not_before_at)
+    replaced = replaced_retention(facts, command.at, command.garbage_not_before_at)
     user = ROOT_USER if command.principal is None else command.principal.user
     removals: list[Effect] = []
     effects: list[Effect] = []
     entries, partial = ForeignEntries(facts), dict[str, Inode]()
     for *ancestors, inode in chains:
-        removals.append(DetachTree(inode) if inode.is_directory else RemoveInode(inode, retention))
+        is_deletion = _is_deletion(command, (*ancestors, inode)[ITEM_DEPTH])
+        if inode.is_directory:
+            removals.append(DetachTree(inode))
+            effects += () if is_deletion else replaced_tree_mark(facts, inode)
+        else:
+            removals.append(RemoveInode(inode, deleted if is_deletion else replaced))
         effects += changes.record(facts, ChangeKind.DELETE, command.at, user, (inode, ()), None)
         if len(ancestors) > ITEM_DEPTH:
             entries.change(ancestors, entries.is_foreign(inode, ancestors[-1]), after=False)
@@ -55,6 +62,14 @@ def purge(command: Purge, facts: Facts) -> Decision:
         effects += update_item(item, replace(retained_of(item), is_partial=True))
     result = Destroyed(tuple(chain[-1].path for chain in chains), sum(chain[-1].size for chain in chains))
     return Decision(result, (*removals, *effects, *entries.effects(), *trace_purge(command, chains, facts)))
+
+
+def _is_deletion(command: Purge, item: Inode) -> bool:
+    """Return whether a purge is a permanent deletion, or frees a full disk. Other content counts as replaced."""
+    if command.reason in (PurgeReason.REQUESTED, PurgeReason.LOST) or command.garbage_not_before_at <= command.at:
+        return True
+    retained = retained_of(item)
+    return retained.kind is Kind.DELETED and retained.expires_at <= retained.at  # a tree that no trash keeps
 
 
 def _permitted_chains(command: Purge, facts: Facts) -> list[Sequence[Inode]]:

@@ -17,7 +17,7 @@ from callfs.metadata import system_attributes
 from callfs.metadata.buckets.objects import is_implicit
 from callfs.metadata.buckets.versioning import NO_LOCK, lock_in, outlives_replacement, versioning_of
 from callfs.metadata.commands import CreateDirectory, CreateFile, PutFile, Written
-from callfs.metadata.decisions.effects import AddInode, ChangeInode, Decision, Effect, ReplaceBlob, Retention
+from callfs.metadata.decisions.effects import AddInode, ChangeInode, Decision, Effect, ReplaceBlob
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.protection import check_may_regulate
 from callfs.metadata.decisions.history.retention import retain_content
@@ -45,6 +45,7 @@ from callfs.metadata.decisions.tree.preconditions import check_inside, check_pre
 from callfs.metadata.decisions.tree.properties import with_new_headers
 from callfs.metadata.decisions.tree.publishing import with_public_acl
 from callfs.metadata.decisions.tree.quotas import admit_write
+from callfs.metadata.decisions.tree.replaced import replaced_retention
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.policy import rule_of
@@ -289,7 +290,7 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
     inode = admit_write(command, inode, old, lookup.ancestors, facts)
     inode = with_written_goal(command, inode, old, lookup.ancestors)
     inode, versioned = _versioned(command, inode, lookup, facts)
-    retention = Retention(command.at, command.garbage_not_before_at)
+    retention = replaced_retention(facts, command.at, command.garbage_not_before_at)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     heir, retaining = None, list[Effect]()
     if (rule := rule_of(lookup.ancestors, command.at)).overwrites or outlives_replacement(lookup.ancestors, old):

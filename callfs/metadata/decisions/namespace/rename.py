@@ -67,6 +67,7 @@ from callfs.metadata.decisions.tree.preconditions import check_inside, check_pre
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.metadata.decisions.tree.publishing import after_move
 from callfs.metadata.decisions.tree.quotas import charged_after_move, check_move_fits
+from callfs.metadata.decisions.tree.replaced import replaced_retention, replaced_tree_mark
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import Kind
@@ -342,13 +343,14 @@ def _replacement_effects(command: Move, lookup: PathLookup, facts: Facts, kind: 
     item, effects = retain_entry(facts, command.at, command.principal.user, lookup.chain, kind, command.min_keep)
     if item is not None:
         return effects
-    is_tree = replaced.is_directory and facts.has_children(replaced.id)
-    return [
-        DetachTree(replaced)
-        if is_tree
-        else RemoveInode(replaced, Retention(command.at, command.garbage_not_before_at)),
-        *_record(command, facts, ChangeKind.DELETE, (replaced, lookup.ancestors), None),
-    ]
+    removal: list[Effect]
+    if replaced.is_directory and facts.has_children(replaced.id):
+        removal = [DetachTree(replaced), *replaced_tree_mark(facts, replaced)]
+    elif kind is Kind.DELETED:
+        removal = [RemoveInode(replaced, Retention(command.at, command.garbage_not_before_at))]
+    else:
+        removal = [RemoveInode(replaced, replaced_retention(facts, command.at, command.garbage_not_before_at))]
+    return [*removal, *_record(command, facts, ChangeKind.DELETE, (replaced, lookup.ancestors), None)]
 
 
 def _succeeds_replaced(command: Move, inode: Inode, lookup: PathLookup) -> bool:

@@ -19,11 +19,11 @@ from callfs.metadata.decisions.effects import (
     Effect,
     QueueReplication,
     ReplaceCopies,
-    Retention,
 )
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.placement.goals import chain_of
 from callfs.metadata.decisions.placement.index import reindex
+from callfs.metadata.decisions.tree.replaced import replaced_retention
 from callfs.metadata.storage.layout import Layout
 from callfs.metadata.storage.policy import policy_of
 from callfs.metadata.storage.stored import (
@@ -76,7 +76,7 @@ def relocate(command: Relocate, facts: Facts) -> Decision:
     effects = (
         ChangeInode(changed),
         ReplaceCopies(changed.id, command.blob, command.content if is_new else None),
-        *_garbage(command, old),
+        *_garbage(command, facts, old),
         *reindex(inode, changed),
         *replication_effects(command.blob.id, changed.id, _replication_task(command, old, facts), command.at),
     )
@@ -152,9 +152,10 @@ def new_blob_ids(command: Relocate) -> list[str]:
     return sorted({each.id for each in command.blob.stored_blobs()} - set(command.expected_blob_ids))
 
 
-def _garbage(command: Relocate, old: BlobRef) -> Iterator[Effect]:
-    """Yield the effects that discard the blobs the file no longer uses. As usual, local copies have no delay."""
-    retained, retention = set(command.blob.ids()), Retention(command.at, command.garbage_not_before_at)
+def _garbage(command: Relocate, facts: Facts, old: BlobRef) -> Iterator[Effect]:
+    """Yield the effects that discard the blobs the file no longer uses."""
+    retained = set(command.blob.ids())
+    retention = replaced_retention(facts, command.at, command.garbage_not_before_at)
     if old.metadata_bytes is not None and old.id not in retained:
         yield DropContent(old.id)
     for each in sorted(old.stored_blobs(), key=lambda each: each.id):

@@ -10,6 +10,7 @@ The rules that all changes to the directory tree share, and the decisions for it
 - ``changes``: the feed entries for a change
 - ``foreign_entries``: the counts that show whether a whole tree has one owner
 - ``write_locks``, ``lock_records``, ``properties``: WebDAV locks, their storage, and properties
+- ``replaced``: when the blobs of replaced content may be deleted
 - ``purge``: deletes the contents of removed trees
 - ``unfinished_copies``: tracks directory copies in progress
 """

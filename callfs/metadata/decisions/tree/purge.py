@@ -5,7 +5,8 @@ from __future__ import annotations
 from callfs.metadata.commands import Purged, TakeApart
 from callfs.metadata.decisions.effects import Decision, DetachTree, Effect, RemoveInode, Retention
 from callfs.metadata.decisions.facts import Facts
-from callfs.model import REMOVED_INODE_ID
+from callfs.metadata.decisions.tree.replaced import REPLACED_TREES, replaced_retention, replaced_tree_mark
+from callfs.model import REMOVED_INODE_ID, Inode
 
 MAX_DEPTH = 32
 """A deeper directory becomes a removed tree of its own, which bounds the facts that one command reads."""
@@ -13,22 +14,31 @@ MAX_DEPTH = 32
 
 def take_apart(command: TakeApart, facts: Facts) -> Decision:
     """Decide :class:`TakeApart`."""
-    retention = Retention(command.at, command.garbage_not_before_at)
-    effects: list[Effect] = []
+    deleted = Retention(command.at, command.garbage_not_before_at)
+    replaced = replaced_retention(facts, command.at, command.garbage_not_before_at)
+    removals: list[Effect] = []
+    marking: list[Effect] = []
 
-    def empty(directory_id: str, depth: int) -> None:
-        """Empty a directory. It is certain to be empty only if the limit has not been reached afterwards."""
-        for entry in facts.removed_entries(directory_id, command.limit - len(effects)):
-            if entry.is_directory and depth == MAX_DEPTH:
-                effects.append(DetachTree(entry))
-            else:
-                if entry.is_directory:
-                    empty(entry.id, depth + 1)
-                if len(effects) < command.limit:
-                    effects.append(RemoveInode(entry, retention))
-            if len(effects) == command.limit:
-                return
+    def remove(entry: Inode, depth: int, is_replaced: bool) -> bool:
+        """Remove an entry with its descendants, and return whether the limit allowed all of that."""
+        if entry.is_directory and depth == MAX_DEPTH:
+            removals.append(DetachTree(entry))
+            if is_replaced:
+                marking.extend(replaced_tree_mark(facts, entry))
+            return True
+        if entry.is_directory:
+            for child in facts.removed_entries(entry.id, command.limit - len(removals)):
+                remove(child, depth + 1, is_replaced)
+                if len(removals) == command.limit:
+                    return False
+        removals.append(RemoveInode(entry, replaced if is_replaced else deleted))
+        return True
 
-    empty(REMOVED_INODE_ID, 0)
-    has_detached = any(isinstance(effect, DetachTree) for effect in effects)
-    return Decision(Purged(command.limit if has_detached else len(effects)), tuple(effects))
+    for top in facts.removed_entries(REMOVED_INODE_ID, command.limit):
+        mark = REPLACED_TREES.get(facts, top.id) if facts.may_rewind else None
+        if remove(top, 0, is_replaced=mark is not None) and mark is not None:
+            marking.append(mark.delete())
+        if len(removals) == command.limit:
+            break
+    has_detached = any(isinstance(effect, DetachTree) for effect in removals)
+    return Decision(Purged(command.limit if has_detached else len(removals)), (*removals, *marking))

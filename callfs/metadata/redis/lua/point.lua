@@ -1,6 +1,7 @@
 -- Point queries. ARGV: store ID, the query's name, its arguments.
 
-local rejection = replica() or gate(ARGV[1])
+-- A primary that was made a replica must still tell which of its commands it has lost.
+local rejection = (ARGV[2] ~= 'applied' and replica()) or gate(ARGV[1])
 if rejection then
   return rejection
 end

@@ -1,0 +1,75 @@
+"""The reaction to a rewind: a hold on the blobs that the store has forgotten, and an alarm."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from callfs.jobs.maintenance.fsck_hold import extend_hold
+from callfs.jobs.rewinds.witness import Witness
+from callfs.metadata.accounts import REVISION_NAME, REVISIONS
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.timeline import Timeline, change_timeline, read_timeline
+from callfs.storage.findings import Finding, Verdict, time_text
+
+ALARM = "rewind"
+SUBJECT = "lost commits"
+
+
+async def record_rewind(store: IMetadataStore, at: int, witness: Witness | None = None) -> None:
+    """
+    Hold the existing blobs, make all processes drop their cached accounts, and raise the alarm.
+
+    Cached usage totals need nothing, because they are discarded when their cursor is not in the feed.
+
+    :param witness: the witness that proves the rewind. Its times apply if this node's clock is behind.
+    """
+    changed_at, witnessed_timeline = (0, 0) if witness is None else (witness.changed_at, witness.timeline)
+    await extend_hold(store, at, before_at=max(at, changed_at) + 1)
+    await store.apply(WriteRecords(at=at, lock=ALARM, writes=REVISIONS.put(REVISION_NAME, b"rewind %d" % at)))
+    # This comes last, because it supersedes the evidence.
+    await change_timeline(
+        store, at, lambda old: Timeline(max(at, old.began_at + 1, witnessed_timeline + 1), is_alarming=True)
+    )
+
+
+async def check_rewind(store: IMetadataStore) -> list[Finding]:
+    """Return the alarm if it is active."""
+    if not store.may_rewind or not (timeline := await read_timeline(store)).is_alarming:
+        return []
+    text = (
+        f"the database went back in time, as noticed at {time_text(timeline.began_at)}. Acknowledged changes are "
+        "undone, so revoked keys, links and grants may work again. The blobs of lost files are kept"
+    )
+    step = (
+        "repeat recent revocations, then run callfs fsck --adopt-unclaimed to get the files back, or callfs fsck "
+        "--discard-unclaimed to give them up"
+    )
+    return [Finding(SUBJECT, text, step, Verdict.UNAVAILABLE, alarm=ALARM)]
+
+
+async def note_adoption(
+    store: IMetadataStore, at: int, timeline: Timeline, adopted: Collection[str], locations: Collection[str]
+) -> list[str]:
+    """
+    Record the locations whose unclaimed blobs were adopted, and end the alarm once that is true of all.
+
+    :param timeline: the timeline at the start of the adoption, which does not cover a later rewind.
+    :return: the locations for which the alarm remains.
+    """
+
+    def change(old: Timeline) -> Timeline:
+        if not old.is_alarming or old.began_at != timeline.began_at:
+            return old
+        done = {*old.adopted, *adopted}
+        return replace(old, adopted=tuple(sorted(done)), is_alarming=not done.issuperset(locations))
+
+    new = await change_timeline(store, at, change)
+    return sorted(set(locations) - set(new.adopted)) if new.is_alarming else []
+
+
+async def end_alarm(store: IMetadataStore, at: int) -> None:
+    """End the alarm, if it is active."""
+    await change_timeline(store, at, lambda old: replace(old, is_alarming=False))

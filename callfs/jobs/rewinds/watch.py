@@ -1,0 +1,284 @@
+"""The services that look for evidence of a rewind, and advance the witnesses."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+import msgspec
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred, DeferredLock, gatherResults, succeed
+from twisted.logger import Logger
+
+from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, OutcomeUnknown, PeerUnavailable
+from callfs.jobs.rewinds.alarm import SUBJECT, record_rewind
+from callfs.jobs.rewinds.witness import (
+    Witness,
+    WitnessPlace,
+    current_witness,
+    load_witness,
+    proves_rewind,
+    save_witness,
+)
+from callfs.jobs.services import new_job
+from callfs.metadata.features import Feature
+from callfs.metadata.receipts import Receipt, Receipts
+from callfs.metadata.timeline import change_timeline
+from callfs.model import Garbage
+from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.ipc import Procedure
+from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob, PeriodicService, RunSkipped
+from callfs.storage.context import StorageContext
+from callfs.storage.findings import Finding, Verdict, warning
+from callfs.storage.placement.rules import S3_BACKEND
+
+INTERVAL_SECONDS = 10.0
+
+_RECEIPTS = "receipts"
+ReadGarbage = Callable[..., Deferred[Sequence[Garbage]]]
+
+_log = Logger()
+
+
+@dataclass
+class Keeper:
+    """
+    A backend that keeps a witness.
+
+    :param is_usable: returns whether the place is known to belong to this store.
+    :param take_inventory: schedules the search for the blobs that a rewound store references again in vain.
+    :ivar checked_connections: the store's number of connections at the last check for this backend's garbage.
+    :ivar timeline: the store's timeline at the last successful check, or ``None`` before the first.
+    """
+
+    place: WitnessPlace
+    is_usable: Callable[[], Awaitable[bool]]
+    take_inventory: Callable[[], None]
+    checked_connections: int | None = None
+    timeline: int | None = None
+    lock: DeferredLock = field(default_factory=DeferredLock)
+
+
+class RewindWatch(Service):
+    """
+    The service of a node's main process. Each witness has its own job, so that a hung backend blocks no other.
+
+    Every node checks the bucket's witness when it starts and stops. In between, the lease holder does.
+
+    :param connections: see :attr:`callfs.metadata.server_store.ServerStore.connections_opened`.
+    :param keepers: this node's backends, by name.
+    :param on_alarm: called after this node has raised the alarm.
+    """
+
+    def __init__(
+        self,
+        context: StorageContext,
+        receipts: Receipts,
+        connections: Callable[[], int],
+        keepers: Mapping[str, Keeper],
+        on_alarm: Callable[[], None],
+    ) -> None:
+        self._context = context
+        self._receipts = receipts
+        self._connections = connections
+        self._keepers = keepers
+        self._on_alarm = on_alarm
+        self._lock = DeferredLock()
+        self._has_lost_command = False
+        self._has_uncounted_change = False
+        self._unrecorded: set[str] = set()
+        """The sources of evidence whose rewind the store has refused to record."""
+        self._jobs = [_job(context, _RECEIPTS, self._check_commands)]
+        self._jobs += [_job(context, f"witness_{name}", partial(self._run, name)) for name in keepers]
+        context.maintenance.on_acquired.append(self._trigger)
+
+    def startService(self) -> None:
+        """Start the jobs, with their first run now."""
+        Service.startService(self)
+        for job in self._jobs:
+            job.start(immediately=True)
+
+    @returns_deferred
+    async def stopService(self) -> None:
+        """Stop the jobs, and advance the witnesses past this node's last request."""
+        Service.stopService(self)
+        await gatherResults([job.stop() for job in self._jobs])
+        try:
+            await self.check()
+        except CallFSError:
+            await self._leave_evidence(self._receipts.outstanding())
+
+    def take_over_receipts(self, data: bytes) -> Deferred[bytes]:
+        """Add the encoded receipts of a worker that stops."""
+        self._receipts.take_over(msgspec.msgpack.decode(data, type=list[Receipt]))
+        return succeed(b"")
+
+    def note_lost_command(self) -> None:
+        """Raise the alarm for a command that a worker has found missing."""
+        self._has_lost_command = True
+        self._trigger()
+
+    def note_uncounted_change(self) -> None:
+        """Advance the timeline's counter in the next run, because a change has bypassed the feed."""
+        self._has_uncounted_change = True
+
+    def guarding(self, read_garbage: ReadGarbage) -> ReadGarbage:
+        """Return a replacement for ``store.garbage`` that returns no rows from a server that is not checked."""
+
+        @returns_deferred
+        async def read(now: int, backend: str, *args: Any) -> Sequence[Garbage]:
+            keeper = self._keepers.get(backend)
+            while True:
+                rows = await read_garbage(now, backend, *args)
+                connections = self._connections()
+                if not rows or keeper is None or keeper.checked_connections == connections:
+                    return rows
+                await self._check_commands()
+                await self._check_backend(backend)
+                keeper.checked_connections = connections
+
+        return read
+
+    async def check(self) -> None:
+        """
+        Check all evidence, and advance the witnesses.
+
+        :raises callfs.errors.MetadataUnavailable: the store is unavailable.
+        """
+        await self._check_commands()
+        for name in self._keepers:
+            await self._check_backend(name)
+
+    def _trigger(self) -> None:
+        for job in self._jobs:
+            job.trigger()
+
+    async def _run(self, name: str) -> None:
+        is_own = name != S3_BACKEND or self._context.maintenance.is_held
+        if not (is_own or self._keepers[name].timeline is None or name in self._unrecorded):
+            self._context.alarms.set(f"witness_{name}", None)
+            raise HandledByAnotherNode
+        await self._check_backend(name)
+
+    async def _check_commands(self) -> None:
+        """Look up this process's receipts, and store what the node's processes have reported."""
+        context = self._context
+        async with self._lock:
+            if await self._receipts.find_loss():
+                self._has_lost_command = True
+            if self._has_lost_command:
+                if await self._record(_RECEIPTS, None):
+                    self._has_lost_command = False
+                else:
+                    await self._leave_evidence()
+            if self._has_uncounted_change:
+                self._has_uncounted_change, token = False, context.token_bytes(8).hex()
+                try:
+                    await change_timeline(context.metadata, context.now(), lambda old: old.advanced(token))
+                except CallFSError:
+                    self._has_uncounted_change = True
+
+    async def _check_backend(self, name: str) -> None:
+        keeper, problem = self._keepers[name], None
+        async with keeper.lock:
+            try:
+                if await keeper.is_usable():
+                    await self._check_witness(name, keeper)
+            except (OSError, PeerUnavailable) as error:
+                text = f"it cannot be updated, so a rewind of the database may go unnoticed: {error}"
+                problem = warning(f"witness in {name}", text, "make the witness readable and writable again")
+            self._context.alarms.set(f"witness_{name}", problem)
+
+    async def _check_witness(self, name: str, keeper: Keeper) -> None:
+        store = self._context.metadata
+        old = await load_witness(keeper.place)
+        # Read the new state before verifying the old one. A rewind in between could otherwise escape both.
+        new = await current_witness(store)
+        is_rewound = old is not None and old != new and await proves_rewind(store, self._receipts, old)
+        if is_rewound:
+            if not await self._record(name, old):
+                return
+            new = await current_witness(store)
+        self._set_unrecorded(name, False)
+        if is_rewound or keeper.timeline not in (None, new.timeline):
+            keeper.take_inventory()
+        keeper.timeline = new.timeline
+        if new != old and store.supports(Feature.FORMAT_5):  # older nodes would report a foreign file
+            await save_witness(keeper.place, new)
+
+    async def _leave_evidence(self, receipts: Sequence[Receipt] = ()) -> None:
+        """Add to the witnesses what only this process knows. It may need a restart to reach the new primary."""
+        for keeper in self._keepers.values():
+            async with keeper.lock:
+                with suppress(OSError, PeerUnavailable):
+                    if not await keeper.is_usable() or (old := await load_witness(keeper.place)) is None:
+                        continue
+                    saw_rewind = old.saw_rewind or self._has_lost_command
+                    new = msgspec.structs.replace(old, saw_rewind=saw_rewind, receipts=old.receipts.union(receipts))
+                    if new != old:
+                        await save_witness(keeper.place, new)
+
+    async def _record(self, evidence: str, witness: Witness | None) -> bool:
+        """Raise the alarm, and return whether the store has accepted that. It may be full, or a replica."""
+        context = self._context
+        if evidence not in self._unrecorded:
+            text = "the database has lost acknowledged changes; see 'callfs status'"
+            _log.critical(text, event="store_rewound", evidence=evidence)
+        try:
+            await record_rewind(context.metadata, context.now(), witness)
+        except CallFSError:
+            self._set_unrecorded(evidence, True)
+            return False
+        self._set_unrecorded(evidence, False)
+        self._on_alarm()
+        self._trigger()
+        return True
+
+    def _set_unrecorded(self, evidence: str, is_unrecorded: bool) -> None:
+        if is_unrecorded:
+            self._unrecorded.add(evidence)
+        else:
+            self._unrecorded.discard(evidence)
+        text = "the database went back in time, and does not accept the record of that"
+        finding = Finding(SUBJECT, text, "connect this node to a primary that accepts writes", Verdict.UNAVAILABLE)
+        self._context.alarms.set("rewind_unrecorded", finding if self._unrecorded else None)
+
+
+class WorkerReceiptWatch(PeriodicService):
+    """
+    The service of a worker, which looks up the receipts of its own connections.
+
+    :param on_loss: calls :meth:`RewindWatch.note_lost_command` in the main process.
+    :param hand_over: calls :meth:`RewindWatch.take_over_receipts` there.
+    """
+
+    def __init__(
+        self, context: StorageContext, receipts: Receipts, on_loss: Callable[[], None], hand_over: Procedure
+    ) -> None:
+        super().__init__(_job(context, _RECEIPTS, self._check))
+        self._receipts = receipts
+        self._on_loss = on_loss
+        self._hand_over = hand_over
+
+    @returns_deferred
+    async def stopService(self) -> None:
+        """Leave the receipts to the main process, and stop the job."""
+        await self._hand_over(msgspec.msgpack.encode(self._receipts.outstanding()))
+        await super().stopService()
+
+    async def _check(self) -> None:
+        if await self._receipts.find_loss():
+            self._on_loss()
+
+
+def _job(context: StorageContext, name: str, work: Callable[[], Awaitable[None]]) -> PeriodicJob:
+    async def run() -> None:
+        try:
+            await work()
+        except (MetadataUnavailable, OutcomeUnknown, InsufficientStorage):
+            raise RunSkipped from None  # the store logs its own outages
+
+    return new_job(context, "janitor", name, "janitor_failed", run, INTERVAL_SECONDS)

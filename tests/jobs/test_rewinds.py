@@ -1,0 +1,238 @@
+"""The evidence of a rewind, on both database servers."""
+
+from __future__ import annotations
+
+import secrets
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from types import SimpleNamespace
+
+from twisted.internet.defer import fail, maybeDeferred, succeed
+from twisted.internet.task import Clock
+from twisted.trial.unittest import TestCase
+
+from callfs.errors import InsufficientStorage
+from callfs.fs.usage.reader import Accuracy, UsageReader
+from callfs.jobs.maintenance.fsck_hold import held_blobs
+from callfs.jobs.rewinds.alarm import check_rewind, end_alarm, note_adoption, record_rewind
+from callfs.jobs.rewinds.watch import INTERVAL_SECONDS, Keeper, RewindWatch
+from callfs.jobs.rewinds.witness import WitnessFile
+from callfs.metadata import receipts
+from callfs.metadata.accounts import REVISION_NAME, REVISIONS
+from callfs.metadata.commands import DropGarbage, RevokeLink, WriteRecords
+from callfs.metadata.feed import CHANGES
+from callfs.metadata.records import DropRecords
+from callfs.metadata.timeline import read_timeline
+from callfs.model import ROOT_INODE_ID
+from callfs.offline.reporting import Environment, Reporter
+from callfs.offline.salvage.survey import FoundBlob
+from callfs.offline.salvage.unclaimed import adopt_unclaimed
+from callfs.runtime.threads import SynchronousRunner
+from callfs.storage.context import StorageContext
+from callfs.storage.settings import EngineSettings
+from callfs.telemetry.metrics import Metrics
+from tests.metadata.postgres.binding import PostgresBinding
+from tests.metadata.redis.binding import RedisBinding
+from tests.support.advice import follows_advice
+from tests.support.commands import ADMIN, Commands
+from tests.support.disk_calls import DiskCalls
+from tests.support.engine import settled
+from tests.support.rewinds import MemoryWitness
+
+
+class Rewinds:
+    async def setUp(self):
+        self.store, self.make = await self.open_store(), Commands()
+        self.place, self.inventories = MemoryWitness(), []
+        self.context = StorageContext(
+            metadata=self.store,
+            backends={},
+            peers=None,
+            settings=EngineSettings(instance_id="node-1"),
+            now=self.make.tick,
+            clock=Clock(),
+            token_bytes=secrets.token_bytes,
+            metrics=Metrics(),
+        )
+        self.file = await self.create("/old")
+
+    def watch(self, place=None, is_writer=False, backend="localfs"):
+        """Return the watch of a new process, or of the one that has applied the commands."""
+        store = self.store
+        keeper = Keeper(place or self.place, lambda: succeed(True), lambda: self.inventories.append(place))
+        own = store.receipts if is_writer else receipts.Receipts(None)
+        watch = RewindWatch(self.context, own, lambda: store.connections_opened, {backend: keeper}, lambda: None)
+        own.on_feed_bypassed = watch.note_uncounted_change
+        return watch
+
+    async def alarms(self, watch=None):
+        await (watch or self.watch()).check()
+        return [each.alarm for each in [*await check_rewind(self.store), *self.context.alarms.findings()]]
+
+    async def create(self, path):
+        return (await self.store.apply(self.make.create(path))).inode
+
+    async def test_the_feed_proves_a_rewind_after_further_writes(self):
+        rewind = self.checkpoint()
+        lost = await self.create("/lost")
+        assert await self.alarms() == []
+        rewind()
+        await self.create("/a")
+        await self.create("/b")
+        self.make.now -= 10**9  # the hold must not depend on this node's clock
+        assert await self.alarms() == ["rewind"]
+        assert (await held_blobs(self.store))(lost.blob.id)
+        assert len(self.inventories) == 1
+        assert await REVISIONS.read(self.store, REVISION_NAME) is not None
+
+    async def test_a_lost_revocation_is_noticed_although_the_counter_has_caught_up(self):
+        link = await self.store.apply(self.make.issue_link(self.file))
+        writer, rewind = self.watch(is_writer=True), self.checkpoint()
+        await self.store.apply(RevokeLink(at=self.make.tick(), principal=ADMIN, token_hash=link.token_hash))
+        assert await self.alarms(writer) == []
+        rewind()
+        other = self.watch(MemoryWitness())
+        for _ in range(2):
+            other.note_uncounted_change()
+            assert await self.alarms(other) == []
+        assert await self.alarms() == ["rewind"]
+
+    async def test_a_receipt_outlasts_commands_on_new_connections(self):
+        writer, rewind = self.watch(is_writer=True), self.checkpoint()
+        assert await self.alarms(writer) == []
+        await self.create("/lost")
+        rewind()
+        self.cut_connections()
+        for number in range(8):
+            await self.create(f"/{number}")
+        assert await self.alarms() == []
+        assert await self.alarms(writer) == ["rewind"]
+        await end_alarm(self.store, self.make.tick())
+        assert await self.alarms(writer) == []
+
+    async def test_an_expired_outcome_proves_nothing(self):
+        rewind = self.checkpoint()
+        await self.create("/lost")
+        rewind()
+        self.patch(receipts, "RELIABLE_SECONDS", 0)
+        assert not await self.store.receipts.find_loss()
+
+    async def test_trimming_and_lost_bookkeeping_are_no_rewind(self):
+        writer = self.watch(is_writer=True)
+        await writer.check()
+        await self.create("/new")
+        trim = DropRecords(CHANGES.prefix, (await CHANGES.read_last(self.store)).key)
+        await self.store.apply(WriteRecords(at=0, lock="feed", writes=(trim,)))
+        rewind = self.checkpoint()
+        await self.store.apply(DropGarbage(at=0, ids=(1,)))
+        rewind()
+        assert await self.alarms(writer) == []
+
+    async def test_a_rewind_is_reported_once_but_again_if_its_record_is_lost(self):
+        other, rewind = self.watch(MemoryWitness()), self.checkpoint()
+        await self.create("/lost")
+        assert await self.alarms() == await self.alarms(other) == []
+        rewind()
+        assert await self.alarms() == ["rewind"]
+        await end_alarm(self.store, self.make.tick())
+        assert (await self.alarms(other), len(self.inventories)) == ([], 2)
+        rewind()
+        assert await self.alarms() == ["rewind"]
+
+    async def test_no_garbage_is_listed_before_a_new_connection_is_checked(self):
+        await self.store.apply(self.make.remove("/old"))
+        garbage, rewind = self.watch().guarding(self.store.garbage), self.checkpoint()
+        await self.create("/lost")
+        assert len(await garbage(self.make.now, "localfs", "node-1", 9)) == 1
+        rewind()
+        self.cut_connections()
+        assert len(await garbage(self.make.now, "localfs", "node-1", 9)) == 1
+        assert await check_rewind(self.store)
+
+    async def test_a_rewind_that_the_store_cannot_record_survives_a_restart(self):
+        assert await self.alarms() == []
+        rewind = self.checkpoint()
+        await self.create("/lost")
+        rewind()
+        refusing = self.patch(self.store, "apply", lambda command: fail(InsufficientStorage("full")))
+        assert await self.alarms(self.watch(is_writer=True)) == ["rewind_unrecorded"]
+        assert await self.alarms() == ["rewind_unrecorded"]
+        refusing.restore()
+        assert await self.alarms() == ["rewind"]
+
+    async def test_cached_totals_follow_a_rewind(self):
+        reader = UsageReader()
+
+        async def files():
+            reading = await reader.read(self.store, self.context.clock, self.make.tick(), [ROOT_INODE_ID])
+            assert reading.accuracy is Accuracy.CURRENT
+            return reading.totals[ROOT_INODE_ID].files
+
+        assert await files() == 1
+        rewind = self.checkpoint()
+        await self.create("/lost")
+        assert await files() == 2
+        rewind()
+        assert await files() == 1
+
+
+class PostgresTests(PostgresBinding, Rewinds, TestCase):
+    def cut_connections(self):
+        self.server().execute(
+            "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE application_name = 'rewinds'"
+        )
+
+    def postgres_store(self, dsn):
+        return super().postgres_store(f"{dsn} application_name=rewinds", pool_size=2)
+
+
+class RedisTests(RedisBinding, Rewinds, TestCase):
+    """Also has the tests whose result the store cannot change."""
+
+    def cut_connections(self):
+        self.server.cut_connections()
+
+    @follows_advice("callfs.jobs.rewinds.watch", "make the witness readable and writable")
+    async def test_the_file_is_durable_and_its_failure_is_reported(self):
+        directory = Path(self.enterContext(TemporaryDirectory()))
+        watch = self.watch(WitnessFile(directory, SynchronousRunner()))
+        (directory / "witness").write_bytes(b"\xff damaged")
+        (directory / "witness.new").mkdir()
+        assert await self.alarms(watch) == ["witness_localfs"]
+        (directory / "witness.new").rmdir()
+        with DiskCalls(directory) as calls:
+            assert await self.alarms(watch) == await self.alarms(watch) == []
+        assert calls.seen == [("fsync", "witness.new"), ("rename", "witness"), ("fsync", ".")]
+
+    async def test_without_the_lease_the_bucket_is_used_only_at_the_start_and_the_end(self):
+        self.context.maintenance.set_held(False)
+        watch, reads, read = self.watch(backend="s3"), [], self.place.read_witness
+        self.place.read_witness = lambda: reads.append(self.place.data) or read()
+        watch.startService()
+        await settled(lambda: self.place.data is not None)
+        await self.create("/new")
+        self.context.clock.advance(INTERVAL_SECONDS)
+        await watch.stopService()
+        assert len({*reads, self.place.data}) == len(reads) + 1 == 3
+
+    async def test_a_blob_that_its_writer_publishes_meanwhile_is_not_adopted(self):
+        late, lost = self.make.create("/late"), self.make.blob()
+        found = [FoundBlob(each.id, each.size, 0, each.sha256) for each in (late.blob, lost)]
+        source = SimpleNamespace(survey=lambda after, is_wanted: [] if after else found, fingerprints=dict)
+        environment = Environment(maybeDeferred, self.make.tick, Reporter())
+        result = await adopt_unclaimed(
+            self.store, environment, {"node-1": source}, None, lambda: self.store.apply(late)
+        )
+        assert result == (1, 0)
+        assert [each.blob.id for each in await self.store.walk("/recovered")] == [lost.id]
+
+    async def test_the_alarm_ends_when_all_locations_are_adopted_since_the_last_rewind(self):
+        await record_rewind(self.store, 1)
+        earlier = await read_timeline(self.store)
+        assert await note_adoption(self.store, 1, earlier, ["a"], ["a", "b"]) == ["b"]
+        await record_rewind(self.store, 1)
+        assert await note_adoption(self.store, 1, earlier, ["b"], ["a", "b"]) == ["a", "b"]
+        for location in "ab":
+            assert await check_rewind(self.store)
+            await note_adoption(self.store, 1, await read_timeline(self.store), [location], ["a", "b"])
+        assert not await check_rewind(self.store)
