@@ -157,7 +157,7 @@ def test_every_imported_distribution_is_declared() -> None:
     assert not {name for name in packages if declared.isdisjoint(map(canonicalize_name, providers.get(name, ())))}
 
 
-@pytest.mark.parametrize("name", ["aioquic", "twisted", "txredisapi"])
+@pytest.mark.parametrize("name", ["aioquic", "psycopg", "twisted", "txredisapi"])
 def test_libraries_whose_private_names_are_used_have_an_upper_bound(name: str) -> None:
     assert "<" in {each.operator for each in requirements()[name].specifier}
 

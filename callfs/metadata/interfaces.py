@@ -212,6 +212,9 @@ class IMetadataStore(Interface):
         To traverse a tree of any depth, start a new walk at each directory whose path is too long.
         """
 
+    def with_children(directory_ids: Sequence[str]) -> Deferred[frozenset[str]]:
+        """Return the IDs of those directories that are not empty. The root must not be among them."""
+
     def with_foreign_entries(directory_ids: Sequence[str]) -> Deferred[frozenset[str]]:
         """Return the IDs of those directories that have a descendant with another owner."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from itertools import compress
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
@@ -127,6 +128,11 @@ class StoreReads(ABC):
     def walk_below(self, directory_id: str, after_path: str = "", limit: int = 1000) -> Deferred[Sequence[Inode]]:
         """Return a page of the descendants of a directory at any depth."""
         return self._page(limit, self.queries.walk_below, directory_id, after_path)
+
+    def with_children(self, directory_ids: Sequence[str]) -> Deferred[frozenset[str]]:
+        """Return the IDs of those directories that are not empty. Some stores need only one query."""
+        pages = Deferred.fromCoroutine(gather_all([self.list_children(each, limit=1) for each in directory_ids]))
+        return pages.addCallback(lambda found: frozenset(compress(directory_ids, found)))
 
     def with_foreign_entries(self, directory_ids: Sequence[str]) -> Deferred[frozenset[str]]:
         """Return the IDs of those directories that have a descendant with another owner."""

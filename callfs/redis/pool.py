@@ -136,9 +136,7 @@ class RedisPool:
         try:
             return await connection.send_request(request, deadline - self.clock.seconds())
         except Unanswered:
-            if connection.silent_seconds() >= self.op_timeout_seconds * 0.9 and connection in self._ready:
-                self._report("silent", f"closing a connection to {self._server}: timed out waiting for a reply")
-                connection.transport.abortConnection()
+            if self._close_if_silent(connection):
                 self._replace_idle(connection)
             raise
         except Refused as refusal:
@@ -146,6 +144,14 @@ class RedisPool:
                 connection.transport.loseConnection()
                 self._replace_idle(connection)
             raise
+
+    def _close_if_silent(self, connection: Connection) -> bool:
+        if connection.silent_seconds() < self.op_timeout_seconds * 0.9 or connection not in self._ready:
+            return False
+        self._report("silent", f"closing a connection to {self._server}: timed out waiting for a reply")
+        self._ready.remove(connection)
+        connection.transport.abortConnection()
+        return True
 
     def _replace_idle(self, failed: Connection) -> None:
         """Close the idle connections after another has failed. Each would otherwise cost a request of its own."""
@@ -163,12 +169,15 @@ class RedisPool:
         :raises callfs.redis.errors.RedisFault: the request was not sent, got no reply or was rejected.
         """
         request = ("EVALSHA", script.digest, len(keys), *keys, *arguments)
+        has_reconnected = False
         while True:
             try:
                 return await self.send_request(*request, deadline=deadline, on_send=on_send)
             except Refused as refusal:
                 if refusal.code == "NOSCRIPT":
                     await self.send_request("SCRIPT", "LOAD", script.body, deadline=deadline)
+                elif refusal.is_wrong_server and not has_reconnected:
+                    has_reconnected = True  # the address may lead to the new primary by now
                 elif not refusal.is_transient or self.clock.seconds() + _BUSY_RETRY_SECONDS >= deadline:
                     raise
                 else:
@@ -197,6 +206,8 @@ class RedisPool:
         return pause
 
     async def _connection(self, deadline: float) -> Connection:
+        for connection in [each for each in self._ready if each.silent_seconds() > self.op_timeout_seconds]:
+            self._close_if_silent(connection)  # its requests were canceled, or had short timeouts
         while not self._ready:
             await self._wait_for_connection(deadline)
         return min(self._ready, key=lambda connection: connection.pending_replies)

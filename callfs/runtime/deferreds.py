@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextvars import copy_context
 from typing import Any, Generic, ParamSpec, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred, DeferredList, gatherResults, succeed
+from twisted.internet.defer import CancelledError, Deferred, DeferredList, DeferredLock, gatherResults, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -128,6 +128,28 @@ def shielded(
 
     deferred.addCallbacks(succeeded, failed)
     return outer
+
+
+class Mutex(DeferredLock):
+    """
+    A ``DeferredLock`` for any number of waiters.
+
+    Twisted's resumes the next waiter inside ``release``. A few dozen that finish without waiting, such as those
+    that find a cached result, then overflow the stack and leave the lock held.
+    """
+
+    _releases = 0
+
+    def release(self) -> None:
+        """Release the lock. A release by a waiter that is being resumed is left to the outermost call."""
+        self._releases += 1
+        if self._releases > 1:
+            return
+        while self._releases:
+            try:
+                super().release()
+            finally:
+                self._releases -= 1
 
 
 class Signal:

@@ -115,7 +115,8 @@ class TestVerdicts(EarlyCase):
         """Return the verdict and the size of a write. The size is often at the limit that an open file is given."""
         size = chance.randrange(60)
         try:
-            limit = (await Publisher(self.context, principal, path, spec).admit()).quota_bytes
+            chain, existing, _ = await Publisher(self.context, principal, path, spec).admit()
+            limit = await check_size(self.context, principal, chain, existing, 0, path=path)
         except CallFSError as error:
             return error, size
         if limit is not None:

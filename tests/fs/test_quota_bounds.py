@@ -1,5 +1,7 @@
 """Far from a limit, upper bounds admit writes. They miss no growth, and never refuse a write."""
 
+from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
+
 from callfs.errors import QuotaExceeded
 from callfs.fs.types import MoveRequest
 from callfs.fs.usage import bounds
@@ -52,3 +54,18 @@ class BoundTests:
 
 class TestBounds(BoundTests, QuotaCase):
     """Every change has its position at once."""
+
+    async def test_hundreds_of_writes_share_a_slow_read(self):
+        await self.start(bytes=10**9)
+        gate, read = Deferred(), self.store.inner.recent_changes
+
+        async def slow_read(*arguments):
+            if not gate.called:
+                await gate
+            return await read(*arguments)
+
+        self.patch(self.store.inner, "recent_changes", slow_read)
+        usage, account = self.filesystem.buckets.context.usage, (await self.store.get("/q")).id
+        reads = [ensureDeferred(usage.bounds.read(self.store, self.clock, [account])) for _ in range(1000)]
+        gate.callback(None)
+        assert {each[account].charged.files for each in await gatherResults(reads)} == {2}

@@ -98,6 +98,11 @@ class CommitProxy:
         """Swallow what comes on the open connections, as a NAT does with those that were quiet for long."""
         self._forgotten.update(self._open)
 
+    def switch_to(self, server_port: int) -> None:
+        """Leave the open connections hanging, and lead new ones to another server."""
+        self._server_port = server_port
+        self.close_readers()
+
     def vanish(self) -> None:
         """Stop responding on all connections, old and new, without ending them."""
         self._silent = True

@@ -250,11 +250,10 @@ class Buckets:
     async def _prune_empty(self, principal: Principal, chains: Sequence[Sequence[Inode]]) -> list[Sequence[Inode]]:
         """Prune the directories at the ends of chains, and return the chains of those that were removed."""
         metadata, at = self._context.metadata, self._context.now()
-        # The command checks this too. A read is cheaper for one directory, but not for many.
-        if len(chains) == 1 and await metadata.list_children(chains[0][-1].id, limit=1):
-            return []
-        commands = [PruneDirectory(at=at, principal=principal, path=chain[-1].path) for chain in chains]
-        return list(compress(chains, await gather_all([metadata.apply(command) for command in commands])))
+        occupied = await metadata.with_children([chain[-1].id for chain in chains])
+        empty = [chain for chain in chains if chain[-1].id not in occupied]
+        commands = [PruneDirectory(at=at, principal=principal, path=chain[-1].path) for chain in empty]
+        return list(compress(empty, await gather_all([metadata.apply(command) for command in commands])))
 
 
 def _in_groups(items: Sequence[T]) -> list[Sequence[T]]:

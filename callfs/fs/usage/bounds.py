@@ -12,7 +12,6 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 import msgspec
-from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of
@@ -21,6 +20,7 @@ from callfs.metadata.feed import CHANGES, Change, ChangeKind
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import NOTHING, USER_PREFIX, Totals, user_account
 from callfs.model import HISTORY_ID
+from callfs.runtime.deferreds import Mutex
 
 _MAX_AGE_SECONDS = 60.0
 """How long exact totals are relied on. A recount corrects totals without a feed entry."""
@@ -91,7 +91,7 @@ class UsageBounds:
 
     def __init__(self) -> None:
         self._state: _State | None = None
-        self._lock = DeferredLock()
+        self._lock = Mutex()
         self._rounds = 0
         self._finished_round = 0
 

@@ -13,7 +13,6 @@ from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
 
-from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.errors import Conflict, InsufficientStorage, OutcomeUnknown, ServiceUnavailable
@@ -25,6 +24,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import NOTHING, USER_PREFIX, Totals
 from callfs.metadata.records import Stored
 from callfs.model import Quota
+from callfs.runtime.deferreds import Mutex
 
 MAX_SECONDS = 2.0
 """How long a read keeps working before it settles for older totals."""
@@ -74,7 +74,7 @@ class UsageReader:
         self.hints: dict[str, str] = {}
         self.quota_hints: dict[str, tuple[Quota, float]] = {}
         self.hints_expire_seconds = 0.0
-        self._lock = DeferredLock()
+        self._lock = Mutex()
         self._cached: tuple[bytes, Ledger] | None = None
         """The stored state, and the ledger that continues from it."""
         self._wanted: set[str] = set()

@@ -87,7 +87,7 @@ class CommandExecutor:
         self._observer = observer
         self._failpoint = failpoint
         self._in_flight: set[Deferred[Any]] = set()
-        self._batcher = Batcher(self._start)
+        self._batcher = Batcher(self._start, attempts.clock)
         self._last_commit_was_in_doubt = False
 
     def submit(self, command: Command[Any]) -> Deferred[Any]:

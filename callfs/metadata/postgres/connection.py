@@ -1,9 +1,13 @@
-"""The connection type, and the adaptation of shared SQL to PostgreSQL's table names and placeholders."""
+"""The connection type, aborting a connection, and the adaptation of shared SQL to PostgreSQL."""
 
 from __future__ import annotations
 
+import os
 import re
-from collections.abc import Sequence
+import socket
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 import psycopg
@@ -13,6 +17,27 @@ Row = Sequence[Any]
 _TABLES = re.compile(
     r"\b(store|inodes|blobs|contents|links|garbage|condemned|instances|replications|records)\b(?!\.)"
 )
+
+
+def abort_connection(connection: Connection) -> None:
+    """Shut down the socket in both directions, so that the thread blocked on it sees end of stream."""
+    try:
+        with socket.socket(fileno=os.dup(connection.fileno())) as duplicate:
+            duplicate.shutdown(socket.SHUT_RDWR)
+    except (OSError, psycopg.Error):
+        return  # already broken
+
+
+@contextmanager
+def abort_after(connection: Connection, seconds: float) -> Iterator[None]:
+    """Abort the connection unless the block ends in time."""
+    timer = threading.Timer(seconds, abort_connection, [connection])
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+        timer.join()  # the caller may close the connection next
 
 
 def adapt_sql(text: str) -> str:

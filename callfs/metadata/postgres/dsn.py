@@ -77,7 +77,9 @@ class ConnectionString:
         options: dict[str, Any] = {"autocommit": True}
         if "connect_timeout" not in self._parameters and "PGCONNECT_TIMEOUT" not in os.environ:
             # This applies to each host, and must leave the operation time for another.
-            options["connect_timeout"] = max(_MIN_CONNECT_TIMEOUT_SECONDS, math.floor(op_timeout_seconds / 2))
+            has_several = any("," in str(self._parameters.get(name)) for name in ("host", "hostaddr"))
+            seconds = op_timeout_seconds // 2 if has_several else op_timeout_seconds
+            options["connect_timeout"] = max(_MIN_CONNECT_TIMEOUT_SECONDS, math.ceil(seconds))
         if not any(name.startswith("keepalives") for name in self._parameters):
             options |= _KEEPALIVES
             if "tcp_user_timeout" not in self._parameters:

@@ -3,7 +3,8 @@ Sends several statements to the PostgreSQL server in one write.
 
 psycopg's pipeline writes each statement by itself, and ends with a flush request. The server applies no timeout in
 the middle of a pipeline or after that request, so a process that was paused there would keep its locks. This module
-therefore overrides private methods of psycopg, whose minor version is pinned.
+therefore overrides private methods of psycopg, whose minor version is pinned. libpq still splits a pipeline that
+exceeds its buffer, but writes the pieces in immediate succession.
 """
 
 from __future__ import annotations

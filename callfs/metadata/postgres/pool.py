@@ -9,10 +9,9 @@ unresponsive. A connection that was aborted, broke or leads to a read-only serve
 from __future__ import annotations
 
 import math
-import os
-import socket
 import threading
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Concatenate, TypeVar
 
@@ -24,10 +23,10 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
 
 from callfs.metadata.postgres.connect_failure import is_pooler_waiting, may_connect_later
-from callfs.metadata.postgres.connection import Connection
+from callfs.metadata.postgres.connection import Connection, abort_after, abort_connection
 from callfs.metadata.postgres.dsn import ConnectionString
 from callfs.metadata.postgres.errors import Cancelled, NotPrimary, TimedOut, is_read_only_server
-from callfs.metadata.postgres.hosts import Hosts
+from callfs.metadata.postgres.hosts import STARTED_AT, Hosts
 from callfs.runtime.deferreds import shielded
 from callfs.runtime.threads import ResilientThreadPool, ThreadRunner
 
@@ -73,9 +72,9 @@ class _BinaryIdLoader(Loader):
         return bytes(data).hex()
 
 
-def prepare_session(connection: Connection, op_timeout_seconds: float) -> None:
+def prepare_session(connection: Connection, op_timeout_seconds: float) -> object:
     """
-    Configure a new connection.
+    Configure a new connection, and return the time at which its server started.
 
     :raises NotPrimary: the server is a standby.
     """
@@ -83,8 +82,10 @@ def prepare_session(connection: Connection, op_timeout_seconds: float) -> None:
     connection.adapters.register_loader("uuid", _BinaryIdLoader)
     timeout = math.ceil(op_timeout_seconds * 1000)
     connection.execute(_SESSION.format(timeout=timeout, idle=2 * timeout + 1000))
-    if connection.execute("SELECT pg_is_in_recovery()").fetchall()[0][0]:
+    started_at, is_standby = connection.execute(f"{STARTED_AT}, pg_is_in_recovery()").fetchall()[0]
+    if is_standby:
         raise NotPrimary("the server is a standby: it is read-only and its data may be stale")
+    return started_at
 
 
 class Attempt:
@@ -174,17 +175,8 @@ class Attempt:
         with self._lock:
             if self._connection is None or self._connection.closed:
                 return False
-            _abort_connection(self._connection)
+            abort_connection(self._connection)
             return True
-
-
-def _abort_connection(connection: Connection) -> None:
-    """Shut down the socket in both directions, so that the thread blocked on it sees end of stream."""
-    try:
-        with socket.socket(fileno=os.dup(connection.fileno())) as duplicate:
-            duplicate.shutdown(socket.SHUT_RDWR)
-    except (OSError, psycopg.Error):
-        return  # already broken
 
 
 class ConnectionPool:
@@ -217,7 +209,7 @@ class ConnectionPool:
         self._runner = ThreadRunner(reactor, self._threads, _LINGER_SECONDS)
         self._local = _ThreadConnection()
         self._open: set[Connection] = set()
-        self._stale_before = 0.0
+        self._stale_before = self._worked_at = 0.0
         self._in_flight: set[Deferred[Any]] = set()
 
     def start(self) -> None:
@@ -271,13 +263,20 @@ class ConnectionPool:
         is_reusable = True
         try:
             attempt.begin(connection)
-            if attempt.deadline is not None:
-                return work(connection, *args)
-            with self._hosts.watched(connection, attempt.disconnect):
-                return work(connection, *args)
+            is_timed = attempt.deadline is not None
+            with nullcontext() if is_timed else self._hosts.watched(connection, attempt.disconnect):
+                result = work(connection, *args)
         except BaseException as error:
+            is_stalled = connection.broken and self._worked_at <= self._clock.seconds() - self._op_timeout_seconds
+            if is_stalled or is_read_only_server(error):
+                self._hosts.demote(connection)
+            if is_read_only_server(error):
+                self.replace_idle()
             is_reusable = not is_read_only_server(error) and _reset_for_reuse(connection)
             raise
+        else:
+            self._worked_at = self._clock.seconds()
+            return result
         finally:
             self._local.used_at = self._clock.seconds()
             # End the attempt first, so that it cannot abort a connection that is being closed.
@@ -305,10 +304,12 @@ class ConnectionPool:
         """
         return self._hosts.connect(partial(self._prepare, attempt))
 
-    def _prepare(self, attempt: Attempt, connection: Connection) -> None:
+    def _prepare(self, attempt: Attempt, connection: Connection) -> object:
         try:
             attempt.prepare(connection)
-            prepare_session(connection, self._op_timeout_seconds)
+            # Most attempts reach their own deadline first, but some have none.
+            with abort_after(connection, 2 * self._op_timeout_seconds):
+                return prepare_session(connection, self._op_timeout_seconds)
         except BaseException:
             attempt.end()
             connection.close()

@@ -164,6 +164,11 @@ def garbage(connection: Connection, now: int, kind: str, instance_id: str | None
     return [garbage_from_row(row) for row in rows]
 
 
+def with_children(connection: Connection, directory_ids: Sequence[str]) -> frozenset[str]:
+    """Return the IDs of those directories that are not empty."""
+    return frozenset(row[1] for row in connection.execute(tree.FIRST_CHILDREN, (list(directory_ids), 1)).fetchall())
+
+
 def with_foreign_entries(connection: Connection, directory_ids: Sequence[str]) -> frozenset[str]:
     """Return the IDs of those directories that have foreign entries."""
     rows = connection.execute(WITH_FOREIGN_ENTRIES, (list(directory_ids),)).fetchall()

@@ -237,6 +237,10 @@ class PostgresStore(ServerStore):
         """Make the space of deleted rows reusable now, instead of waiting for autovacuum."""
         return self._threaded(_vacuum, limited=False)
 
+    def with_children(self, directory_ids: Sequence[str]) -> Deferred[frozenset[str]]:
+        """Return the IDs of those directories that are not empty, in one round trip."""
+        return self._threaded(queries.with_children, directory_ids)
+
     def record_pages(self, ranges: Sequence[tuple[str, str]], limit: int) -> Deferred[Sequence[Sequence[Row]]]:
         """Return the first page of each range, in one round trip."""
         return self._threaded(queries.record_pages, ranges, limit)

@@ -42,6 +42,21 @@ class FailoverTests(PostgresBinding, TestCase):
         await failure(self.store.get("/"), MetadataUnavailable)
         await self.assert_works()
 
+    async def test_the_primary_is_made_read_only(self):
+        self.primary.configure(default_transaction_read_only=True)
+        self.standby.promote()
+        await failure(self.store.apply(self.make.create("/refused")), MetadataUnavailable)
+        await self.assert_works()
+
+    async def test_work_without_a_timeout_ends_when_a_proxy_switches_servers(self):
+        proxy = CommitProxy(self.primary.port)
+        self.addCleanup(proxy.close)
+        store = await self.opened(self.primary.dsn(port=proxy.port), op_timeout_seconds=2, pool_size=1)
+        self.standby.promote()
+        proxy.switch_to(self.standby.port)
+        await failure(store.verify(), MetadataUnavailable)
+        assert await store.verify() == []
+
     async def test_the_primary_refuses_and_returns_as_a_standby(self):
         self.primary.kill()
         self.standby.promote()

@@ -3,12 +3,13 @@
 import pytest
 from twisted.internet.defer import CancelledError, DeferredList, ensureDeferred, gatherResults
 
-from callfs.errors import OutcomeUnknown, PermissionDenied
+from callfs.errors import MetadataUnavailable, OutcomeUnknown, PermissionDenied
 from callfs.fs.buckets.pages import KeyRange
 from callfs.fs.usage.records import STATE_NAME, STATES
 from callfs.fs.usage.steps import take_step
 from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.buckets.versions import Deleted, DeleteObject
+from callfs.metadata.postgres.locks import lock_calls
 from callfs.metadata.quotas import Totals
 from callfs.model import IN_BUCKET, Level, Principal
 from tests.fs.test_quota_bounds import BoundTests
@@ -134,6 +135,14 @@ class TestBatches(ProxiedCase):
         applied = [self.store.apply(self.deletion(path, version_id=each.version_id)) for path, each in pairs]
         assert await self.outcomes(applied) == [Deleted] * 3
         assert await self.names() == ["a", "d", "d/b", "d/c"]
+
+    async def test_a_locked_key_costs_only_its_own_deletion(self):
+        paths = await self.store_objects("abc")
+        store = await self.opened(self.dsn, op_timeout_seconds=5)
+        with self.server().connect(self.dsn) as other:
+            other.execute(f"BEGIN; SELECT {lock_calls(store.opened.schema, paths[:2])}")
+            outcomes = await self.outcomes([store.apply(self.deletion(path)) for path in paths])
+        assert outcomes == [MetadataUnavailable, MetadataUnavailable, Deleted]
 
     async def delete_with_fate(self, fate, **options):
         """Delete three versioned objects. The batch of the last two meets the fate."""
