@@ -321,7 +321,7 @@ def test_the_command(start_daemon, monkeypatch):
 
 
 @pytest.mark.moto
-@follows_advice("callfs.jobs.redundancy.inventory", "restore its objects")
+@follows_advice("callfs.jobs.redundancy.bucket_inventory", "restore its objects")
 def test_most_objects_are_lost(start_daemon, request):
     request.addfinalizer(end_shared_servers)
     bucket, contents = Bucket("lost/"), [os.urandom(100) for _ in range(4)]
