@@ -16,12 +16,15 @@ from callfs.encryption.keys import Keyring
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.maintenance.janitor import Janitor
+from callfs.jobs.maintenance_lease import MaintenanceLease
 from callfs.jobs.redundancy.reconciler import Reconciler
 from callfs.jobs.redundancy.scrubber import Scrubber
 from callfs.locks.local import LocalLocks
 from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.server_store import ServerStore
 from callfs.metadata.storage.topology import NodeReport
 from callfs.runtime.clock import NodeClock
+from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.context import StorageContext
 from callfs.storage.settings import EngineSettings, ErasureSettings, JanitorSettings
@@ -181,7 +184,9 @@ class Daemon(Process):
         parts = self.parts | {"on_replication_queued": lambda: self.reconciler.kick()}
         clock = NodeClock(lambda: cluster.now() + node.clock_error, lambda: cluster.now() - START_AT)
         parts |= {"now": clock.now, "lower_bound": clock.earliest}
-        self.context = context = StorageContext(**parts)
+        self.context = context = StorageContext(
+            **parts, maintenance=LeaseState(isinstance(cluster.store, ServerStore))
+        )
         self.clock_watch = ClockWatch(context, clock)
         self.reconciler = Reconciler(context, REPAIR_DELAY_SECONDS)
         self.scrubber = Scrubber(context, cluster.scrub_settings)
@@ -202,7 +207,13 @@ class Daemon(Process):
             copies_interval_seconds=3600.0,
             link_purge_interval_seconds=30.0,
         )
-        self.janitor = Janitor(backends=context.backends, settings=settings, earliest=clock.earliest, **common)
+        self.janitor = Janitor(
+            backends=context.backends,
+            settings=settings,
+            earliest=clock.earliest,
+            lease=context.maintenance,
+            **common,
+        )
         self.filesystem = build_filesystem(
             locks=cluster.locks,
             users=USERS,
@@ -221,6 +232,8 @@ class Daemon(Process):
         await self.clock_watch.check()
         self.node.server = self
         self.services = [self.clock_watch, self.heartbeat, self.scrubber, self.reconciler, self.janitor]
+        if self.context.maintenance.is_contested:
+            self.services.insert(0, MaintenanceLease(self.context, lambda: True))
         for service in self.services:
             service.startService()
 
