@@ -42,6 +42,7 @@ def test_served_as_others(start_daemon: StartDaemon, small_files: dict[str, Any]
 
 def test_border(start_daemon: StartDaemon, small_files: dict[str, Any]) -> None:
     """One byte more makes a blob, which stays one when its content gets shorter; so does a backend by name."""
+    small_files["backend"]["garbage_delay"] = 0
     daemon = start_daemon(small_files)
     alice = daemon.client()
     for body in (b"x" * (LIMIT + 1), [b"x" * LIMIT, b"x"]):

@@ -191,7 +191,7 @@ class Target:
     def _store_files(self) -> list[Path]:
         files = []
         if not self.lacks_database:
-            files += [self.root / name for name in (IDENTITY, "scrubbed", "adopt")]
+            files += [self.root / name for name in (IDENTITY, "scrubbed", "adopt", "witness")]
         if (database := self._installation.config.metadata_path) is not None:
             files += [Path(f"{database}{suffix}") for suffix in ("", "-wal", "-shm")]
         return files
