@@ -132,6 +132,7 @@ KNOW_THE_UPGRADE_LEVEL = {
     "content is placed before its command exists": ("daemon.metadata", "storage.content.new_content"),
     "an empty file must not be created if older nodes would refuse its lock": ("fs.drive_session",),
     "a backup must be found before the upload, because older nodes record no vacancy": ("fs.write.vacated",),
+    "clients fall back to a single request after 404, but not after 503": ("fs.uploads.shared",),
     "an upload must be marked in a way that older nodes understand": ("fs.handles.upload",),
 }
 """The modules that may ask for the level of a rolling upgrade, by reason. All others just apply their commands."""

@@ -323,7 +323,6 @@ class IJoiningBackend(Interface):
 
         :param sources: the ID and size of each blob.
         :return: false if nothing was created, because a source is missing or the backend refuses these sources.
-        :raises callfs.errors.InsufficientStorage: there is not enough free space.
         :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
         """
 

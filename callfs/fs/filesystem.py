@@ -27,6 +27,7 @@ from callfs.fs.session import Session
 from callfs.fs.sync_targets import SyncTargets
 from callfs.fs.thumbnails.service import Thumbnails
 from callfs.fs.types import OpenFile
+from callfs.fs.uploads.shared import SharedUploads
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.fs.usage_reports import UsageReports
 from callfs.fs.webhooks.registry import Webhooks
@@ -45,7 +46,8 @@ class Filesystem:
     :param upload_store: the storage for resumable uploads on this node's disk.
     :param upload_expiry_seconds: see :class:`callfs.fs.uploads.unfinished.UnfinishedUploads`.
     :ivar accounts: the management of users, groups and keys.
-    :ivar uploads: the resumable uploads.
+    :ivar uploads: the resumable uploads on this node's disk.
+    :ivar shared_uploads: the resumable uploads that nodes without a disk have created.
     :ivar links: the service that issues, finds, lists and revokes links.
     :ivar buckets: the operations of the S3 API.
     :ivar copies: the copies that run in the background.
@@ -87,6 +89,7 @@ class Filesystem:
         self.previews = Previews(context, self.links)
         self.publishing = Publishing(context)
         self.buckets = Buckets(context)
+        self.shared_uploads = SharedUploads(context, self.buckets.multipart, upload_expiry_seconds)
         self.history = History(context, self.links, lambda: tokens.derived_key(b"history cursors"))
         self.trash_access = TrashAccess(context, self.links)
         self.usage = UsageReports(context, self.history)

@@ -14,10 +14,18 @@ from typing import NamedTuple
 from callfs import paths
 from callfs.errors import NotFound
 from callfs.fs.context import FileContext
-from callfs.metadata.buckets.multipart import AbortUpload, is_own, key_of, no_such_upload, state_of, upload_path
+from callfs.metadata.buckets.multipart import (
+    AbortUpload,
+    is_own,
+    is_resumable,
+    key_of,
+    no_such_upload,
+    state_of,
+    upload_path,
+)
 from callfs.metadata.history.items import UPLOADS, Kind, retained_of
 from callfs.metadata.quotas import quotas_along
-from callfs.model import Inode, Principal
+from callfs.model import ROOT_INODE_ID, Inode, Principal
 
 
 class OpenUpload(NamedTuple):
@@ -58,15 +66,18 @@ class UnfinishedMultipart:
         self._context = context
 
     async def scan(self, bucket_id: str = "", user: str | None = None) -> AsyncIterator[OpenUpload]:
-        """Yield all uploads, or those of a bucket or a user. No permissions are checked."""
+        """Yield all uploads, or a user's, or those that may be for a bucket. No permissions are checked."""
         buckets: dict[str, str | None] = {}
-        async for record in UPLOADS.read_all(self._context.metadata, bucket_id):
-            if user in (None, record.value.owner):
-                yield await self._locate(record.value, buckets)
+        for prefix in (bucket_id, ROOT_INODE_ID) if bucket_id else ("",):
+            async for record in UPLOADS.read_all(self._context.metadata, prefix):
+                if user in (None, record.value.owner):
+                    yield await self._locate(record.value, buckets)
 
     async def _locate(self, item: Inode, buckets: dict[str, str | None]) -> OpenUpload:
         """:param buckets: a cache of the path of each bucket by its ID."""
         retained = retained_of(item)
+        if is_resumable(item):
+            return OpenUpload(retained.path, item)
         if (bucket_id := retained.ancestor_ids[0]) not in buckets:
             found = await self._context.metadata.get_by_id(bucket_id)
             is_bucket = found is not None and paths.is_reachable(found.path) and paths.depth(found.path) == 1
@@ -79,11 +90,11 @@ class UnfinishedMultipart:
         return sum([record.value.owner == user async for record in UPLOADS.read_all(self._context.metadata)])
 
     async def list(self, principal: Principal, of_everyone: bool = False) -> Sequence[OpenUpload]:
-        """Return the principal's uploads, oldest first. For an administrator, ``of_everyone`` adds all others."""
+        """Return the principal's S3 uploads, oldest first. For an administrator, ``of_everyone`` adds the rest."""
         of_everyone &= principal.is_admin
         uploads = self.scan(user=None if of_everyone else principal.user)
         found = [each async for each in uploads if of_everyone or each.is_open_to(principal)]
-        return sorted(found, key=lambda each: each.id)
+        return sorted((each for each in found if not is_resumable(each.item)), key=lambda each: each.id)
 
     async def reserved(self, chain: Sequence[Inode], upload_id: str) -> Sequence[tuple[str, int]]:
         """Return the paths and sizes of the other uploads that may count against the quotas along a chain."""
@@ -97,31 +108,32 @@ class UnfinishedMultipart:
 
     async def remove(self, principal: Principal, upload_id: str) -> None:
         """
-        Remove an upload of the principal's. An administrator can remove any.
+        Remove an S3 upload of the principal's. An administrator can remove any.
 
         :raises callfs.errors.NotFound: there is no such upload.
         """
         item = await self._context.metadata.get(upload_path(upload_id))
-        if item is None or retained_of(item).kind is not Kind.UPLOAD:
+        if item is None or retained_of(item).kind is not Kind.UPLOAD or is_resumable(item):
             raise no_such_upload()
         if not principal.is_admin and not (await self._locate(item, {})).is_open_to(principal):
             raise no_such_upload()
-        await self._abort(upload_id)
+        await self.abort(upload_id)
 
     async def remove_of_user(self, user: str) -> None:
         """Remove the uploads of a user who no longer exists."""
         async for upload in self.scan(user=user):
             with suppress(NotFound):
-                await self._abort(upload.id)
+                await self.abort(upload.id)
 
     async def remove_orphans(self) -> None:
         """Remove the uploads whose bucket has been deleted, replaced, or moved into another directory."""
         async for upload in self.scan():
             if upload.path is None:
                 with suppress(NotFound):
-                    await self._abort(upload.id)
+                    await self.abort(upload.id)
 
-    async def _abort(self, upload_id: str) -> None:
+    async def abort(self, upload_id: str) -> None:
+        """Remove any upload, or raise :class:`callfs.errors.NotFound`. No permissions are checked."""
         context = self._context
         await context.metadata.apply(AbortUpload(at=context.now(), principal=None, path="", upload_id=upload_id))
         context.on_garbage_queued()

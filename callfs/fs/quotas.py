@@ -236,6 +236,7 @@ async def check_size(
     reserved: Sequence[tuple[str, int]] = (),
     path: str | None = None,
     will_recheck: bool = False,
+    charged: Totals = NOTHING,
 ) -> int | None:
     """
     Check that a file fits within all quotas, and return the largest size that does, or ``None`` if any does.
@@ -245,6 +246,7 @@ async def check_size(
     :param reserved: the paths and sizes of files that the user is about to write too. A path can be empty.
     :param path: the file's path, to check the user's history too. The command checks it in any case.
     :param will_recheck: whether the caller checks again if the file outgrows the result, which may then be lower.
+    :param charged: the part of ``reserved`` that the user's total already includes.
     :raises callfs.errors.QuotaExceeded: the file does not fit.
     """
     if not (demands := write_demands(principal, chain, existing, size, context.now())):
@@ -258,6 +260,8 @@ async def check_size(
     for demand in demands:
         if (used := usage[demand.account]) is None:
             continue
+        if not demand.chain:
+            used += -charged
         for other, length in reserved:
             if not demand.chain or (other and paths.is_within(other, demand.chain[-1].path)):
                 used += Totals(1 if other else 0, length)

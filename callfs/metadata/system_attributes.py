@@ -41,6 +41,8 @@ WITHDRAWN = ":withdrawn"
 """Marks an upload that its author has taken back. While it is private, no link to a directory shows it."""
 UNFINISHED = ":unfinished"
 """Marks an item with the content of an unfinished upload. It has the ID of the file to replace, or else its own."""
+RESUMABLE = ":resumable"
+"""Marks a multipart upload of a tus client; see :mod:`callfs.metadata.buckets.multipart`."""
 INHERITED_STORAGE = ":inherited"
 """The storage policy that a retained item had from its former ancestors, apart from the root."""
 
@@ -76,11 +78,11 @@ _OF_INODE = frozenset(
     {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE}
     | {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY, ENCRYPTION}
     | {HISTORY_POLICY, KEPT_SINCE, RETAINED, RESTORED, LINEAGE, INHERITED_STORAGE, SHARING_ATTRIBUTE, WITHDRAWN}
-    | {UNFINISHED}
+    | {UNFINISHED, RESUMABLE}
 )
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""
 OF_FORMAT_4 = frozenset({LINEAGE, KEPT_SINCE, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE, ENCRYPTION})
-OF_FORMAT_5 = frozenset({SHARING_ATTRIBUTE, WITHDRAWN, UNFINISHED})
+OF_FORMAT_5 = frozenset({SHARING_ATTRIBUTE, WITHDRAWN, UNFINISHED, RESUMABLE})
 
 
 def has_any(headers: Mapping[str, str] | None) -> bool:

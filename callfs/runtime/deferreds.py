@@ -179,11 +179,13 @@ class Signal:
             self._waiters.remove(waiter)
 
 
-async def uninterrupted(work: Coroutine[Deferred[Any], Any, T]) -> T:
+async def uninterrupted(work: Coroutine[Deferred[Any], Any, T], on_cancel: Callable[[], None] = lambda: None) -> T:
     """
     Run a coroutine to its end, and raise a cancellation only then.
 
     Unlike with :func:`shielded`, the caller's cleanup cannot overtake the work.
+
+    :param on_cancel: called at a cancellation, to ask the work to end early.
     """
     outcomes: list[T | Failure] = []
     ended, cancellation = Signal(), None
@@ -198,6 +200,7 @@ async def uninterrupted(work: Coroutine[Deferred[Any], Any, T]) -> T:
             await ended.wait()
         except CancelledError as error:
             cancellation = error
+            on_cancel()
     (outcome,) = outcomes
     if cancellation is not None:
         if isinstance(outcome, Failure):

@@ -7,6 +7,7 @@ The actual path of a retained file contains a control character, and means nothi
 from __future__ import annotations
 
 from callfs import paths
+from callfs.metadata.buckets.multipart import is_resumable
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, Kind, item_path, retained_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode
@@ -22,6 +23,8 @@ async def former_path(metadata: IMetadataStore, path: str) -> str:
 async def display_path(metadata: IMetadataStore, path: str) -> str:
     """Return a file's path for a message: for a retained file, its former path and its version."""
     item = await metadata.get(item_path(path)) if paths.is_hidden(path) else None
+    if item is not None and is_resumable(item):
+        return f"{_within(item, path)} (in an unfinished resumable upload)"
     if item is not None and (label := _LABELS.get(retained_of(item).kind)):
         return f"{_within(item, path)} ({label})"
     return displayed(path, _within(item, path)) if paths.is_hidden(path) else path

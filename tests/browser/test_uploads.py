@@ -4,6 +4,7 @@ import hashlib
 import os
 import re
 import threading
+from contextlib import closing
 from importlib import resources
 from urllib.parse import urlsplit
 
@@ -15,6 +16,7 @@ from tests.browser.samples import picture
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import button, enter_key, entry, select, sign_in, wait_for, window
 from tests.support.daemon import callfs
+from tests.support.diskless import RecordedBucket
 from tests.support.tcpswitch import TcpSwitch
 
 SMALL_CHUNK = 5 << 20
@@ -112,6 +114,18 @@ def test_a_large_upload_gives_up_and_can_be_retried(page, alice, home, tmp_path,
     button(page, "Retry").click()
     expect(page.locator("#uploads")).to_contain_text(re.compile("Uploads finished.*1 of 1"))
     assert alice.content(f"{home}/film") == bytes(8_000_001)
+
+
+@pytest.mark.full
+def test_a_large_upload_to_a_node_without_a_disk(blank, start_daemon, tmp_path, needs_moto):
+    (tmp_path / "film").write_bytes(content := os.urandom(34 << 20))
+    with closing(RecordedBucket()) as bucket:
+        daemon = start_daemon(bucket.settings())
+        open_empty(blank, daemon.origin, daemon, "/")
+        blank.set_input_files("#pick-files", str(tmp_path / "film"))
+        blank.wait_for_selector("text=Uploads finished")
+        assert bucket.traffic.content == (len(content), len(content))  # a single request would fetch nothing
+        assert daemon.client().content("/film") == content
 
 
 def test_transfers_over_http2(browser, start_daemon, tmp_path):

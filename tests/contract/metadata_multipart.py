@@ -17,6 +17,7 @@ from callfs.errors import (
     QuotaExceeded,
 )
 from callfs.fs.buckets.pages import KeyRange
+from callfs.fs.uploads.plan import PARTIAL, Part, UploadPlan
 from callfs.metadata.buckets.multipart import UploadState
 from callfs.metadata.commands import BeginImport, ImportRecords, Purge, PurgeReason, SetDirectory
 from callfs.metadata.decisions.namespace.grants import SetAccess
@@ -25,6 +26,7 @@ from callfs.model import NO_PRECONDITIONS, Level, Preconditions, Quota
 from tests.contract.metadata_base import StoreTests, failure
 from tests.contract.metadata_keys import ADMIN, ALICE, BOB, filesystem_over
 from tests.support.engine import as_write, read_all, started, upload
+from tests.support.routes import MemoryBody
 
 DAY = 86_400
 MAX_TOTAL = 1000
@@ -60,6 +62,19 @@ class MultipartContract(StoreTests):
     async def listed_uploads(self, principal=ALICE, after_id=None, **parameters):
         page = await self.uploads.page(principal, await self.existing("/b"), KeyRange(**parameters), after_id)
         return [each.id for _, each in page.entries] + page.common_prefixes
+
+    async def test_resumable_uploads_are_appended_and_concatenated(self):
+        shared, parts = self.upload_filesystem.shared_uploads, []
+        own = {"user": ALICE.user, "content_id": "c" * 32, "length": 4}
+        for data in (b"ab", b"cd"):
+            begun = await shared.create(ALICE, UploadPlan(**own, path="", concat=PARTIAL, deferred=True))
+            await shared.receive(ALICE, begun.id, 0, MemoryBody(data[:1]))
+            await shared.receive(ALICE, begun.id, 1, MemoryBody(data[1:]), length=2)
+            parts.append(Part(begun.id, 2))
+        final = await shared.concatenate(ALICE, UploadPlan(**own, path="/f", concat="final;"), parts)
+        assert await read_all(await self.upload_filesystem.session(ALICE).open("/f")) == b"abcd"
+        assert (await shared.progress(ALICE, final.id)).etag == (await self.existing("/f")).etag
+        assert await shared.unfinished(ALICE) == []
 
     async def test_an_upload_joins_its_latest_parts(self):
         begun = await self.begin_upload("/b/new/k")
@@ -218,9 +233,13 @@ class MultipartContract(StoreTests):
     async def test_an_import_restores_uploads(self):
         begun = await self.begin_upload()
         await self.add_part(begun, 1, b"data")
+        for path in ("/f", ""):
+            plan = UploadPlan(user=ALICE.user, length=1, path=path, content_id="c" * 32)
+            await self.upload_filesystem.shared_uploads.create(ALICE, plan)
         records, target = [], await self.open_store()
         await self.store.export(records.extend)
         await target.apply(BeginImport(at=0, import_id="import"))
         await target.apply(ImportRecords(at=0, import_id="import", records=tuple(records)))
-        imported, (original,) = await UPLOADS.read_page(target), await UPLOADS.read_page(self.store)
-        assert [(each.name, each.value) for each in imported] == [(original.name, original.value)], imported
+        imported, original = await UPLOADS.read_page(target), await UPLOADS.read_page(self.store)
+        assert len(original) == 3
+        assert [(each.name, each.value) for each in imported] == [(each.name, each.value) for each in original]

@@ -25,7 +25,9 @@ from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.write.spec import Coding, WriteSpec
 from callfs.jobs.redundancy import lost_files
 from callfs.jobs.redundancy.drain import drain_batch, forget_instance, mark_draining
+from callfs.metadata.buckets.multipart import AbortUpload
 from callfs.metadata.commands import SetDirectory
+from callfs.metadata.history.items import UPLOADS
 from callfs.metadata.storage.policy import StoragePolicy
 from callfs.model import Preconditions
 from callfs.offline.backup.cluster import ClusterBackup
@@ -161,7 +163,9 @@ class Clients:
         self._cluster.log(f"write {len(data)} bytes to {path} through {node.id}, {way}, {options}")
         filesystem = node.server.filesystem
         if way in ("resumable", "deferred"):
-            work = self._upload(filesystem.uploads, path, data, way == "deferred", options)
+            is_shared = self._cluster.bucket is not None and len(data) % 2
+            uploads = filesystem.shared_uploads if is_shared else filesystem.uploads
+            work = self._upload(uploads, path, data, way == "deferred", options)
         else:
             parts = [data[start : start + 9000] for start in range(0, min(len(data), 27_000), 9000)] + [
                 data[27_000:]
@@ -177,6 +181,7 @@ class Clients:
         outages, was_impaired, began = cluster.outages, cluster.is_impaired(), cluster.clock.seconds()
         required = [await self._required(path)]
         succeeded = await self._change(node, work, {path: data})
+        await self._expire_shared_uploads()
         required.append(await self._required(path))
         properties.client_chooses_form = False
         may_be_refused = partial(self._may_be_refused, node, required, cluster.outages - outages, was_impaired)
@@ -187,6 +192,13 @@ class Clients:
             is_prompt = cluster.clock.seconds() - began <= MAX_DELAY_SECONDS
             assert is_prompt or may_be_refused(restarted), f"the write of {path} was stalled"
         return succeeded
+
+    async def _expire_shared_uploads(self):
+        """Remove what a failed upload has left, because the oracle knows only the live files."""
+        store = self._cluster.store
+        for record in await UPLOADS.read_page(store):
+            upload_id = record.value.path.rpartition("/")[2]
+            await store.apply(AbortUpload(at=self._cluster.now(), principal=None, path="", upload_id=upload_id))
 
     async def _upload(self, uploads, path, data, is_deferred, options):
         length, content_id = MAX_SIZE if is_deferred else len(data), self._random.randbytes(16).hex()

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred, DeferredList, DeferredSemaphore, FirstError, gatherResults
 from twisted.logger import Logger
 
-from callfs.backends.s3.errors import Cause, IncompleteListing, S3Fault, S3Refusal, S3Unreachable
+from callfs.backends.s3.errors import Cause, ForeignReply, IncompleteListing, S3Fault, S3Refusal, S3Unreachable
 from callfs.backends.s3.labels import NO_LABEL, ObjectLabel
 from callfs.backends.s3.objects import S3Objects, body_parser, check_empty, stored_etag
 from callfs.backends.s3.parts import MAX_PARTS, MIN_PART_BYTES, CopyLimits, copy_ranges, even_ranges
@@ -152,7 +152,8 @@ class S3Multipart:
         try:
             await self._copy(ranges, target, self._copy_part, label)
         except S3Fault as error:
-            if error.is_transient or (isinstance(error, S3Refusal) and error.cause is Cause.FULL):
+            # A lasting 500 counts as a refusal too, or the upload could never be completed.
+            if not isinstance(error, S3Refusal | ForeignReply):
                 raise
             # A refusal is not remembered, because it can depend on the sources. R2 needs parts of equal size.
             return False

@@ -74,7 +74,7 @@ class PartPublisher(Publisher):
 
     async def admit(self) -> Admission:
         self.check_options()
-        admission = await self._admit(self.size or 0)
+        admission = await self.admit_size(self.size or 0)
         if not state_of(admission.chain[-1]).parts.files:
             await self._check_object()
         return admission
@@ -91,18 +91,23 @@ class PartPublisher(Publisher):
             if item is None or not state_of(item).parts.files:
                 raise
 
+    def find_item(self, hidden: Sequence[Inode], chain: Sequence[Inode], /) -> Inode:
+        """Return the upload's directory, given the inodes along the paths of the part and of the object."""
+        return find_upload(hidden, self.upload.id, chain, self.upload.path)
+
     def final_path(self) -> str:
         return self.upload.path
 
     def guard(self, size: int, /) -> Guard | None:
         # Other parts may have been stored while this one arrived.
-        return Guard(self._accounts, partial(self._admit, size)) if self._accounts else None
+        return Guard(self._accounts, partial(self.admit_size, size)) if self._accounts else None
 
-    async def _admit(self, size: int) -> Admission:
+    async def admit_size(self, size: int) -> Admission:
+        """Check that the upload exists, and that a part of this size fits within its limit and the quotas."""
         context, upload = self.context, self.upload
         hidden = await context.metadata.get_chain(self.path)
         chain = await context.metadata.get_chain(upload.path)
-        item = find_upload(hidden, upload.id, chain, upload.path)
+        item = self.find_item(hidden, chain)
         total = state_of(item).parts.bytes + size - hidden[-1].size
         check_total(total, self.max_total)
         # The parts are charged to their user. They must also fit into the object's directory.

@@ -1,9 +1,10 @@
 """
-Resumable uploads, which span several requests, possibly days apart. The data stays on the receiving node.
+Resumable uploads, which span several requests, possibly days apart.
 
-- ``unfinished``: a node's unfinished uploads and the operations on them
+- ``unfinished``: the uploads on this node's disk, and the operations on them
+- ``shared``, ``appending``: the uploads of nodes without a disk, which are stored as multipart uploads
 - ``plan``: the parameters that a client specified when it created an upload
-- ``publish``: turns a complete upload into a file
+- ``publish``: admits an upload, and turns a complete one into a file
 - ``intake``: appends a request body to an upload
 - ``reservations``: checks uploads against quotas
 - ``errors``: the errors, in the form that tus clients expect

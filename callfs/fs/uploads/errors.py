@@ -8,12 +8,19 @@ from __future__ import annotations
 
 from callfs.errors import (
     CallFSError,
-    Conflict,
     FileNotFound,
+    InsufficientStorage,
+    InternalError,
+    OutcomeUnknown,
     PayloadTooLarge,
     PreconditionFailed,
+    QuotaExceeded,
     ResourceLocked,
+    RetryableError,
 )
+
+TRANSIENT_ERRORS = (RetryableError, OutcomeUnknown, InternalError, InsufficientStorage, QuotaExceeded)
+"""Errors that a later attempt may overcome, so the upload's data is kept."""
 
 
 def upload_not_found() -> FileNotFound:
@@ -21,9 +28,9 @@ def upload_not_found() -> FileNotFound:
     return FileNotFound("the upload does not exist or has expired; start a new one")
 
 
-def offset_mismatch(offset: int) -> Conflict:
-    """Return the error for a request whose offset does not match the upload's."""
-    return Conflict(f"the upload is at byte {offset}; query the offset with HEAD and resume from there")
+def with_unfinished_uploads(error: QuotaExceeded) -> QuotaExceeded:
+    """Add the advice for a quota that the user's other uploads count against."""
+    return QuotaExceeded(f"{error.message}; your unfinished uploads count too, see 'callfs upload list'")
 
 
 def length_exceeded(remaining: int) -> PayloadTooLarge:

@@ -47,6 +47,11 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
         """Whether this is a part for concatenation, which does not become a file on its own."""
         return not self.path
 
+    @property
+    def is_final(self) -> bool:
+        """Whether this is a concatenation of parts."""
+        return bool(self.concat) and not self.is_part
+
     def is_open_to(self, principal: Principal, account: str | None) -> bool:
         """
         Return whether a principal may see, continue and delete the upload.
@@ -108,6 +113,20 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     expires_at: int
     etag: str | None = None
     readers: str | None = None
+
+    @property
+    def awaits_publication(self) -> bool:
+        """Whether all bytes of a file have arrived, but the file does not exist. A client must not be told that."""
+        return self._has_all_bytes and self.etag is None and not self.plan.is_part
+
+    @property
+    def is_finished_part(self) -> bool:
+        """Whether this is a part that can be concatenated."""
+        return self._has_all_bytes and self.plan.is_part
+
+    @property
+    def _has_all_bytes(self) -> bool:
+        return not self.plan.deferred and self.offset == self.plan.length
 
 
 class Part(msgspec.Struct, frozen=True):

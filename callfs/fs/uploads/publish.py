@@ -1,32 +1,69 @@
-"""Publication of content that has been collected in a file on this node's disk, through the write pipeline."""
+"""Admission of uploads, and publication of content that has been collected in a file on this node's disk."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Coroutine
+from typing import Any
 
 from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 
 from callfs.backends.interfaces import IPartialUpload
+from callfs.errors import CallFSError, Conflict, PermissionDenied, ResourceLocked
 from callfs.fs.context import FileContext
-from callfs.fs.uploads.plan import UploadPlan
+from callfs.fs.uploads.errors import TRANSIENT_ERRORS, not_yet_published, to_precondition_failed, upload_not_found
+from callfs.fs.uploads.plan import Progress, UploadPlan
+from callfs.fs.uploads.takeover_lock import TAKEOVER_TIMEOUT_SECONDS
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.metadata.commands import Written
-from callfs.model import BlobRef, LocalPlacement, Principal
+from callfs.model import BlobRef, Level, LocalPlacement, Principal
+from callfs.runtime.deferreds import with_timeout
 from callfs.storage.content.copy_blob import NewContent, begin_blob, iter_chunks
 
 
-async def check_upload(context: FileContext, principal: Principal, plan: UploadPlan) -> UploadPlan:
+async def account_of(context: FileContext, principal: Principal) -> str | None:
+    """Return the :attr:`UploadPlan.account` of the principal's uploads."""
+    return None if principal.key_id is None else await context.users.account_id(principal.user)
+
+
+async def admit_upload(context: FileContext, principal: Principal, plan: UploadPlan) -> UploadPlan:
     """
     Check, before receiving any data, that the upload could be published in the current state.
 
-    :return: the plan, with the condition that the file stays inside its private directory.
+    :return: the plan, with its creator and the condition that the file stays inside its private directory.
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.PutFile` would be rejected.
     """
+    if plan.is_part and principal.level < Level.APPEND:
+        raise PermissionDenied("this key can only read")
+    plan = replace(plan, account=await account_of(context, principal), key_id=principal.key_id)
+    if plan.is_part:
+        return plan
     publisher = Publisher(context, principal, plan.path, replace(plan, size=None if plan.deferred else plan.length))
-    await Write(publisher).check()
+    try:
+        await Write(publisher).check()
+    except (Conflict, ResourceLocked) as error:
+        raise to_precondition_failed(error) from error
     return replace(plan, preconditions=publisher.spec.preconditions)
+
+
+async def poll_publication(context: FileContext, publishing: Coroutine[Any, Any, Progress]) -> Progress:
+    """
+    Wait briefly for the publication of an upload, for a client that has asked for its offset.
+
+    :raises callfs.errors.ResourceLocked: the client should ask again.
+    :raises callfs.errors.FileNotFound: the upload was rejected.
+    """
+    try:
+        work = Deferred.fromCoroutine(publishing)
+        return await with_timeout(work, TAKEOVER_TIMEOUT_SECONDS, context.clock, not_yet_published)
+    except ResourceLocked:
+        raise
+    except TRANSIENT_ERRORS as error:
+        raise not_yet_published(error) from error
+    except CallFSError:
+        raise upload_not_found() from None
 
 
 async def publish_staged(

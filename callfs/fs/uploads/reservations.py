@@ -8,6 +8,7 @@ from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import MetadataUnavailable, PayloadTooLarge, QuotaExceeded
 from callfs.fs.context import FileContext
 from callfs.fs.quotas import check_size
+from callfs.fs.uploads.errors import with_unfinished_uploads
 from callfs.fs.uploads.intake import Source, append_body
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.write.spec import ExpectedDigest
@@ -28,11 +29,10 @@ class Reservation:
         self._principal = principal
         self._plan = plan
         # A concatenation replaces its parts.
-        is_concatenation = bool(plan.concat) and not plan.is_part
         self._reserved = [
             (other.path, received if other.deferred else other.length)
             for other, received in others
-            if other.user == plan.user and not (is_concatenation and other.is_part)
+            if other.user == plan.user and not (plan.is_final and other.is_part)
         ]
 
     async def check(self, size: int) -> int | None:
@@ -49,9 +49,7 @@ class Reservation:
         except QuotaExceeded as error:
             if not self._reserved:
                 raise
-            raise QuotaExceeded(
-                f"{error.message}; your unfinished uploads count too, see 'callfs upload list'"
-            ) from None
+            raise with_unfinished_uploads(error) from None
 
     async def append(self, content: IPartialUpload, body: Source, checksum: ExpectedDigest | None) -> None:
         """Append a body to an upload whose length is not known yet, and stop once it cannot fit."""

@@ -25,33 +25,32 @@ from callfs.errors import (
     Conflict,
     ContentLost,
     FileNotFound,
-    InsufficientStorage,
     InternalError,
     KeyUnavailable,
     OutcomeUnknown,
     PermissionDenied,
-    QuotaExceeded,
     RateLimited,
     ResourceLocked,
     RetryableError,
 )
 from callfs.fs.context import FileContext
 from callfs.fs.uploads.errors import (
+    TRANSIENT_ERRORS,
     length_exceeded,
     not_yet_published,
-    offset_mismatch,
     to_precondition_failed,
     upload_not_found,
 )
 from callfs.fs.uploads.intake import Source, append_body
 from callfs.fs.uploads.plan import Part, Progress, StoredFile, UploadPlan, with_length
-from callfs.fs.uploads.publish import check_upload, publish_staged, to_local_blob
+from callfs.fs.uploads.publish import account_of, admit_upload, poll_publication, publish_staged, to_local_blob
 from callfs.fs.uploads.reservations import Reservation
-from callfs.fs.uploads.takeover_lock import TAKEOVER_TIMEOUT_SECONDS, TakeoverLock
+from callfs.fs.uploads.takeover_lock import TakeoverLock
 from callfs.fs.write.spec import ExpectedDigest
 from callfs.ids import with_key_number
-from callfs.model import Level, LocalPlacement, Principal
-from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
+from callfs.metadata.buckets.multipart import RESULT_RETENTION_SECONDS, offset_mismatch
+from callfs.model import LocalPlacement, Principal
+from callfs.runtime.deferreds import Signal, returns_deferred
 from callfs.runtime.periodic_job import PeriodicJob
 from callfs.storage.content.copy_blob import iter_chunks
 from callfs.storage.context import microseconds
@@ -64,11 +63,6 @@ _MIN_PROGRESS_BYTES = 1024 * 1024
 """An upload that grows by less in :data:`IDLE_SECONDS` gives up its reserved space."""
 
 _EXPIRY_INTERVAL_SECONDS = 900.0
-_RESULT_RETENTION_SECONDS = 24 * 3600.0
-"""How long the result of a finished upload is kept, for clients that missed the final response."""
-
-_TRANSIENT_ERRORS = (RetryableError, OutcomeUnknown, InternalError, InsufficientStorage, QuotaExceeded)
-"""Errors that a later attempt may overcome, so the upload's data is kept."""
 
 _log = Logger()
 
@@ -160,6 +154,11 @@ class UnfinishedUploads:
         return self._expiry_job.stop()
 
     @property
+    def has_disk(self) -> bool:
+        """Whether this node can store uploads."""
+        return self._contents is not None
+
+    @property
     def ids(self) -> list[str]:
         """The IDs of all unfinished uploads on this node."""
         return [*self._open, *self._unreadable]
@@ -185,7 +184,7 @@ class UnfinishedUploads:
         """
         if of_everyone and not principal.is_admin:
             raise PermissionDenied("only administrators can list the uploads of all users")
-        account = await self._account(principal)
+        account = await account_of(self.context, principal)
         uploads = sorted(self._open.values(), key=lambda upload: with_key_number(upload.content.id, 0))
         return [self._progress(each) for each in uploads if of_everyone or each.plan.is_open_to(principal, account)]
 
@@ -200,15 +199,10 @@ class UnfinishedUploads:
         :raises callfs.errors.CallFSError: as for :meth:`callfs.fs.session.Session.write`.
         """
         if self._contents is None:
-            raise FileNotFound("this node has no disk for resumable uploads; PUT the whole file instead")
-        if plan.is_part and principal.level < Level.APPEND:
-            raise PermissionDenied("this key can only read")
-        plan = msgspec.structs.replace(plan, account=await self._account(principal), key_id=principal.key_id)
-        if not plan.is_part:
-            try:
-                plan = await check_upload(self.context, principal, plan)
-            except (Conflict, ResourceLocked) as error:
-                raise to_precondition_failed(error) from error
+            raise FileNotFound(
+                "a node without a disk has no resumable uploads until all nodes are upgraded; PUT the whole file"
+            )
+        plan = await admit_upload(self.context, principal, plan)
         await self._reservation(principal, plan).check(0 if plan.deferred else plan.length)
         context = self.context
         upload_id = await context.new_blob_id(LocalPlacement(context.settings.instance_id))
@@ -245,15 +239,7 @@ class UnfinishedUploads:
             upload.content.start_hashing()
             if not upload.is_complete or upload.plan.is_part:
                 return self._progress(upload)
-            try:
-                work = Deferred.fromCoroutine(self._publish_and_wait(principal, upload))
-                return await with_timeout(work, TAKEOVER_TIMEOUT_SECONDS, self.context.clock, not_yet_published)
-            except ResourceLocked:
-                raise
-            except _TRANSIENT_ERRORS as error:
-                raise not_yet_published(error) from error
-            except CallFSError:
-                raise upload_not_found() from None
+            return await poll_publication(self.context, self._publish_and_wait(principal, upload))
 
         return await upload.lock.run(query)
 
@@ -322,13 +308,9 @@ class UnfinishedUploads:
             return
         await self._terminate(upload)
 
-    async def _account(self, principal: Principal) -> str | None:
-        """Return the :attr:`UploadPlan.account` of the principal's uploads."""
-        return None if principal.key_id is None else await self.context.users.account_id(principal.user)
-
     async def _find(self, principal: Principal, upload_id: str) -> _Upload | None:
         """Return an unfinished upload. One that the principal may not use is reported as not found."""
-        account = await self._account(principal)
+        account = await account_of(self.context, principal)
         if upload_id in self._unreadable:
             try:
                 await self._load(self._unreadable[upload_id])
@@ -474,7 +456,7 @@ class UnfinishedUploads:
         if result is None:
             raise upload_not_found()
         stored = msgspec.json.decode(result, type=StoredFile)
-        if not stored.plan.is_open_to(principal, await self._account(principal)):
+        if not stored.plan.is_open_to(principal, await account_of(self.context, principal)):
             raise upload_not_found()
         return Progress(
             id=upload_id,
@@ -512,7 +494,7 @@ class UnfinishedUploads:
             upload.stored = stored
         except AuthenticationFailed as error:
             upload.error = error  # another key of the user can finish the upload
-        except _TRANSIENT_ERRORS as error:
+        except TRANSIENT_ERRORS as error:
             upload.error = error
             if not isinstance(error, OutcomeUnknown | InternalError):
                 await self._record_found(upload, None)
@@ -588,7 +570,7 @@ class UnfinishedUploads:
                 except (CallFSError, msgspec.MsgspecError):
                     self._unreadable.pop(content.id, None)
                     await content.remove()
-        await self._contents.purge_results(now - microseconds(_RESULT_RETENTION_SECONDS))
+        await self._contents.purge_results(now - microseconds(RESULT_RETENTION_SECONDS))
 
     async def _is_orphaned(self, plan: UploadPlan) -> bool:
         """Return whether an upload's user is known to have been removed."""

@@ -63,9 +63,14 @@ class WriteSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """Return the published word for who can read the result, if the client has stated an intent."""
         if self.readers is None:
             return None
-        if written.was_closed:
-            return "closed"
-        return "private" if is_private(written.inode.mode) else "directory"
+        return readers_outcome(written.inode.mode, written.was_closed)
+
+
+def readers_outcome(mode: int, was_closed: bool) -> str:
+    """Return the published word for who can read a written file."""
+    if was_closed:
+        return "closed"
+    return "private" if is_private(mode) else "directory"
 
 
 class Source(msgspec.Struct, frozen=True):

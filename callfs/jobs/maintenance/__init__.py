@@ -4,6 +4,7 @@ Cleanup jobs and the consistency check.
 - ``janitor``: schedules the cleanup jobs, and removes the remains of interrupted copies
 - ``expiry``: purges expired history
 - ``lineages``: deletes the records by which the history followed files
+- ``upload_results``: deletes the results of finished shared uploads
 - ``garbage``: deletes the blobs in the garbage queue
 - ``orphans``: finds and quarantines orphaned blobs
 - ``bucket_sweep``, ``bucket_ranges``: do so for the bucket, with stored state and in ranges of IDs

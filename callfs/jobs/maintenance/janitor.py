@@ -26,6 +26,7 @@ from callfs.jobs.maintenance.lineages import delete_unused_lineages
 from callfs.jobs.maintenance.orphans import Sweep
 from callfs.jobs.maintenance.statistics import SlowReader, Statistics
 from callfs.jobs.maintenance.upload_marks import delete_outdated_marks
+from callfs.jobs.maintenance.upload_results import delete_expired_results
 from callfs.jobs.maintenance.vacancies import delete_expired_vacancies
 from callfs.jobs.progress import StoredProgress, has_elapsed
 from callfs.locks.interfaces import ILockService
@@ -377,6 +378,7 @@ class Janitor(Service):
         await delete_unused_lineages(self._metadata, self._now, self._lineages.should_stop)
         await delete_expired_deliveries(self._metadata, self._earliest())
         await delete_expired_vacancies(self._metadata, self._earliest(), self._lineages.should_stop)
+        await delete_expired_results(self._metadata, self._earliest(), self._lineages.should_stop)
         await delete_outdated_marks(self._metadata, self._now(), self._lineages.should_stop)
 
     async def _delete_expired_locks(self) -> None:

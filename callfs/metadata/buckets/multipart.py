@@ -4,6 +4,9 @@ Multipart uploads: their stored form, the permissions on them, and their command
 An upload is a directory in the firm history, and its name is the upload's ID. Each part is a file in it. Parts are
 therefore charged to their user, and are covered by every job that maintains files. An idle upload expires like any
 other item. An upload refers to its bucket by ID, so it does not reappear in a later bucket with the same name.
+
+A *resumable* upload belongs to a tus client, and is invisible to the S3 API. It refers to the root instead of a
+bucket, and its parts can only be appended. If it is only for concatenation, its path is that of the root.
 """
 
 from __future__ import annotations
@@ -13,12 +16,14 @@ from collections.abc import Sequence
 import msgspec
 
 from callfs import paths
-from callfs.errors import NotFound, PermissionDenied
+from callfs.errors import Conflict, NotFound, PermissionDenied
 from callfs.metadata.buckets.objects import bucket_of
 from callfs.metadata.commands import Command, PutFile
 from callfs.metadata.features import Feature
 from callfs.metadata.history.items import FIRM_PATH, Kind, is_version, retained_of
 from callfs.metadata.quotas import NOTHING, Totals
+from callfs.metadata.records import RecordKind
+from callfs.metadata.system_attributes import RESUMABLE
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access, is_in_scope
 
@@ -26,6 +31,8 @@ UPLOAD = ":upload"
 """The attribute of an upload's directory that holds its :class:`UploadState`."""
 
 MAX_PARTS = 10_000
+RESULT_RETENTION_SECONDS = 24 * 3600.0
+"""How long the result of a finished upload is kept, for clients that missed the final response."""
 
 
 class UploadState(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -40,6 +47,8 @@ class UploadState(msgspec.Struct, frozen=True, omit_defaults=True):
     :param inside: the ID of the object's nearest closed ancestor, which the completion must not recreate as open.
     :param parts: the number and total size of the parts.
     :param must_encrypt: whether the client demanded encryption, which requires that all nodes are upgraded.
+    :param plan: for a resumable upload, its :class:`callfs.fs.uploads.plan.UploadPlan` as JSON.
+    :param length: the total size of a resumable upload, once it is declared.
     """
 
     content_type: str | None = None
@@ -50,11 +59,31 @@ class UploadState(msgspec.Struct, frozen=True, omit_defaults=True):
     inside: str | None = None
     parts: Totals = NOTHING
     must_encrypt: bool = False
+    plan: str | None = None
+    length: int | None = None
 
     def encode(self) -> str:
         """Return the text of the attribute."""
         return msgspec.json.encode(self).decode()
 
+
+class UploadResult(msgspec.Struct, frozen=True):
+    """
+    The result of a resumable upload, for a client that missed the final response.
+
+    :param at: when the file was published.
+    :param mode: the file's mode at that time.
+    :param was_closed: see :class:`callfs.metadata.commands.Written`.
+    """
+
+    state: UploadState
+    at: int
+    mode: int
+    was_closed: bool
+
+
+RESULTS = RecordKind("job/uploaded", UploadResult)
+"""The results, named by upload ID."""
 
 _decode = msgspec.json.Decoder(UploadState).decode
 
@@ -63,6 +92,22 @@ def state_of(item: Inode) -> UploadState:
     """Return the state of an upload."""
     assert item.headers is not None
     return _decode(item.headers[UPLOAD])
+
+
+def is_resumable(inode: Inode) -> bool:
+    """Return whether an inode is the directory of a resumable upload."""
+    return RESUMABLE in (inode.headers or ())
+
+
+def offset_mismatch(offset: int) -> Conflict:
+    """Return the error for a request whose offset does not match the upload's."""
+    return Conflict(f"the upload is at byte {offset}; query the offset with HEAD and resume from there")
+
+
+def check_offset(state: UploadState, offset: int) -> None:
+    """Check that a resumable upload has received exactly ``offset`` bytes."""
+    if offset != state.parts.bytes:
+        raise offset_mismatch(state.parts.bytes)
 
 
 def key_of(path: str) -> str:
@@ -94,7 +139,7 @@ def part_number(part: Inode) -> int:
 
 def find_upload(hidden: Sequence[Inode], upload_id: str, chain: Sequence[Inode], path: str) -> Inode:
     """
-    Return an upload of an object, or raise :func:`no_such_upload`.
+    Return an S3 upload of an object, or raise :func:`no_such_upload`.
 
     :param hidden: the existing inodes along the path of the upload, or of one of its parts.
     :param chain: the existing inodes along ``path``, the path of the object.
@@ -102,9 +147,16 @@ def find_upload(hidden: Sequence[Inode], upload_id: str, chain: Sequence[Inode],
     bucket = bucket_of(chain, path)
     if len(hidden) > 2 and hidden[2].path == upload_path(upload_id):
         retained = retained_of(hidden[2])
-        is_same_key = retained.kind is Kind.UPLOAD and key_of(retained.path) == key_of(path)
-        if is_same_key and retained.ancestor_ids[0] == bucket.id:
+        is_in_bucket = retained.kind is Kind.UPLOAD and retained.ancestor_ids[0] == bucket.id
+        if is_in_bucket and key_of(retained.path) == key_of(path):
             return hidden[2]
+    raise no_such_upload()
+
+
+def find_resumable(hidden: Sequence[Inode]) -> Inode:
+    """Like :func:`find_upload`, but return a resumable upload."""
+    if len(hidden) > 2 and is_resumable(hidden[2]):
+        return hidden[2]
     raise no_such_upload()
 
 
@@ -160,7 +212,12 @@ class BeginUpload(Command[Inode], frozen=True, kw_only=True, tag="begin_upload")
     since = Feature.FORMAT_3
     needs_space = True
 
+    def required_feature(self) -> Feature:
+        return self.since if self.state.plan is None else Feature.FORMAT_5
+
     def locks(self) -> tuple[str, ...]:
+        if self.path == paths.ROOT:  # its lock would stop all other commands
+            return super().locks()
         return (self.path,)
 
 
@@ -170,6 +227,8 @@ class PutPart(PutFile, omit_defaults=True, frozen=True, kw_only=True, tag="put_p
 
     :param object_path: the path of the upload's object.
     :param max_total: the maximum total size of the parts.
+    :param offset: for a resumable upload, the total size that its parts must have before.
+    :raises callfs.errors.Conflict: they have another size.
     :raises callfs.errors.NotFound: the upload does not exist.
     :raises callfs.errors.PayloadTooLarge: the parts would exceed ``max_total``.
     """
@@ -177,8 +236,11 @@ class PutPart(PutFile, omit_defaults=True, frozen=True, kw_only=True, tag="put_p
     object_path: str
     max_total: int
     expires_at: int
+    offset: int | None = None
 
     def required_feature(self) -> Feature:
+        if self.offset is not None:
+            return Feature.FORMAT_5
         return Feature.FORMAT_3 if self.mode is None else Feature.FORMAT_4
 
     def locks(self) -> tuple[str, ...]:
@@ -189,16 +251,39 @@ class CompleteUpload(PutFile, omit_defaults=True, frozen=True, kw_only=True, tag
     """
     Publish the joined parts as :class:`callfs.metadata.commands.PutFile` does, and remove the upload.
 
+    :param is_resumable: whether the upload is resumable. Its result is then recorded in :data:`RESULTS`.
+    :param consumed: the IDs of the user's other resumable uploads that hold the content. They are removed too.
     :raises callfs.errors.NotFound: the upload does not exist.
     """
 
     upload_id: str
+    is_resumable: bool = False
+    consumed: tuple[str, ...] = ()
 
     def required_feature(self) -> Feature:
-        return Feature.FORMAT_3
+        return Feature.FORMAT_5 if self.is_resumable else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
-        return (self.path, upload_path(self.upload_id))
+        return (self.path, *map(upload_path, (self.upload_id, *self.consumed)))
+
+
+class DeclareLength(Command[Inode], frozen=True, kw_only=True, tag="declare_length"):
+    """
+    Set the deferred length of a resumable upload, and return its directory. The caller checks the permissions.
+
+    :raises callfs.errors.NotFound: the upload does not exist.
+    :raises callfs.errors.Conflict: the upload is not at ``offset``.
+    :raises callfs.errors.BadRequest: the upload has another length.
+    """
+
+    upload_id: str
+    offset: int
+    length: int
+
+    since = Feature.FORMAT_5
+
+    def locks(self) -> tuple[str, ...]:
+        return (upload_path(self.upload_id),)
 
 
 class AbortUpload(Command[None], frozen=True, kw_only=True, tag="abort_upload"):

@@ -172,7 +172,7 @@ def index_item(item: Inode, retained: Retained) -> tuple[SetRecord, ...]:
     version = version_of(item.id, retained.at)
     expiry = BY_EXPIRY.create(f"{retained.expires_at:016x}{version}", (item.path, item.is_directory))
     if retained.kind is Kind.UPLOAD:
-        key = retained.path.split("/", 2)[2]
+        key = retained.path.split("/", 2)[-1]  # a resumable upload can be outside any bucket
         return UPLOADS.create(upload_name(retained.ancestor_ids[0], key, version), item), expiry
     by_path = BY_PATH.create(index_name(retained.path, version), item)
     if is_unfinished(item):

@@ -1,4 +1,4 @@
-"""Request handling for uploads that are stored on this node."""
+"""Request handling for the uploads on this node's disk, and for shared uploads, which any node serves."""
 
 from __future__ import annotations
 
@@ -20,11 +20,13 @@ from callfs.errors import (
 )
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.uploads.plan import PARTIAL, Part, Progress, UploadPlan
+from callfs.fs.write.spec import ExpectedDigest
 from callfs.ids import TokenBytes, new_content_id
+from callfs.metadata.history.items import is_version
 from callfs.model import Preconditions, Principal
 from callfs.web import write_options
 from callfs.web.bodies import has_empty_body
-from callfs.web.messages import Request, Response
+from callfs.web.messages import Body, Request, Response
 from callfs.web.parameters import parse_boolean
 from callfs.web.schemas import DateTime
 from callfs.web.semantics import conditional, tus
@@ -63,9 +65,30 @@ class RemoteParts(Protocol):
         """Forward the request to the node that stores the upload, and return its response."""
 
 
+class _Service(Protocol):
+    """The operations that uploads on this node's disk and shared uploads have in common."""
+
+    async def progress(self, principal: Principal, upload_id: str) -> Progress:
+        """Return an upload's progress."""
+
+    async def receive(
+        self,
+        principal: Principal,
+        upload_id: str,
+        offset: int,
+        body: Body,
+        checksum: ExpectedDigest | None = None,
+        length: int | None = None,
+    ) -> Progress:
+        """Append to an upload."""
+
+    async def remove(self, principal: Principal, upload_id: str) -> object:
+        """Terminate an upload."""
+
+
 class LocalUploads:
     """
-    The tus protocol for uploads that are stored on this node.
+    The tus protocol for the uploads that this node serves itself.
 
     :param max_upload_bytes: the maximum upload size. Larger uploads are rejected with 413.
     :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
@@ -80,19 +103,31 @@ class LocalUploads:
     ) -> None:
         self._filesystem = filesystem
         self._uploads = filesystem.uploads
+        self._shared = filesystem.shared_uploads
         self._max_upload_bytes = max_upload_bytes
         self._token_bytes = token_bytes
         self._base_path = base_path.rstrip("/")
 
     def is_local(self, upload: str) -> bool:
-        """Return whether the last segment of an upload's URL names this node."""
-        return upload.partition(".")[2] == self._filesystem.instance_id
+        """Return whether the last segment of an upload's URL names this node or a shared upload."""
+        return _is_shared(upload) or upload.partition(".")[2] == self._filesystem.instance_id
+
+    def _name_of(self, upload_id: str) -> str:
+        """Return the last segment of an upload's URL."""
+        return upload_id if _is_shared(upload_id) else f"{upload_id}.{self._filesystem.instance_id}"
+
+    def _service_of(self, upload_id: str) -> _Service:
+        return self._shared if _is_shared(upload_id) else self._uploads
+
+    @property
+    def _creates_shared(self) -> bool:
+        return not self._uploads.has_disk and self._shared.is_available
 
     async def describe(self, principal: Principal, of_everyone: bool) -> list[Upload]:
-        """Return the JSON entries of the unfinished uploads, including the multipart uploads of all nodes."""
+        """Return the JSON entries of the unfinished uploads, including all shared and multipart uploads."""
         resumable = [
             Upload(
-                id=f"{progress.id}.{self._filesystem.instance_id}",
+                id=self._name_of(progress.id),
                 path=progress.plan.path or None,
                 user=progress.plan.user,
                 offset=progress.offset,
@@ -100,19 +135,20 @@ class LocalUploads:
                 expires=rfc3339(progress.expires_at),
                 protocol="tus",
             )
-            for progress in await self._uploads.unfinished(principal, of_everyone)
+            for service in (self._uploads, self._shared)
+            for progress in await service.unfinished(principal, of_everyone)
         ]
         return resumable + [
             Upload(each.id, each.path, each.item.owner, each.size, None, rfc3339(each.expires_at), "s3")
             for each in await self._filesystem.buckets.unfinished.list(principal, of_everyone)
         ]
 
-    async def remove_multipart(self, request: Request, upload_id: str) -> Response:
-        """Abort a multipart upload of the S3 API."""
+    async def _remove_multipart(self, request: Request, upload_id: str) -> Response:
+        """Abort a multipart upload of the S3 API, or a shared upload."""
         try:
             await self._filesystem.buckets.unfinished.remove(request.principal, upload_id)
         except NotFound:
-            raise FileNotFound("the upload does not exist or has expired") from None
+            request.audit.path = await self._shared.remove(request.principal, upload_id) or None
         return Response(status=204)
 
     async def create(self, request: Request, remote: RemoteParts) -> Response:
@@ -127,7 +163,7 @@ class LocalUploads:
                 await self._resolve_part(request, url, remote) for url in concat.removeprefix("final;").split()
             ]
             plan = await self._plan(request, sum(part.size for part in parts), concat)
-            progress = await self._uploads.concatenate(request.principal, plan, parts)
+            progress = await self._concatenate(request.principal, plan, parts)
             for part in parts:
                 if part.instance_id:
                     with suppress(CallFSError):  # on failure the part is left to expire
@@ -139,7 +175,8 @@ class LocalUploads:
         has_body = request.body.declared_length != 0 and _has_upload_data(request)
         if not has_body and not await has_empty_body(request):
             raise _wrong_content_type()
-        progress = await self._uploads.create(request.principal, plan)
+        service = self._shared if self._creates_shared else self._uploads
+        progress = await service.create(request.principal, plan)
         if has_body:
             progress = await self._receive_initial_body(request, progress.id)
         return self._created_response(progress)
@@ -155,9 +192,11 @@ class LocalUploads:
         if not self.is_local(upload):
             raise FileNotFound("upload not found on this node")
         upload_id = upload.partition(".")[0]
-        request.audit.path = self._uploads.path_for_log(upload_id, if_complete=method == "HEAD")
+        if method == "DELETE" and _is_shared(upload_id):
+            return await self._remove_multipart(request, upload_id)
+        request.audit.path = await self._path_for_log(request, upload_id, if_complete=method == "HEAD")
         if method == "HEAD":
-            progress = await self._uploads.progress(request.principal, upload_id)
+            progress = await self._service_of(upload_id).progress(request.principal, upload_id)
             return Response(headers={"Cache-Control": "no-store", **_headers(progress, full=True)})
         if method == "PATCH":
             return await self._append(request, upload_id)
@@ -167,6 +206,30 @@ class LocalUploads:
         await self._uploads.remove(request.principal, upload_id)
         return Response(status=204)
 
+    async def _path_for_log(self, request: Request, upload_id: str, if_complete: bool) -> str | None:
+        if not _is_shared(upload_id):
+            return self._uploads.path_for_log(upload_id, if_complete)
+        progress = await self._shared.peek(request.principal, upload_id)
+        if progress.etag is not None or (if_complete and not progress.awaits_publication):
+            return None
+        return progress.plan.path or None
+
+    async def _concatenate(self, principal: Principal, plan: UploadPlan, parts: list[Part]) -> Progress:
+        if not self._creates_shared and not any(_is_shared(part.id) for part in parts):
+            return await self._uploads.concatenate(principal, plan, parts)
+        on_own_disk: dict[str, Part] = {}
+        for part in set(parts):
+            if not part.blob_id and not _is_shared(part.id):
+                blob_id, size = await self._uploads.part_as_blob(principal, part.id)
+                on_own_disk[part.id] = Part(part.id, size, blob_id, self._filesystem.instance_id)
+        progress = await self._shared.concatenate(
+            principal, plan, [on_own_disk.get(each.id, each) for each in parts]
+        )
+        for upload_id in on_own_disk:
+            with suppress(CallFSError):  # on failure the part is left to expire
+                await self._uploads.remove(principal, upload_id)
+        return progress
+
     async def _resolve_part(self, request: Request, url: str, remote: RemoteParts) -> Part:
         try:
             upload = urlsplit(url).path.rpartition("/")[2]
@@ -174,13 +237,13 @@ class LocalUploads:
             raise BadRequest(f"Upload-Concat: {url[:100]} is not a valid URL") from None
         if not self.is_local(upload):
             return await remote.resolve_part(request, upload)
-        progress = await self._uploads.progress(request.principal, upload.partition(".")[0])
-        if not progress.plan.is_part or progress.plan.deferred or progress.offset != progress.plan.length:
+        progress = await self._service_of(upload).progress(request.principal, upload.partition(".")[0])
+        if not progress.is_finished_part:
             raise BadRequest(f"{upload[:100]} is not a completed partial upload")
         return Part(progress.id, progress.offset)
 
     def _created_response(self, progress: Progress) -> Response:
-        location = f"{self._base_path}{COLLECTION}/{progress.id}.{self._filesystem.instance_id}"
+        location = f"{self._base_path}{COLLECTION}/{self._name_of(progress.id)}"
         headers = {"Location": location, **_headers(progress)}
         return Response(status=201, headers=headers)
 
@@ -188,10 +251,12 @@ class LocalUploads:
         """Receive the body of the creation request. On failure, delete the upload: the client never got its URL."""
         try:
             checksum = tus.parse_checksum(request.header("upload-checksum"))
-            return await self._uploads.receive(request.principal, upload_id, 0, request.body, checksum)
+            return await self._service_of(upload_id).receive(
+                request.principal, upload_id, 0, request.body, checksum
+            )
         except BaseException:
             with suppress(CallFSError):
-                await self._uploads.remove(request.principal, upload_id)
+                await self._service_of(upload_id).remove(request.principal, upload_id)
             raise
 
     async def _plan(self, request: Request, length: int | None, concat: str) -> UploadPlan:
@@ -232,15 +297,23 @@ class LocalUploads:
         checksum = tus.parse_checksum(request.header("upload-checksum"))
         length_header = request.header("upload-length")
         length = None if length_header is None else tus.parse_byte_count("Upload-Length", length_header)
-        progress = await self._uploads.receive(request.principal, upload_id, offset, request.body, checksum, length)
+        service = self._service_of(upload_id)
+        progress = await service.receive(request.principal, upload_id, offset, request.body, checksum, length)
         return Response(status=204, headers=_headers(progress))
 
     async def _is_final(self, request: Request, upload_id: str) -> bool:
         """Return whether an upload is a concatenation, without interrupting a request that appends to it."""
+        if _is_shared(upload_id):
+            return (await self._shared.peek(request.principal, upload_id)).plan.is_final
         unfinished = await self._uploads.unfinished(request.principal)
         found = next((each for each in unfinished if each.id == upload_id), None)
         progress = found or await self._uploads.progress(request.principal, upload_id)
-        return progress.plan.concat.startswith("final;")
+        return progress.plan.is_final
+
+
+def _is_shared(upload: str) -> bool:
+    """Return whether an ID is that of a multipart upload, which is how shared uploads are stored."""
+    return is_version(upload)
 
 
 def _has_upload_data(request: Request) -> bool:

@@ -19,7 +19,6 @@ from callfs.errors import (
     PreconditionFailed,
 )
 from callfs.fs.filesystem import Filesystem
-from callfs.metadata.history.items import is_version
 from callfs.model import Principal
 from callfs.telemetry import tracing
 from callfs.web import write_options
@@ -73,7 +72,8 @@ class UploadResource:
     """
     Routes that create uploads, append to them and report their progress.
 
-    An upload's URL ends with the ID of the node that stores it. Other nodes forward requests to that node.
+    An upload's URL ends with the ID of the node that stores it. Other nodes forward requests to that node. The URL
+    of a shared upload names no node.
     """
 
     router = Klein()
@@ -158,8 +158,6 @@ class UploadResource:
         start = write_options.range_start(request.headers)
         if method == "PATCH" and start not in (None, parse_integer_or_none(request.header("upload-offset"))):
             raise BadRequest(f"Content-Range starts at byte {start}, but Upload-Offset does not")
-        if method == "DELETE" and is_version(upload):
-            return await tus_response(request, self._local.remove_multipart(request, upload), method)
         uploads = self._local if self._local.is_local(upload) else self._remote
         return await tus_response(request, uploads.handle(request, method, upload), method)
 

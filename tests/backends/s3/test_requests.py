@@ -192,12 +192,14 @@ class ReadingTests(FaultyServer, TestCase):
         assert await reader.read(MIB + 1, len(data)) == data[MIB + 1 :]
 
     async def test_a_range_of_a_large_blob(self) -> None:
-        """A read in the middle is a request from there; reads that go on after it are one more."""
+        """A read in the middle fetches only its bytes. Reads that go on fetch up to 1 MiB, and then the rest."""
         reader, data = await self.begun(20 * MIB)
         assert await reader.read(7 * MIB, 100) == data[7 * MIB : 7 * MIB + 100]
-        assert await reader.read(7 * MIB + 100, 3 * MIB) == data[7 * MIB + 100 : 10 * MIB + 100]
+        assert await reader.read(7 * MIB + 100, 100) == data[7 * MIB + 100 : 7 * MIB + 200]
+        assert await reader.read(7 * MIB + 200, 3 * MIB) == data[7 * MIB + 200 : 10 * MIB + 200]
         assert self.ranges()[1:] == [
-            f"bytes={7 * MIB}-{8 * MIB - 1}",
+            f"bytes={7 * MIB}-{7 * MIB + 99}",
+            f"bytes={7 * MIB + 100}-{8 * MIB - 1}",
             f"bytes={8 * MIB}-{len(data) - 1}",
         ]
 

@@ -47,7 +47,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "5d8ca691d29dd8684cd18643c0f869f25db6d512054b7767fb3331ba734e0c1f"
+WIRE_FORMAT = "ae5fb674f1035623c53e5b8f4eea4472ce22349b379ca486012a44ff127ae100"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

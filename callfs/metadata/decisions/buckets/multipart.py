@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, cast
 
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import Conflict, NotAFile, PayloadTooLarge
+from callfs.errors import BadRequest, Conflict, NotAFile, PayloadTooLarge
 from callfs.metadata.buckets.multipart import (
+    RESULTS,
     UPLOAD,
     AbortUpload,
     BeginUpload,
     CompleteUpload,
+    DeclareLength,
     PutPart,
+    UploadResult,
     check_may_continue,
     check_may_inspect,
     check_may_store,
+    check_offset,
+    find_resumable,
     find_upload,
     no_such_upload,
     state_of,
@@ -48,8 +53,8 @@ from callfs.metadata.history.items import (
 )
 from callfs.metadata.quotas import NOTHING, Totals, user_account
 from callfs.metadata.storage.policy import NO_SHARDS, policy_of, with_policy
-from callfs.metadata.system_attributes import RETAINED, with_attribute
-from callfs.model import FILE_MODE, FIRM_ID, ROOT_USER, Inode, InodeType, Preconditions
+from callfs.metadata.system_attributes import RESUMABLE, RETAINED, with_attribute
+from callfs.model import FILE_MODE, FIRM_ID, ROOT_USER, Inode, InodeType, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ
 
 
@@ -75,32 +80,57 @@ def remove_upload(facts: Facts, item: Inode, at: int, user: str) -> list[Effect]
 
 def begin_upload(command: BeginUpload, facts: Facts) -> Decision:
     """Decide :class:`BeginUpload`."""
+    bucket, ancestors = _admit_upload(command, facts)
+    inside = next((each.id for each in reversed(ancestors) if not each.mode & OTHERS_MAY_READ), None)
+    state = replace(command.state, key_id=command.principal.key_id, inside=inside)
+    directory = new_directory(command.path, command.inode_id, "", command.principal.user, command.at)
+    # Parts with fewer copies than the object would keep their node from being stopped until the upload expires.
+    policy = replace(policy_of(ancestors[1:]), shards=NO_SHARDS, s3_after=0)
+    directory = with_policy(with_attribute(directory, UPLOAD, state.encode()), policy)
+    if state.plan is not None:
+        directory = with_attribute(directory, RESUMABLE, "1")
+    item, effects = add_upload(facts, directory, bucket, command.expires_at)
+    return Decision(item, tuple(effects))
+
+
+def _admit_upload(command: BeginUpload, facts: Facts) -> tuple[Inode, Sequence[Inode]]:
+    """Check a new upload. Return the directory that indexes it, and the existing ancestors of its object."""
+    if command.state.plan is not None and command.path == paths.ROOT:
+        return facts.chain(paths.ROOT)[0], ()
     lookup = resolve_path(facts, command.path, command.principal)
-    bucket = bucket_of(lookup.access.whole_chain, command.path)
+    chain = lookup.access.whole_chain
+    bucket = bucket_of(chain, command.path) if command.state.plan is None else chain[0]
     check_parents(lookup)
     if lookup.inode is not None and lookup.inode.is_directory:
         raise NotAFile(f"{command.path} is a directory")
     check_may_store(lookup.access, command.path)
-    inside = next((each.id for each in reversed(lookup.ancestors) if not each.mode & OTHERS_MAY_READ), None)
-    state = replace(command.state, key_id=command.principal.key_id, inside=inside)
-    directory = new_directory(command.path, command.inode_id, "", command.principal.user, command.at)
-    # Parts with fewer copies than the object would keep their node from being stopped until the upload expires.
-    policy = replace(policy_of(lookup.ancestors[1:]), shards=NO_SHARDS, s3_after=0)
-    directory = with_policy(with_attribute(directory, UPLOAD, state.encode()), policy)
-    item, effects = add_upload(facts, directory, bucket, command.expires_at)
-    return Decision(item, tuple(effects))
+    return bucket, lookup.ancestors
+
+
+def _continued(facts: Facts, principal: Principal, hidden: Sequence[Inode], path: str) -> Inode:
+    """Return a resumable upload to ``path`` that the principal may continue."""
+    item = find_resumable(hidden)
+    if (item.owner, retained_of(item).path) != (principal.user, path):
+        raise no_such_upload()
+    if path != paths.ROOT:
+        check_may_continue(resolve_path(facts, path, principal).access, item, path)
+    return item
 
 
 def put_part(command: PutPart, facts: Facts) -> Decision:
     """Decide :class:`PutPart`."""
     principal, hidden = command.principal, facts.chain(command.path)
-    access = resolve_path(facts, command.object_path, principal).access
-    item = find_upload(hidden, paths.name(paths.parent(command.path)), access.whole_chain, command.object_path)
-    check_may_continue(access, item, command.object_path)
+    if command.offset is None:
+        access = resolve_path(facts, command.object_path, principal).access
+        item = find_upload(hidden, paths.name(paths.parent(command.path)), access.whole_chain, command.object_path)
+        check_may_continue(access, item, command.object_path)
+    else:
+        item = _continued(facts, principal, hidden, command.object_path)
+        check_offset(state_of(item), command.offset)
     old = hidden[-1] if hidden[-1].path == command.path else None
     growth = Totals(1, command.blob.size) + -(NOTHING if old is None else Totals(1, old.size))
     state = state_of(item)
-    check_total(state.parts.bytes + growth.bytes, command.max_total)
+    check_total(state.parts.bytes + growth.bytes, command.max_total if state.length is None else state.length)
     check_demands(principal, part_demands(principal, growth.bytes), command.usage or {})
     if facts.any_condemned([each.id for each in command.blob.stored_blobs()]):
         raise Conflict("the part stayed unfinished for too long and its data was discarded; upload it again")
@@ -142,15 +172,43 @@ def complete_upload(command: CompleteUpload, facts: Facts) -> Decision:
     """Decide :class:`CompleteUpload`."""
     principal, hidden = command.principal, facts.chain(upload_path(command.upload_id))
     access = resolve_path(facts, command.path, principal).access
-    item = find_upload(hidden, command.upload_id, access.whole_chain, command.path)
-    check_may_continue(access, item, command.path)
+    if command.is_resumable:
+        item = _continued(facts, principal, hidden, command.path)
+    else:
+        item = find_upload(hidden, command.upload_id, access.whole_chain, command.path)
+        check_may_continue(access, item, command.path)
+    consumed = [
+        _continued(facts, principal, facts.chain(upload_path(each)), paths.ROOT) for each in command.consumed
+    ]
     check_inside(access.whole_chain, command.path, Preconditions(inside=state_of(item).inside))
     usage, account = command.usage or {}, user_account(principal.user)
     if (used := usage.get(account)) is not None:
+        for parts in (state_of(each).parts for each in consumed):
+            used += -Totals(min(parts.files, 1), parts.bytes)  # another upload counts as one file
         command = replace(command, usage=usage | {account: used + -state_of(item).parts})
     written = put_file(command, facts)
-    removal = remove_upload(facts, item, command.at, principal.user)
-    return Decision(written.result, (*written.effects, *removal, *replaced_tree_mark(facts, item)))
+    effects = list(written.effects)
+    for each in (item, *consumed):
+        effects += remove_upload(facts, each, command.at, principal.user)
+        effects += replaced_tree_mark(facts, each)
+    if command.is_resumable:
+        file = cast(Written, written.result)
+        effects += RESULTS.put(
+            command.upload_id, UploadResult(state_of(item), command.at, file.inode.mode, file.was_closed)
+        )
+    return Decision(written.result, tuple(effects))
+
+
+def declare_length(command: DeclareLength, facts: Facts) -> Decision:
+    """Decide :class:`DeclareLength`."""
+    item = find_resumable(facts.chain(upload_path(command.upload_id)))
+    state, retained = state_of(item), retained_of(item)
+    check_offset(state, command.offset)
+    if state.length not in (None, command.length):
+        raise BadRequest(f"the upload's length is {state.length} and cannot be changed")
+    item = with_attribute(item, UPLOAD, replace(state, length=command.length).encode())
+    # The item is rewritten only if its expiry changes.
+    return Decision(item, update_item(item, replace(retained, expires_at=retained.expires_at + 1)))
 
 
 def abort_upload(command: AbortUpload, facts: Facts) -> Decision:
@@ -170,5 +228,6 @@ DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = {
     BeginUpload: begin_upload,
     PutPart: put_part,
     CompleteUpload: complete_upload,
+    DeclareLength: declare_length,
     AbortUpload: abort_upload,
 }

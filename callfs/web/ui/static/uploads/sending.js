@@ -74,7 +74,7 @@ async function sendWhole(item) {
   await transmit(item, "PUT", urlOf(path), replace ? headers : { ...headers, "If-None-Match": "*" }, 0, file);
 }
 
-/** Upload a large file. Return false if the server has no local disk and so no resumable uploads. */
+/** Upload a large file. Return false if the server has no resumable uploads, as during an upgrade. */
 async function sendInChunks(item) {
   const { file, stop } = item;
   let url = findSaved(item)?.url;

@@ -1,0 +1,352 @@
+"""
+Shared uploads: the resumable uploads that nodes without a disk create, and that any node can continue.
+
+A shared upload is a multipart upload whose state includes its plan; see :mod:`callfs.metadata.buckets.multipart`.
+One command publishes the file, removes the upload and records the result, so a completion can always be repeated.
+The operations follow those of :class:`callfs.fs.uploads.unfinished.UnfinishedUploads`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing, closing, suppress
+from typing import Any
+from weakref import WeakValueDictionary
+
+import msgspec
+from msgspec.structs import replace
+from twisted.internet.defer import DeferredLock
+
+from callfs import paths
+from callfs.errors import (
+    AuthenticationFailed,
+    BadRequest,
+    CallFSError,
+    Conflict,
+    ContentLost,
+    FileNotFound,
+    NotFound,
+    QuotaExceeded,
+)
+from callfs.fs.buckets.multipart import MultipartUploads
+from callfs.fs.buckets.parts import Completion, MultipartUpload, publish_joined, read_parts
+from callfs.fs.context import FileContext
+from callfs.fs.open_multipart import UnfinishedMultipart
+from callfs.fs.quotas import check_part, check_size
+from callfs.fs.uploads.appending import Append
+from callfs.fs.uploads.errors import (
+    TRANSIENT_ERRORS,
+    to_precondition_failed,
+    upload_not_found,
+    with_unfinished_uploads,
+)
+from callfs.fs.uploads.intake import Source as Body
+from callfs.fs.uploads.plan import Part, Progress, UploadPlan, with_length
+from callfs.fs.uploads.publish import account_of, admit_upload, poll_publication
+from callfs.fs.uploads.takeover_lock import TakeoverLock
+from callfs.fs.write.pipeline import Write
+from callfs.fs.write.spec import ExpectedDigest, Source, readers_outcome
+from callfs.metadata.buckets.multipart import (
+    RESULTS,
+    CompleteUpload,
+    DeclareLength,
+    UploadState,
+    check_offset,
+    is_resumable,
+    offset_mismatch,
+    upload_path,
+)
+from callfs.metadata.features import Feature
+from callfs.metadata.history.items import UPLOADS, retained_of
+from callfs.metadata.quotas import Totals, quotas_along
+from callfs.model import ROOT_INODE_ID, BlobRef, Inode, LocalPlacement, Principal
+from callfs.storage.content.copy_blob import iter_chunks
+from callfs.storage.discard import discard
+
+
+class _Completion(Completion):
+    """The publisher of a shared upload's file. ``consumed`` has the IDs of the uploads that it concatenates."""
+
+    consumed: tuple[str, ...] = ()
+
+    def command(self, **fields: Any) -> CompleteUpload:
+        return replace(super().command(**fields), is_resumable=True, consumed=self.consumed)
+
+
+class SharedUploads:
+    """
+    The shared uploads of all nodes. Only its creator can use an upload; administrators can list and delete it.
+
+    :param expiry_seconds: ``server.upload_expiry``, the idle time after which an upload expires.
+    """
+
+    def __init__(self, context: FileContext, multipart: MultipartUploads, expiry_seconds: float) -> None:
+        self._context = context
+        self._multipart = multipart
+        self._expiry_seconds = expiry_seconds
+        # These locks only avoid wasted work on this node. The commands guarantee correctness.
+        self._requests = WeakValueDictionary[str, TakeoverLock]()
+        self._completions = WeakValueDictionary[str, DeferredLock]()
+
+    @property
+    def is_available(self) -> bool:
+        """Whether all nodes understand shared uploads."""
+        return self._context.metadata.supports(Feature.FORMAT_5)
+
+    async def unfinished(self, principal: Principal, of_everyone: bool = False) -> list[Progress]:
+        """Return the principal's uploads, oldest first. For an administrator, ``of_everyone`` adds all others."""
+        found, account = await self._all(), await account_of(self._context, principal)
+        if of_everyone and principal.is_admin:
+            return found
+        return [each for each in found if each.plan.is_open_to(principal, account)]
+
+    async def create(self, principal: Principal, plan: UploadPlan) -> Progress:
+        """Create an upload, provided that it could be published in the current state."""
+        plan = await admit_upload(self._context, principal, plan)
+        await self._check_quotas(principal, plan)
+        progress = _progress_of(await self._begin(principal, plan))
+        return await self._complete(principal, progress.id) if progress.awaits_publication else progress
+
+    async def peek(self, principal: Principal, upload_id: str) -> Progress:
+        """Return the stored state of an upload or its result, without interrupting or publishing it."""
+        found = await self._find(principal, upload_id)
+        return found if isinstance(found, Progress) else _progress_of(found)
+
+    async def progress(self, principal: Principal, upload_id: str) -> Progress:
+        """Return an upload's progress. A request that is appending on this node ends, and keeps its data."""
+
+        async def query() -> Progress:
+            progress = await self.peek(principal, upload_id)
+            if not progress.awaits_publication:
+                return progress
+            return await poll_publication(self._context, self._complete(principal, upload_id))
+
+        return await (await self._lock_of(principal, upload_id)).run(query)
+
+    async def receive(
+        self,
+        principal: Principal,
+        upload_id: str,
+        offset: int,
+        body: Body,
+        checksum: ExpectedDigest | None = None,
+        length: int | None = None,
+    ) -> Progress:
+        """Append to an upload, and publish it if that completes it."""
+        principal = await self._context.users.current(principal)
+
+        async def add() -> Progress:
+            upload = await self._find(principal, upload_id)
+            if isinstance(upload, Progress):
+                if offset != upload.offset:
+                    raise offset_mismatch(upload.offset)
+                return upload
+            check_offset(upload.state, offset)
+            await self._append(principal, upload, body, checksum, length)
+            progress = await self.peek(principal, upload_id)
+            return await self._complete(principal, upload_id) if progress.awaits_publication else progress
+
+        return await (await self._lock_of(principal, upload_id)).run(add, preemptible=True)
+
+    async def remove(self, principal: Principal, upload_id: str) -> str:
+        """Terminate an upload, and return its path. A file that was already published from it is kept."""
+        found = await self._load(upload_id) if principal.is_admin else await self._find(principal, upload_id)
+        if isinstance(found, Progress):
+            return found.plan.path
+        await self._abort(upload_id)
+        return _progress_of(found).plan.path
+
+    async def concatenate(self, principal: Principal, plan: UploadPlan, parts: Sequence[Part]) -> Progress:
+        """
+        Concatenate parts into a file, then delete them. This runs to completion even if the client disconnects.
+
+        :param parts: shared uploads, or blobs on the disks of nodes.
+        """
+        return await self._context.background.run(self._concatenate(principal, plan, parts))
+
+    # Lookup.
+
+    async def _all(self) -> list[Progress]:
+        records = UPLOADS.read_all(self._context.metadata, ROOT_INODE_ID)
+        return sorted([_progress_of(_upload_of(each.value)) async for each in records], key=lambda each: each.id)
+
+    async def _load(self, upload_id: str) -> MultipartUpload | Progress:
+        """Return an unfinished upload, or the result of a finished one."""
+        item = await self._context.metadata.get(upload_path(upload_id))
+        if item is not None and is_resumable(item):
+            return _upload_of(item)
+        if (record := await RESULTS.read(self._context.metadata, upload_id)) is None:
+            raise upload_not_found()
+        result, plan = record.value, _plan_of(record.value.state)
+        return Progress(
+            id=upload_id,
+            plan=plan,
+            offset=plan.length,
+            expires_at=result.at,
+            etag=f'"{plan.content_id}"',
+            readers=None if plan.readers is None else readers_outcome(result.mode, result.was_closed),
+        )
+
+    async def _find(self, principal: Principal, upload_id: str) -> MultipartUpload | Progress:
+        """Like :meth:`_load`, but report an upload that the principal may not use as not found."""
+        found = await self._load(upload_id)
+        plan = found.plan if isinstance(found, Progress) else _plan_of(found.state)
+        if not plan.is_open_to(principal, await account_of(self._context, principal)):
+            raise upload_not_found()
+        return found
+
+    async def _lock_of(self, principal: Principal, upload_id: str) -> TakeoverLock:
+        await self._find(principal, upload_id)  # nobody else may interrupt a request
+        return self._requests.setdefault(upload_id, TakeoverLock(self._context.clock))
+
+    # Changes.
+
+    async def _check_quotas(self, principal: Principal, plan: UploadPlan) -> None:
+        """Check that a new upload fits even if the user's other ones reach their declared lengths."""
+        context = self._context
+        chain = await context.metadata.get_chain(plan.path) if plan.path else ()
+        if principal.quota is None and not any(quotas_along(chain)):
+            return
+        existing = chain[-1] if chain and chain[-1].path == plan.path else None
+        others = [each for each in await self._all() if each.plan.user == plan.user and not each.plan.is_final]
+        reserved = [(each.plan.path, each.offset if each.plan.deferred else each.plan.length) for each in others]
+        charged = Totals(sum(each.offset > 0 for each in others), sum(each.offset for each in others))
+        size = 0 if plan.deferred else plan.length
+        try:
+            await check_size(context, principal, chain, existing, size, reserved, charged=charged)
+        except QuotaExceeded as error:
+            if not reserved:
+                raise
+            raise with_unfinished_uploads(error) from None
+
+    async def _begin(self, principal: Principal, plan: UploadPlan) -> MultipartUpload:
+        state = UploadState(plan=msgspec.json.encode(plan).decode(), length=None if plan.deferred else plan.length)
+        try:
+            return await self._multipart.begin(principal, plan.path or paths.ROOT, state, self._expiry_seconds)
+        except Conflict as error:
+            raise to_precondition_failed(error) from error
+
+    async def _append(
+        self,
+        principal: Principal,
+        upload: MultipartUpload,
+        body: Body,
+        checksum: ExpectedDigest | None,
+        length: int | None,
+    ) -> None:
+        context, plan, offset = self._context, _plan_of(upload.state), upload.state.parts.bytes
+        try:
+            if length is not None and (declared := with_length(plan, length, offset)) != plan:
+                command = DeclareLength(at=context.now(), upload_id=upload.id, offset=offset, length=length)
+                upload, plan = _upload_of(await context.metadata.apply(command)), declared
+            await Append(context, principal, upload, plan.length, body, checksum, self._expiry_seconds).run()
+        except NotFound:
+            # The upload was removed, or another request has completed it.
+            raise offset_mismatch((await self.peek(principal, upload.id)).offset) from None
+        except ContentLost as error:
+            await self._abort(upload.id)
+            raise FileNotFound(error.message) from None  # clients start a new upload only after this status
+
+    async def _abort(self, upload_id: str) -> None:
+        with suppress(NotFound):
+            await UnfinishedMultipart(self._context).abort(upload_id)
+
+    async def _complete(self, principal: Principal, upload_id: str) -> Progress:
+        """Publish a complete upload and wait for the result. Publication continues if the caller is cancelled."""
+        lock = self._completions.setdefault(upload_id, DeferredLock())
+        await lock.acquire()
+        return await self._context.background.run(self._publish(principal, upload_id, lock))
+
+    async def _publish(self, principal: Principal, upload_id: str, lock: DeferredLock) -> Progress:
+        """Publish an upload, or delete it if it is rejected. Then release the lock."""
+        try:
+            upload = await self._load(upload_id)
+            if isinstance(upload, MultipartUpload):
+                completion = self._completion(await self._context.users.current(principal), upload)
+                await publish_joined(completion, await self._multipart.parts(upload))
+                self._context.on_garbage_queued()
+        except (AuthenticationFailed, *TRANSIENT_ERRORS):
+            raise  # a later request can finish the upload, if necessary with another key
+        except CallFSError as error:
+            await self._abort(upload_id)
+            if await RESULTS.read(self._context.metadata, upload_id) is None:  # else another node was faster
+                raise _rejection(error) from None
+        finally:
+            lock.release()
+        return await self.peek(principal, upload_id)
+
+    def _completion(self, principal: Principal, upload: MultipartUpload) -> _Completion:
+        plan = _plan_of(upload.state)
+        completion = _Completion(self._context, principal, plan.path, replace(plan, size=plan.length))
+        completion.upload = upload
+        return completion
+
+    # Concatenation.
+
+    async def _concatenate(self, principal: Principal, plan: UploadPlan, parts: Sequence[Part]) -> Progress:
+        context = self._context
+        stored = {part.id: await self._stored_parts(principal, part.id) for part in parts if not part.blob_id}
+        # The shared parts are already charged to the user.
+        plan = await admit_upload(context, replace(principal, quota=None), plan)
+        charged_bytes = sum(each.size for inodes in stored.values() for each in inodes)
+        if plan.length > charged_bytes:
+            await check_part(context, principal, plan.path, plan.length, charged_bytes)
+        upload = await self._begin(principal, plan)
+        completion = self._completion(principal, upload)
+        completion.consumed = tuple(stored)
+        blobs = [part for part in parts if part.blob_id]
+        try:
+            if blobs:
+                async with aclosing(self._read_all(parts, stored)) as body:
+                    await Write(completion).store(Source(body, plan.length))
+            else:
+                await publish_joined(completion, [each for part in parts for each in stored[part.id]])
+        except CallFSError as error:
+            with suppress(CallFSError):
+                await self._abort(upload.id)  # the client does not know this upload, and still has its parts
+            raise _rejection(error) from None
+        finally:
+            for part in blobs:
+                await discard(context, BlobRef(part.blob_id, part.size, b"", LocalPlacement(part.instance_id)))
+        context.on_garbage_queued()
+        return await self.peek(principal, upload.id)
+
+    async def _stored_parts(self, principal: Principal, upload_id: str) -> list[Inode]:
+        upload = await self._find(principal, upload_id)
+        if isinstance(upload, Progress) or not _progress_of(upload).is_finished_part:
+            raise BadRequest(f"{upload_id} is not a completed partial upload")
+        return await self._multipart.parts(upload)
+
+    async def _read_all(self, parts: Sequence[Part], stored: dict[str, list[Inode]]) -> AsyncGenerator[bytes, None]:
+        for part in parts:
+            if part.blob_id:
+                disk = await self._context.backend_at(LocalPlacement(part.instance_id))
+                with closing(await disk.open(part.blob_id)) as reader:
+                    async for chunk in iter_chunks(reader):
+                        yield chunk
+            else:
+                async with aclosing(read_parts(self._context, stored[part.id])) as chunks:
+                    async for chunk in chunks:
+                        yield chunk
+
+
+def _upload_of(item: Inode) -> MultipartUpload:
+    return MultipartUpload(retained_of(item).path, item)
+
+
+def _plan_of(state: UploadState) -> UploadPlan:
+    assert state.plan is not None
+    plan = msgspec.json.decode(state.plan, type=UploadPlan)
+    return plan if state.length is None else replace(plan, length=state.length, deferred=False)
+
+
+def _progress_of(upload: MultipartUpload) -> Progress:
+    state, expires_at = upload.state, retained_of(upload.item).expires_at
+    return Progress(id=upload.id, plan=_plan_of(state), offset=state.parts.bytes, expires_at=expires_at)
+
+
+def _rejection(error: CallFSError) -> CallFSError:
+    """Return the error of a completion in the form that tus clients expect."""
+    if isinstance(error, NotFound):
+        return upload_not_found()
+    return to_precondition_failed(error) if isinstance(error, Conflict) else error

@@ -1,0 +1,24 @@
+"""Deletes the results of shared uploads once their clients can no longer need them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from callfs.errors import Conflict
+from callfs.metadata.buckets.multipart import RESULT_RETENTION_SECONDS, RESULTS
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.storage.context import microseconds
+
+_PAGE_SIZE = 100
+
+
+async def delete_expired_results(metadata: IMetadataStore, now: int, stopping: Callable[[], bool]) -> None:
+    """Delete the results that are older than :data:`RESULT_RETENTION_SECONDS`."""
+    after, before_at = None, now - microseconds(RESULT_RETENTION_SECONDS)
+    while not stopping() and (page := await RESULTS.read_page(metadata, after=after, limit=_PAGE_SIZE)):
+        after = page[-1].name
+        if writes := tuple(each.delete() for each in page if each.value.at < before_at):
+            with suppress(Conflict):  # another node was faster
+                await metadata.apply(WriteRecords(at=now, lock=RESULTS.prefix, writes=writes))

@@ -1,0 +1,179 @@
+"""The resumable uploads that any node can continue: races, interruptions, quotas and permissions."""
+
+import hashlib
+
+import pytest
+from msgspec.structs import replace
+from twisted.internet.defer import CancelledError
+
+from callfs.errors import (
+    AuthenticationFailed,
+    BadRequest,
+    ChecksumMismatch,
+    Conflict,
+    FileNotFound,
+    MetadataUnavailable,
+    OutcomeUnknown,
+    PayloadTooLarge,
+    PermissionDenied,
+    ResourceLocked,
+)
+from callfs.fs.uploads import appending
+from callfs.fs.uploads.plan import UploadPlan
+from callfs.fs.write.spec import ExpectedDigest
+from callfs.jobs.maintenance.expiry import Expiry
+from callfs.jobs.maintenance.upload_results import delete_expired_results
+from callfs.metadata.buckets.multipart import MAX_PARTS, upload_path
+from callfs.metadata.features import Feature
+from callfs.model import Level
+from tests.support.engine import ADMIN, ALICE, BOB, DAY_SECONDS, EngineCase, Feed, started
+
+
+def plan(length, path="/f", **options):
+    return UploadPlan(user=ALICE.user, length=length, path=path, content_id="c" * 32, **options)
+
+
+def body(*pieces, is_complete=True):
+    feed = Feed()
+    feed.declared_length = None
+    for piece in pieces:
+        feed.give(piece)
+    if is_complete:
+        feed.give(None)
+    return feed
+
+
+@pytest.mark.parametrize("is_deferred", [False, True])
+@pytest.mark.parametrize("length", [10 << 30, 100 << 30, 5 << 40])
+def test_the_smallest_parts_fit_the_limit(length, is_deferred):
+    number = 0
+    while length > 0:
+        number += 1
+        length -= appending.min_part_bytes(number, length, is_deferred)
+    assert number <= MAX_PARTS
+
+
+class TestSharedUploads(EngineCase):
+    async def setUp(self):
+        await super().setUp()
+        self.patch(appending, "MIN_JOINED_BYTES", 3)
+        self.patch(appending, "CHECKPOINT_BYTES", 4)
+        self.uploads, self.elsewhere = self.filesystem.shared_uploads, self.make_filesystem().shared_uploads
+        self.id = (await self.uploads.create(ALICE, plan(10))).id
+
+    def add(self, offset, *pieces, **options):
+        return self.uploads.receive(ALICE, self.id, offset, body(*pieces), **options)
+
+    async def stalled(self, *pieces):
+        """Start a request that waits for more than these pieces. Return it and its body."""
+        feed = body(*pieces, is_complete=False)
+        request = started(self.uploads.receive(ALICE, self.id, 0, feed))
+        await self.idle()
+        return request, feed
+
+    async def sizes(self):
+        item = await self.store.get(upload_path(self.id))
+        return [part.size for part in await self.store.list_children(item.id)]
+
+    async def test_a_long_request_is_split_and_a_short_part_grows(self):
+        await self.add(0, b"01", b"23", b"4")
+        assert await self.sizes() == [4, 1]
+        await self.add(5, b"56")
+        await self.add(7, b"7")
+        assert await self.sizes() == [4, 3, 1]
+        assert (await self.add(8, b"89")).etag
+        assert await self.content("/f") == b"0123456789"
+
+    async def test_a_request_with_a_checksum_is_atomic(self):
+        await self.add(0, b"0")
+        checksum = ExpectedDigest("sha512", hashlib.sha512(b"123456").digest())
+        await self.refused(ChecksumMismatch, self.add(1, b"1234", b"5x", checksum=checksum))
+        await self.refused(ChecksumMismatch, self.add(1, checksum=checksum))
+        await self.refused(BadRequest, self.add(1, b"1234", b"5", BadRequest("cut"), checksum=checksum))
+        assert await self.sizes() == [1]
+        await self.add(1, b"1234", b"56", checksum=checksum)
+        assert await self.sizes() == [7]
+
+    async def test_only_an_interruption_keeps_the_bytes(self):
+        await self.refused(AuthenticationFailed, self.add(0, b"x", AuthenticationFailed("revoked")))
+        await self.refused(PayloadTooLarge, self.add(0, bytes(10), b"x"))
+        request, _ = await self.stalled(b"0")
+        request.cancel()
+        await self.refused(CancelledError, request)
+        await self.refused(BadRequest, self.add(1, b"1", BadRequest("cut")))
+        assert await self.sizes() == [2]
+
+    async def test_a_stale_request_on_another_node_changes_nothing(self):
+        request, feed = await self.stalled(b"xxx")
+        await self.elsewhere.receive(ALICE, self.id, 0, body(b"01"))
+        feed.give(None)
+        await self.refused(Conflict, request)
+        await self.add(2, b"23456789")
+        assert await self.content("/f") == b"0123456789"
+
+    async def test_a_stale_request_cannot_exceed_a_new_length(self):
+        self.id = (await self.uploads.create(ALICE, plan(100, deferred=True))).id
+        request, feed = await self.stalled(b"xxx")
+        await self.elsewhere.receive(ALICE, self.id, 0, body(), length=2)
+        feed.give(None)
+        await self.refused(PayloadTooLarge, request)
+
+    async def test_two_nodes_complete_the_same_upload(self):
+        self.store.steps.hold("CompleteUpload")
+        first = started(self.add(0, bytes(10)))
+        await self.idle()
+        second = started(self.elsewhere.progress(ALICE, self.id))
+        await self.idle()
+        self.store.steps.release("CompleteUpload")
+        assert (await first).etag == (await second).etag == (await self.store.get("/f")).etag
+
+    async def test_the_full_offset_is_reported_only_once_the_file_exists(self):
+        self.store.steps.fail("CompleteUpload", MetadataUnavailable("down"), MetadataUnavailable("down"))
+        await self.refused(MetadataUnavailable, self.add(0, bytes(10)))
+        await self.refused(ResourceLocked, self.elsewhere.progress(ALICE, self.id))
+        assert (await self.elsewhere.progress(ALICE, self.id)).offset == 10
+        assert await self.content("/f") == bytes(10)
+
+    async def test_an_unknown_outcome_does_not_overwrite_a_later_write(self):
+        self.store.steps.fail("applied CompleteUpload", OutcomeUnknown("lost"))
+        await self.refused(OutcomeUnknown, self.add(0, bytes(10)))
+        await self.put("/f", b"later")
+        assert (await self.elsewhere.progress(ALICE, self.id)).etag
+        assert await self.content("/f") == b"later"
+
+    async def test_nobody_else_can_use_or_interrupt_an_upload(self):
+        request, feed = await self.stalled(bytes(10))
+        for other in (BOB, ADMIN, replace(ALICE, level=Level.READ), replace(ALICE, scope="/other")):
+            await self.refused(FileNotFound, self.uploads.progress(other, self.id))
+            assert await self.uploads.unfinished(other) == []
+        assert await self.uploads.unfinished(BOB, of_everyone=True) == []
+        await self.refused(FileNotFound, self.uploads.remove(BOB, self.id))
+        feed.give(None)
+        assert (await request).etag
+        await self.refused(FileNotFound, self.uploads.progress(BOB, self.id))
+
+    async def test_a_part_needs_the_permission_to_write(self):
+        await self.put("/f", b"bob's", BOB)
+        await self.refused(PermissionDenied, self.add(0, b"x"))
+
+    async def test_uploads_and_results_expire(self):
+        idle = await self.uploads.create(ALICE, plan(5, "/idle"))
+        await self.add(0, bytes(10))
+        expiry = Expiry(self.store, self.now, self.now, self.clock, 0, lambda: None, lambda: False)
+
+        async def clean_up_after(days):
+            await self.advance(days * DAY_SECONDS)
+            await delete_expired_results(self.store, self.now(), lambda: False)
+            await self.filesystem.buckets.unfinished.remove_orphans()
+            await expiry.run()
+
+        await clean_up_after(0.9)
+        for upload_id, days in ((self.id, 0.2), (idle.id, 6)):
+            await self.uploads.progress(ALICE, upload_id)
+            await clean_up_after(days)
+            await self.refused(FileNotFound, self.uploads.progress(ALICE, upload_id))
+
+    def test_older_nodes_make_them_unavailable(self):
+        assert self.uploads.is_available
+        self.store.supports = lambda feature: feature < Feature.FORMAT_5
+        assert not self.uploads.is_available
