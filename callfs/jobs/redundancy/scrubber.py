@@ -187,6 +187,7 @@ class Scrubber(Service):
     def inventory_soon(self) -> None:
         """Schedule the inventories, because the store has gone back in time."""
         self._inventory.trigger()
+        self._bucket_inventory.request()
         self._bucket.trigger()
 
     async def check_disk(self) -> None:

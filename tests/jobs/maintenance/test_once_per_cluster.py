@@ -263,6 +263,18 @@ class TestRanges(ClusterCase):
         assert await self.marks_of(*(f"/{n}" for n in range(300))) == {ids[n] for n in (100, 199, 200, 299)}
         assert not await self.inventory().is_due()
 
+    async def test_a_rewind_makes_the_inventory_due(self):
+        await self.count()
+        await self.s3.inner.delete(lost := (await self.blob_of("/0")).id)
+        scrubber = self.make_scrubber()
+        await self.heartbeat(NODE)
+        scrubber.startService()
+        await self.advance(1)
+        assert await self.marks_of("/0") == set()
+        scrubber.inventory_soon()
+        await self.advance(1)
+        assert await self.marks_of("/0") == {lost}
+
     async def test_a_missing_range_raises_the_alarm_and_marks_nothing(self):
         for each in (await self.ids_at(self.s3))[100:]:
             await self.s3.inner.delete(each)
