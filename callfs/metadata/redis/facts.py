@@ -31,9 +31,10 @@ from callfs.metadata.decisions.facts import InstanceUsage, TreeFacts
 from callfs.metadata.decisions.placement.relocate import new_blob_ids
 from callfs.metadata.decisions.root_values import locks_in
 from callfs.metadata.decisions.tree.purge import MAX_DEPTH
+from callfs.metadata.decisions.tree.replaced import REPLACED_TREES
 from callfs.metadata.features import LATEST_RULES
 from callfs.metadata.history.items import item_path
-from callfs.metadata.records import Row, SetRecord, key_range
+from callfs.metadata.records import Row, SetRecord, key_range, prefix_range
 from callfs.metadata.redis.records import (
     decode_reply,
     encode_placement,
@@ -211,7 +212,8 @@ def initial_queries(command: Command[object]) -> tuple[FactQuery, ...]:
         case Activate() | FinishImport():
             return ("import",), ("chain", paths.ROOT)
         case TakeApart():
-            return (removed_query(REMOVED_INODE_ID, command.limit),)
+            marks = ("records", *prefix_range(REPLACED_TREES.prefix), str(command.limit))
+            return removed_query(REMOVED_INODE_ID, command.limit), marks
         case Purge():
             return tuple(
                 ("chain", path) for path in dict.fromkeys((*command.paths, *map(item_path, command.paths)))

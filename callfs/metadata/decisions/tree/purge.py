@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from callfs.metadata.commands import Purged, TakeApart
 from callfs.metadata.decisions.effects import Decision, DetachTree, Effect, RemoveInode, Retention
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.tree.replaced import REPLACED_TREES, replaced_retention, replaced_tree_mark
+from callfs.metadata.records import Stored
 from callfs.model import REMOVED_INODE_ID, Inode
 
 MAX_DEPTH = 32
@@ -34,11 +37,22 @@ def take_apart(command: TakeApart, facts: Facts) -> Decision:
         removals.append(RemoveInode(entry, replaced if is_replaced else deleted))
         return True
 
-    for top in facts.removed_entries(REMOVED_INODE_ID, command.limit):
-        mark = REPLACED_TREES.get(facts, top.id) if facts.may_rewind else None
+    tops = facts.removed_entries(REMOVED_INODE_ID, command.limit)
+    marks = _marks_of(tops, facts, command.limit)
+    for top in tops:
+        mark = marks.get(top.id)
         if remove(top, 0, is_replaced=mark is not None) and mark is not None:
             marking.append(mark.delete())
         if len(removals) == command.limit:
             break
     has_detached = any(isinstance(effect, DetachTree) for effect in removals)
     return Decision(Purged(command.limit if has_detached else len(removals)), (*removals, *marking))
+
+
+def _marks_of(tops: Sequence[Inode], facts: Facts, limit: int) -> dict[str, Stored[bool] | None]:
+    """Return the marks of the first removed trees, by ID. Both sort by ID, so one read usually finds them all."""
+    if not (tops and facts.may_rewind):
+        return {}
+    page = REPLACED_TREES.scan(facts, limit=limit)
+    unread = [top.id for top in tops if len(page) == limit and top.id > page[-1].name]
+    return {mark.name: mark for mark in page} | {each: REPLACED_TREES.get(facts, each) for each in unread}
