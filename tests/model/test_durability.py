@@ -74,7 +74,9 @@ class RaftTests(SingleLogBinding, Histories, TestCase, seeds=range(1000, 1000 + 
     pass
 
 
-class PostgresTests(PostgresBinding, Histories, TestCase, seeds=range(2000, 2000 + sized(1, 4)), encrypted=[2500]):
+class PostgresTests(
+    PostgresBinding, Histories, TestCase, seeds=range(2000, 2000 + sized(1, 4)), encrypted=sized([], [2500])
+):
     pass
 
 
