@@ -722,7 +722,7 @@ def _resources(
     filesystem.accounts.restricts_new_users = config.auth.restrict_new_users
     resources: list[object] = [
         files,
-        UploadResource(uploads, RemoteUploads(filesystem, forwarder)),
+        UploadResource(uploads, RemoteUploads(filesystem, forwarder), has_disk=disk is not None),
         InternalUploadResource(uploads, filesystem),
         ShardResource(filesystem),
         DirectoryResource(filesystem, instance_id),

@@ -52,7 +52,13 @@ class Shutdown:
         site_stopped = node.site.stop(self._remaining_seconds())
         first_jobs_stopped = self._stop_jobs(node.jobs.stopping_first)
         node.filesystem.changes.stop()  # the site would otherwise wait for the long polls
+        # Short requests finish in the first half. Long ones need the second to store what they have received.
+        halfway = self._reactor.callLater(
+            self._remaining_seconds() / 2, node.filesystem.shared_uploads.stop_appending
+        )
         await gatherResults([site_stopped, node.transfers.stop(), workers_stopped])
+        if halfway.active():
+            halfway.cancel()
         await first_jobs_stopped
         await node.metrics_site.stop(0)
         await self._run_step("thumbnails", node.thumbnail_generator.stop)

@@ -25,6 +25,7 @@ from callfs.metadata.buckets.multipart import (
 )
 from callfs.metadata.history.items import UPLOADS, Kind, retained_of
 from callfs.metadata.quotas import quotas_along
+from callfs.metadata.records import truncated
 from callfs.model import ROOT_INODE_ID, Inode, Principal
 
 
@@ -65,10 +66,16 @@ class UnfinishedMultipart:
     def __init__(self, context: FileContext) -> None:
         self._context = context
 
-    async def scan(self, bucket_id: str = "", user: str | None = None) -> AsyncIterator[OpenUpload]:
-        """Yield all uploads, or a user's, or those that may be for a bucket. No permissions are checked."""
+    async def scan(
+        self, bucket_id: str = "", user: str | None = None, below: str = paths.ROOT
+    ) -> AsyncIterator[OpenUpload]:
+        """
+        Yield all uploads, or a user's, or those that may be for a bucket. No permissions are checked.
+
+        :param below: a directory of that bucket. Resumable uploads outside it may be omitted.
+        """
         buckets: dict[str, str | None] = {}
-        for prefix in (bucket_id, ROOT_INODE_ID) if bucket_id else ("",):
+        for prefix in (bucket_id, f"{ROOT_INODE_ID}/{truncated(below[1:])}") if bucket_id else ("",):
             async for record in UPLOADS.read_all(self._context.metadata, prefix):
                 if user in (None, record.value.owner):
                     yield await self._locate(record.value, buckets)
@@ -101,7 +108,8 @@ class UnfinishedMultipart:
         limited = [part[-1] for part, _ in quotas_along(chain)]
         if not limited:
             return ()
-        uploads = self.scan("" if any(each.path == paths.ROOT for each in limited) else chain[1].id)
+        top = min((each.path for each in limited), key=len)
+        uploads = self.scan("" if top == paths.ROOT else chain[1].id, below=top)
         return [
             (each.path, each.size) async for each in uploads if each.path and each.size and each.id != upload_id
         ]

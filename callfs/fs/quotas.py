@@ -16,6 +16,7 @@ from callfs.fs.context import FileContext, locked
 from callfs.fs.history_allowance import check_write
 from callfs.fs.usage.bounds import Bound
 from callfs.fs.usage.multipart import count_uploads_once
+from callfs.fs.usage.overwrites import overwritten_bytes
 from callfs.fs.usage.reader import Accuracy, Reading
 from callfs.fs.usage.records import Area
 from callfs.locks.interfaces import QUOTA_PREFIX
@@ -90,7 +91,9 @@ async def _attempt_in_turn(
             with suppress(QuotaExceeded):
                 return await attempt(replace(command, usage=bounds))
     completed_id = command.upload_id if isinstance(command, CompleteUpload) else ""
-    read = partial(_read, context, command.principal, accounts, completed_id)
+    size = command.blob.size if isinstance(command, CreateFile | PutFile) else 0
+    appended_to = command.object_path if isinstance(command, PutPart) and command.offset is not None else ""
+    read = partial(_read, context, command.principal, accounts, size, completed_id, appended_to)
     reading = await read()
     if not (tight := await _tight_accounts(context, command, reading)):
         return await attempt(await _with_usage(context, command, reading))
@@ -213,10 +216,28 @@ def _remember(context: FileContext, accounts_by_path: dict[str, str]) -> None:
 
 
 async def _read(
-    context: FileContext, principal: Principal, accounts: Collection[str], completed_id: str = ""
+    context: FileContext,
+    principal: Principal,
+    accounts: Collection[str],
+    size: int,
+    completed_id: str = "",
+    appended_to: str = "",
 ) -> Reading:
+    """
+    Read the totals for a write of ``size`` bytes. Near the user's limits, correct them for unfinished uploads.
+
+    :param completed_id: the upload that the write completes.
+    :param appended_to: the path of the shared upload of which the write is a part.
+    """
     reading = await context.usage.read(context.metadata, context.clock, context.now(), accounts)
-    if principal.quota is None or principal.quota.files is None:
+    account = user_account(principal.user)
+    if principal.quota is None or (used := reading.totals.get(account)) is None:
+        return reading
+    if principal.quota.bytes is not None and used.bytes + size > principal.quota.bytes:
+        arriving = {appended_to: size} if appended_to else {}
+        credit = await overwritten_bytes(context.metadata, principal, context.now(), completed_id, arriving)
+        reading = Reading({**reading.totals, account: used + Totals(0, -credit)}, reading.users, reading.accuracy)
+    if principal.quota.files is None:
         return reading
     if all(2 * each.total.files < principal.quota.files for each in reading.users.values()):
         return reading  # far from the limit, the correction is not worth its scan
@@ -237,6 +258,7 @@ async def check_size(
     path: str | None = None,
     will_recheck: bool = False,
     charged: Totals = NOTHING,
+    completed_id: str = "",
 ) -> int | None:
     """
     Check that a file fits within all quotas, and return the largest size that does, or ``None`` if any does.
@@ -246,7 +268,8 @@ async def check_size(
     :param reserved: the paths and sizes of files that the user is about to write too. A path can be empty.
     :param path: the file's path, to check the user's history too. The command checks it in any case.
     :param will_recheck: whether the caller checks again if the file outgrows the result, which may then be lower.
-    :param charged: the part of ``reserved`` that the user's total already includes.
+    :param charged: the part of the file and of ``reserved`` that the user's total already includes.
+    :param completed_id: the upload whose parts become the file.
     :raises callfs.errors.QuotaExceeded: the file does not fit.
     """
     if not (demands := write_demands(principal, chain, existing, size, context.now())):
@@ -255,7 +278,8 @@ async def check_size(
     quotas = {each.account: each.quota for each in demands}
     if will_recheck and not reserved and await _ample_bounds(context, quotas, size):
         return _UNLOCKED_WRITES * size
-    reading = await _read(context, principal, [each.account for each in demands])
+    others = sum((Totals(1 if other else 0, length) for other, length in reserved), NOTHING)
+    reading = await _read(context, principal, list(quotas), size + others.bytes, completed_id)
     usage, limits = _usage(reading), []
     for demand in demands:
         if (used := usage[demand.account]) is None:
@@ -272,15 +296,18 @@ async def check_size(
     limit = min(limits, default=None)
     if path is None:
         return limit
-    others = sum((Totals(1 if other else 0, length) for other, length in reserved), NOTHING)
-    return await _check_history(context, principal, reading, path, size, limit=limit, reserved=others)
+    return await _check_history(context, principal, reading, path, size, limit=limit, reserved=others + -charged)
 
 
-async def check_part(context: FileContext, principal: Principal, path: str, size: int, replaced_size: int) -> None:
+async def check_part(
+    context: FileContext, principal: Principal, path: str, size: int, replaced_size: int, is_shared: bool = False
+) -> None:
     """Check a part of a multipart upload to ``path`` against its user's quota, as its publication does."""
     if demands := part_demands(principal, size - replaced_size):
         if await _ample_bounds(context, {each.account: each.quota for each in demands}, size):
             return
-        reading = await _read(context, principal, [each.account for each in demands])
+        reading = await _read(
+            context, principal, [each.account for each in demands], size, appended_to=path if is_shared else ""
+        )
         check_demands(principal, demands, _usage(reading))
         await _check_history(context, principal, reading, path, size, is_part=True)

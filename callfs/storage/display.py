@@ -13,6 +13,8 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode
 
 _LABELS = {Kind.VERSION: "a noncurrent S3 version", Kind.UPLOAD: "in an unfinished S3 upload"}
+_PARTIAL_UPLOAD = "/partial-upload"
+"""Stands for the path of a partial tus upload, which has none yet."""
 
 
 async def former_path(metadata: IMetadataStore, path: str) -> str:
@@ -52,4 +54,5 @@ class ExportedPaths:
 
 def _within(item: Inode | None, path: str) -> str:
     """Return the former path of an item or of an entry in it. It is truncated if the item no longer exists."""
-    return (paths.ELLIPSIS if item is None else retained_of(item).path) + path.removeprefix(item_path(path))
+    top = paths.ELLIPSIS if item is None else retained_of(item).path
+    return (_PARTIAL_UPLOAD if top == paths.ROOT else top) + path.removeprefix(item_path(path))

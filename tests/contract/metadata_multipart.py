@@ -144,7 +144,7 @@ class MultipartContract(StoreTests):
         for is_streamed in (False, True):
             await fails(self.add_part(begun, 3, bytes(11), alice, is_streamed), QuotaExceeded)
         # The command repeats the check, because other writes can use up the quota while a part arrives.
-        with mock.patch("callfs.fs.buckets.multipart.check_part", mock.AsyncMock()):
+        with mock.patch("callfs.fs.buckets.parts.check_part", mock.AsyncMock()):
             await fails(self.add_part(begun, 3, bytes(11), alice), QuotaExceeded)
         await self.apply(SetDirectory(at=self.make.tick(), principal=ADMIN, path="/b", quota={"bytes": 95}))
         for is_streamed in (False, True):

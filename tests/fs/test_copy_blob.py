@@ -13,6 +13,7 @@ from callfs.errors import (
     InsufficientStorage,
     MetadataUnavailable,
     NotAFile,
+    PeerUnavailable,
     PreconditionFailed,
 )
 from callfs.fs.write.spec import WriteSpec
@@ -110,6 +111,10 @@ class TestCopying(NodesCase):
             await self.refused(type(refusal), self.copy())
         assert await self.store.get("/g") is None
         await self.all_named()
+
+    async def test_a_copy_that_times_out_is_streamed(self) -> None:
+        self.s3.steps.fail("copy", PeerUnavailable("timed out"))
+        assert (await self.copy()).inode.blob.sha256 == (await self.store.get("/f")).blob.sha256
 
     async def test_backend_fails(self) -> None:
         """A copy that can't be made fails the request."""

@@ -1,6 +1,7 @@
 """The resumable uploads that any node can continue: races, interruptions, quotas and permissions."""
 
 import hashlib
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -16,16 +17,24 @@ from callfs.errors import (
     OutcomeUnknown,
     PayloadTooLarge,
     PermissionDenied,
+    PreconditionFailed,
+    QuotaExceeded,
     ResourceLocked,
+    ServiceUnavailable,
 )
-from callfs.fs.uploads import appending
-from callfs.fs.uploads.plan import UploadPlan
+from callfs.fs.uploads import appending, claims
+from callfs.fs.uploads.plan import Part, UploadPlan
+from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import ExpectedDigest
 from callfs.jobs.maintenance.expiry import Expiry
+from callfs.jobs.maintenance.fsck_repair import remove_lost_file
 from callfs.jobs.maintenance.upload_results import delete_expired_results
-from callfs.metadata.buckets.multipart import MAX_PARTS, upload_path
+from callfs.metadata.buckets.multipart import CLAIMS, MAX_PARTS, Claim, upload_path
+from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature
-from callfs.model import Level
+from callfs.model import Level, Quota
+from callfs.storage.display import former_path
+from tests.fs.test_early_refusal import DAVE, EarlyCase
 from tests.support.engine import ADMIN, ALICE, BOB, DAY_SECONDS, EngineCase, Feed, started
 
 
@@ -76,7 +85,7 @@ class TestSharedUploads(EngineCase):
         return [part.size for part in await self.store.list_children(item.id)]
 
     async def test_a_long_request_is_split_and_a_short_part_grows(self):
-        await self.add(0, b"01", b"23", b"4")
+        await self.add(0, b"01", b"234")
         assert await self.sizes() == [4, 1]
         await self.add(5, b"56")
         await self.add(7, b"7")
@@ -96,7 +105,7 @@ class TestSharedUploads(EngineCase):
 
     async def test_only_an_interruption_keeps_the_bytes(self):
         await self.refused(AuthenticationFailed, self.add(0, b"x", AuthenticationFailed("revoked")))
-        await self.refused(PayloadTooLarge, self.add(0, bytes(10), b"x"))
+        await self.refused(PayloadTooLarge, self.add(0, b"x", bytes(10)))
         request, _ = await self.stalled(b"0")
         request.cancel()
         await self.refused(CancelledError, request)
@@ -126,6 +135,29 @@ class TestSharedUploads(EngineCase):
         await self.idle()
         self.store.steps.release("CompleteUpload")
         assert (await first).etag == (await second).etag == (await self.store.get("/f")).etag
+
+    async def test_only_one_node_joins_a_large_upload(self):
+        self.patch(claims, "MIN_CLAIMED_BYTES", 10)
+        self.store.steps.hold("CompleteUpload")
+        first = started(self.add(0, bytes(10)))
+        for _ in range(4):
+            await self.advance(claims.CLAIM_SECONDS / 3)
+            await self.refused(ResourceLocked, self.elsewhere.progress(ALICE, self.id))
+        assert len(await self.blob_ids()) == 4  # three parts and one file
+        self.store.steps.release("CompleteUpload")
+        assert (await first).etag
+        assert await CLAIMS.read(self.store, self.id) is None
+
+    async def test_the_claim_of_a_crashed_node_expires(self):
+        self.patch(claims, "MIN_CLAIMED_BYTES", 10)
+        writes = tuple(CLAIMS.create(name, Claim(self.now())) for name in (self.id, "abandoned"))
+        await self.store.apply(WriteRecords(at=self.now(), lock="claims", writes=writes))
+        await self.refused(ResourceLocked, self.add(0, bytes(10)))
+        await self.advance(claims.CLAIM_SECONDS)
+        assert (await self.uploads.progress(ALICE, self.id)).etag
+        await self.advance(DAY_SECONDS)
+        await delete_expired_results(self.store, self.now(), lambda: False)
+        assert await CLAIMS.read_page(self.store) == []
 
     async def test_the_full_offset_is_reported_only_once_the_file_exists(self):
         self.store.steps.fail("CompleteUpload", MetadataUnavailable("down"), MetadataUnavailable("down"))
@@ -173,7 +205,94 @@ class TestSharedUploads(EngineCase):
             await clean_up_after(days)
             await self.refused(FileNotFound, self.uploads.progress(ALICE, upload_id))
 
+    async def test_a_body_that_is_too_long_does_not_complete_the_upload(self):
+        await self.refused(PayloadTooLarge, self.add(0, bytes(10), b"x"))
+        assert await self.sizes() == [4, 4]
+
+    async def first_part(self):
+        return await self.store.get(f"{upload_path(self.id)}/00001")
+
+    async def test_a_purged_part_ends_the_upload(self):
+        await self.add(0, bytes(5))
+        await remove_lost_file(self.store, await self.first_part(), "/f", self.now())
+        await self.refused(FileNotFound, self.uploads.progress(ALICE, self.id))
+        assert await self.uploads.unfinished(ALICE) == []
+
+    async def test_a_part_that_is_lost_at_the_completion(self):
+        await self.add(0, bytes(8))
+        await self.backend.inner.delete((await self.first_part()).blob.id)
+        await self.refused(FileNotFound, self.add(8, b"89"))
+
+    async def test_refused_plaintext_is_not_an_offset_mismatch(self):
+        refusal = Conflict("encryption is disabled", s3_code="InvalidBucketState")
+        self.patch(Publisher, "check_encryption", mock.AsyncMock(side_effect=refusal))
+        await self.refused(PreconditionFailed, self.add(0, b"0"))
+
+    async def test_a_concatenation_with_an_unknown_outcome(self):
+        self.id = (await self.uploads.create(ALICE, plan(2, "", concat="partial"))).id
+        await self.add(0, b"01")
+        assert await former_path(self.store, (await self.first_part()).path) == "/partial-upload/00001"
+        self.store.steps.fail("applied CompleteUpload", OutcomeUnknown("lost"))
+        assert (await self.uploads.concatenate(ALICE, plan(2, concat="final;x"), [Part(self.id, 2)])).etag
+        assert await self.content("/f") == b"01"
+
+    async def test_a_scan_omits_the_uploads_of_other_directories(self):
+        await self.put("/a/b/old")
+        for path in ("/a/b/f", "/a/c/f", "/c/b/f"):
+            await self.uploads.create(ALICE, plan(1, path))
+        found = self.filesystem.buckets.unfinished.scan((await self.store.get("/a")).id, below="/a/b")
+        assert [each.path async for each in found] == ["/a/b/f"]
+
+    async def test_stopping_keeps_the_bytes(self):
+        request, _ = await self.stalled(b"01")
+        self.uploads.stop_appending()
+        await self.refused(ServiceUnavailable, request)
+        assert await self.sizes() == [2]
+
     def test_older_nodes_make_them_unavailable(self):
         assert self.uploads.is_available
         self.store.supports = lambda feature: feature < Feature.FORMAT_5
         assert not self.uploads.is_available
+
+
+class TestQuotas(EarlyCase):
+    user = replace(DAVE, quota=Quota(bytes=100))
+
+    async def setUp(self):
+        await super().setUp()
+        self.context.users.replace([ADMIN, self.user])
+        self.uploads = self.filesystem.shared_uploads
+
+    async def begun(self, path, size):
+        """Return the ID of an upload of unknown length that has ``size`` bytes."""
+        planned = replace(plan(1000, path, deferred=True), user=self.user.user, content_id=f"{size:032x}")
+        upload = await self.uploads.create(self.user, planned)
+        await self.uploads.receive(self.user, upload.id, 0, body(bytes(size)))
+        return upload.id
+
+    def finish(self, upload_id, size):
+        return self.uploads.receive(self.user, upload_id, size, body(), length=size)
+
+    async def test_concurrent_overwrites_count_only_their_growth(self):
+        for path in ("/a", "/b"):
+            await self.put(path, bytes(45), self.user)
+        ids = [await self.begun(path, 48) for path in ("/a", "/b")]
+        await self.refused(QuotaExceeded, self.begun("/a", 5))
+        await self.refused(QuotaExceeded, self.put("/c", bytes(5), self.user))
+        await self.put("/c", bytes(4), self.user)
+        for upload_id in ids:
+            assert (await self.finish(upload_id, 48)).etag
+
+    async def test_a_completion_is_refused_before_the_join(self):
+        await self.put("/a", bytes(60), self.user)
+        upload_id = await self.begun("/a", 90)
+        self.context.users.replace([ADMIN, replace(self.user, quota=Quota(bytes=80))])
+        self.store.steps.fail("CompleteUpload", AssertionError("the parts were joined"))
+        await self.refused(QuotaExceeded, self.finish(upload_id, 90))
+        assert "quota" in (await self.refused(ResourceLocked, self.uploads.progress(self.user, upload_id))).message
+
+    async def test_fresh_history_is_limited_as_for_a_put(self):
+        await self.put("/a", bytes(90), self.user)
+        await self.finish(await self.begun("/a", 91), 91)
+        await self.refused(QuotaExceeded, self.put("/a", bytes(92), self.user))
+        await self.refused(QuotaExceeded, self.finish(await self.begun("/a", 92), 92))

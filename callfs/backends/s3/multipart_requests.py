@@ -8,7 +8,7 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred, DeferredList, DeferredSemaphore, FirstError, gatherResults
 from twisted.logger import Logger
 
-from callfs.backends.s3.errors import Cause, ForeignReply, IncompleteListing, S3Fault, S3Refusal, S3Unreachable
+from callfs.backends.s3.errors import Cause, IncompleteListing, S3Fault, S3Refusal, S3Unreachable
 from callfs.backends.s3.labels import NO_LABEL, ObjectLabel
 from callfs.backends.s3.objects import S3Objects, body_parser, check_empty, stored_etag
 from callfs.backends.s3.parts import MAX_PARTS, MIN_PART_BYTES, CopyLimits, copy_ranges, even_ranges
@@ -145,16 +145,25 @@ class S3Multipart:
     async def join(
         self, sources: Sequence[tuple[str, int]], target: str, limits: CopyLimits, label: ObjectLabel
     ) -> bool:
-        """Concatenate objects, given as keys and sizes, on the server. Return false if the server refuses."""
-        ranges = [_SourceRange(key, size, *each) for key, size in sources for each in even_ranges(size, limits)]
+        """Concatenate objects, given as keys and sizes, on the server. Return false if that fails."""
+        for max_bytes in (limits.part_bytes, limits.max_bytes):  # a shorter copy is less likely to time out
+            ranges = [
+                _SourceRange(key, size, *each) for key, size in sources for each in even_ranges(size, max_bytes)
+            ]
+            if len(ranges) <= MAX_PARTS:
+                break
         if not self._can_copy_parts or len(ranges) > MAX_PARTS:
             return False
         try:
             await self._copy(ranges, target, self._copy_part, label)
         except S3Fault as error:
-            # A lasting 500 counts as a refusal too, or the upload could never be completed.
-            if not isinstance(error, S3Refusal | ForeignReply):
-                raise
+            # A timeout or a lasting 500 counts too, or the upload could never be completed.
+            self._log.warn(
+                "the bucket did not join the parts of {object}, so this node joins them: {fault}",
+                event="s3_join_failed",
+                object=target,
+                fault=str(error),
+            )
             # A refusal is not remembered, because it can depend on the sources. R2 needs parts of equal size.
             return False
         return True

@@ -72,9 +72,9 @@ def copy_ranges(size: int, limits: CopyLimits) -> list[tuple[int, int]]:
     return [(start, min(start + step, size)) for start in range(0, size, step)]
 
 
-def even_ranges(size: int, limits: CopyLimits) -> list[tuple[int, int]]:
-    """Split an object into as few ranges as can be copied. They are equal, so none is too short for a part."""
-    count = -(-size // limits.max_bytes)
+def even_ranges(size: int, max_bytes: int) -> list[tuple[int, int]]:
+    """Split an object into ranges of at most ``max_bytes``. They are equal, so none is too short for a part."""
+    count = -(-size // max_bytes)
     return [(size * index // count, size * (index + 1) // count) for index in range(count)]
 
 

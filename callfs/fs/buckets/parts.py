@@ -26,6 +26,7 @@ from callfs.metadata.buckets.multipart import (
     PutPart,
     UploadState,
     find_upload,
+    is_resumable,
     part_number,
     state_of,
 )
@@ -111,7 +112,7 @@ class PartPublisher(Publisher):
         total = state_of(item).parts.bytes + size - hidden[-1].size
         check_total(total, self.max_total)
         # The parts are charged to their user. They must also fit into the object's directory.
-        await check_part(context, self.principal, upload.path, size, hidden[-1].size)
+        await check_part(context, self.principal, upload.path, size, hidden[-1].size, is_resumable(item))
         self._accounts = [part[-1].id for part, _ in quotas_along(chain)]
         existing = chain[-1] if chain[-1].path == upload.path else None
         reserved = await UnfinishedMultipart(context).reserved(chain, upload.id)

@@ -186,7 +186,7 @@ async def _copy_natively(context: FileContext, inode: Inode, locations: Collecti
         return None  # a message is bound to its blob ID
     try:
         result = await ICopyingBackend(backend).copy(blob.id, copy.id)
-    except (BlobMissing, InternalError):  # a bucket that refuses to copy may still accept the content
+    except (BlobMissing, InternalError, PeerUnavailable):  # a bucket that cannot copy may accept the content
         return None
     if result.size == copy.size:
         return copy

@@ -2,7 +2,7 @@
 Resumable uploads, which span several requests, possibly days apart.
 
 - ``unfinished``: the uploads on this node's disk, and the operations on them
-- ``shared``, ``appending``: the uploads of nodes without a disk, which are stored as multipart uploads
+- ``shared``, ``appending``, ``claims``: the uploads of nodes without a disk, which are stored as multipart uploads
 - ``plan``: the parameters that a client specified when it created an upload
 - ``publish``: admits an upload, and turns a complete one into a file
 - ``intake``: appends a request body to an upload

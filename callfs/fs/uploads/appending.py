@@ -17,7 +17,14 @@ from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
 
 from callfs import paths
-from callfs.errors import AuthenticationFailed, BadRequest, CallFSError, ChecksumMismatch, ContentLost
+from callfs.errors import (
+    AuthenticationFailed,
+    BadRequest,
+    CallFSError,
+    ChecksumMismatch,
+    ContentLost,
+    ServiceUnavailable,
+)
 from callfs.fs.buckets.parts import MultipartUpload, PartPublisher, read_parts
 from callfs.fs.context import FileContext
 from callfs.fs.uploads.errors import length_exceeded
@@ -35,7 +42,6 @@ from callfs.metadata.buckets.multipart import (
     part_name,
     state_of,
 )
-from callfs.metadata.decisions.tree.quotas import write_demands
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import returns_deferred, uninterrupted
 from callfs.storage.content.joining import MIN_JOINED_BYTES
@@ -84,15 +90,15 @@ class _InterruptibleBody:
             raise length_exceeded(self._max_bytes)
         return bool(self._next)
 
-    def take(self) -> bytes:
-        """Return the chunk that :meth:`has_more` has found."""
-        chunk, self._next = self._next, b""
+    def take(self, max_bytes: int) -> bytes:
+        """Return up to ``max_bytes`` of the chunk that :meth:`has_more` has found."""
+        chunk, self._next = self._next[:max_bytes], self._next[max_bytes:]
         self.taken_bytes += len(chunk)
         return chunk
 
-    def interrupt(self) -> None:
+    def interrupt(self, error: CallFSError | None = None) -> None:
         """Stop waiting for the client."""
-        self._interruption = self._interruption or BadRequest("the request was interrupted")
+        self._interruption = self._interruption or error or BadRequest("the request was interrupted")
         if self._reading is not None:
             self._reading.cancel()
 
@@ -124,7 +130,6 @@ class _AppendedPart(PartPublisher):
     expected_size: int
 
     async def admit(self) -> Admission:
-        await self._credit_replaced_file()
         admission = await self.admit_size(self.expected_size)
         return admission._replace(quota_bytes=self.expected_size + CHECKPOINT_BYTES)
 
@@ -136,22 +141,6 @@ class _AppendedPart(PartPublisher):
     async def check_quotas(self, _chain: Sequence[Inode], _existing: Inode | None, size: int) -> int | None:
         await self.admit_size(size)
         return size + CHECKPOINT_BYTES
-
-    async def check_sender(self) -> None:
-        credited = self.principal
-        await super().check_sender()
-        if self.principal is not credited:
-            await self._credit_replaced_file()
-
-    async def _credit_replaced_file(self) -> None:
-        """Let the parts exceed their user's quota by the space that the completion frees, as a PUT could."""
-        quota = self.principal.quota
-        if quota is None or quota.bytes is None:
-            return
-        chain = await self.context.metadata.get_chain(self.upload.path)
-        if chain[-1].path == self.upload.path and not chain[-1].is_directory:
-            of_user = write_demands(self.principal, chain, chain[-1], 0, self.context.now())[-1]
-            self.principal = replace(self.principal, quota=replace(quota, bytes=quota.bytes - of_user.growth.bytes))
 
     def command(self, **fields: Any) -> PutPart:
         return replace(super().command(**fields), offset=self.offset)
@@ -198,6 +187,11 @@ class Append:
         await uninterrupted(self._store_in_background(), self._body.interrupt)
         self._body.raise_if_interrupted()
 
+    def stop(self) -> None:
+        """Store the bytes received so far, and ask the client to resume. A body with a checksum continues."""
+        if self._checksum is None:
+            self._body.interrupt(ServiceUnavailable("this node is shutting down; resume the upload", 1))
+
     @property
     def _offset(self) -> int:
         return self._start + self._body.taken_bytes
@@ -219,7 +213,7 @@ class Append:
         if not (number := self._upload.state.parts.files):
             return None
         if (last := await self._context.metadata.get(self._part_path(number))) is None:
-            raise no_such_upload()
+            raise await self._missing_tail_error()
         return last if last.size < self._min_bytes(number, self._start - last.size) else None
 
     def _min_bytes(self, number: int, start: int) -> int:
@@ -250,7 +244,7 @@ class Append:
                 raise await self._missing_tail_error() from None
         # Waiting for one more chunk keeps a body that is too long from completing the upload.
         while await self._body.has_more() and self._offset < end:
-            chunk = self._body.take()
+            chunk = self._body.take(end - self._offset)  # R2 joins only parts of equal size
             if self._hasher is not None:
                 hashing: Deferred[None] = self._context.jobs.run(self._hasher.update, chunk)
                 await hashing

@@ -19,6 +19,7 @@ from twisted.internet.defer import DeferredLock
 
 from callfs import paths
 from callfs.errors import (
+    S3_CODE,
     AuthenticationFailed,
     BadRequest,
     CallFSError,
@@ -32,8 +33,9 @@ from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.buckets.parts import Completion, MultipartUpload, publish_joined, read_parts
 from callfs.fs.context import FileContext
 from callfs.fs.open_multipart import UnfinishedMultipart
-from callfs.fs.quotas import check_part, check_size
+from callfs.fs.quotas import check_size
 from callfs.fs.uploads.appending import Append
+from callfs.fs.uploads.claims import claimed
 from callfs.fs.uploads.errors import (
     TRANSIENT_ERRORS,
     to_precondition_failed,
@@ -65,9 +67,27 @@ from callfs.storage.discard import discard
 
 
 class _Completion(Completion):
-    """The publisher of a shared upload's file. ``consumed`` has the IDs of the uploads that it concatenates."""
+    """
+    The publisher of a shared upload's file.
+
+    :ivar consumed: the IDs of the uploads that it concatenates.
+    :ivar charged: the parts that it removes from the user's total.
+    """
 
     consumed: tuple[str, ...] = ()
+    charged: Totals
+
+    async def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> int | None:
+        return await check_size(
+            self.context,
+            self.principal,
+            chain,
+            existing,
+            size,
+            path=self.path,
+            charged=self.charged,
+            completed_id=self.upload.id,
+        )
 
     def command(self, **fields: Any) -> CompleteUpload:
         return replace(super().command(**fields), is_resumable=True, consumed=self.consumed)
@@ -87,6 +107,7 @@ class SharedUploads:
         # These locks only avoid wasted work on this node. The commands guarantee correctness.
         self._requests = WeakValueDictionary[str, TakeoverLock]()
         self._completions = WeakValueDictionary[str, DeferredLock]()
+        self._appends: set[Append] = set()
 
     @property
     def is_available(self) -> bool:
@@ -164,6 +185,11 @@ class SharedUploads:
         """
         return await self._context.background.run(self._concatenate(principal, plan, parts))
 
+    def stop_appending(self) -> None:
+        """End the running requests, so that their bytes are stored before this process exits."""
+        for append in list(self._appends):
+            append.stop()
+
     # Lookup.
 
     async def _all(self) -> list[Progress]:
@@ -174,7 +200,9 @@ class SharedUploads:
         """Return an unfinished upload, or the result of a finished one."""
         item = await self._context.metadata.get(upload_path(upload_id))
         if item is not None and is_resumable(item):
-            return _upload_of(item)
+            if not retained_of(item).is_partial:
+                return _upload_of(item)
+            await self._abort(upload_id)  # a lost part has been purged
         if (record := await RESULTS.read(self._context.metadata, upload_id)) is None:
             raise upload_not_found()
         result, plan = record.value, _plan_of(record.value.state)
@@ -239,7 +267,16 @@ class SharedUploads:
             if length is not None and (declared := with_length(plan, length, offset)) != plan:
                 command = DeclareLength(at=context.now(), upload_id=upload.id, offset=offset, length=length)
                 upload, plan = _upload_of(await context.metadata.apply(command)), declared
-            await Append(context, principal, upload, plan.length, body, checksum, self._expiry_seconds).run()
+            append = Append(context, principal, upload, plan.length, body, checksum, self._expiry_seconds)
+            self._appends.add(append)
+            try:
+                await append.run()
+            finally:
+                self._appends.remove(append)
+        except Conflict as error:
+            if error.details.get(S3_CODE) == "InvalidBucketState":  # no other offset would be accepted either
+                raise to_precondition_failed(error) from error
+            raise
         except NotFound:
             # The upload was removed, or another request has completed it.
             raise offset_mismatch((await self.peek(principal, upload.id)).offset) from None
@@ -262,9 +299,10 @@ class SharedUploads:
         try:
             upload = await self._load(upload_id)
             if isinstance(upload, MultipartUpload):
-                completion = self._completion(await self._context.users.current(principal), upload)
-                await publish_joined(completion, await self._multipart.parts(upload))
-                self._context.on_garbage_queued()
+                async with claimed(self._context, upload_id, upload.state.parts.bytes):
+                    completion = self._completion(await self._context.users.current(principal), upload)
+                    await publish_joined(completion, await self._multipart.parts(upload))
+                    self._context.on_garbage_queued()
         except (AuthenticationFailed, *TRANSIENT_ERRORS):
             raise  # a later request can finish the upload, if necessary with another key
         except CallFSError as error:
@@ -278,36 +316,46 @@ class SharedUploads:
     def _completion(self, principal: Principal, upload: MultipartUpload) -> _Completion:
         plan = _plan_of(upload.state)
         completion = _Completion(self._context, principal, plan.path, replace(plan, size=plan.length))
-        completion.upload = upload
+        completion.upload, completion.charged = upload, upload.state.parts
         return completion
 
     # Concatenation.
 
     async def _concatenate(self, principal: Principal, plan: UploadPlan, parts: Sequence[Part]) -> Progress:
+        try:
+            return await self._publish_concatenation(principal, plan, parts)
+        finally:
+            for part in parts:
+                if part.blob_id:
+                    blob = BlobRef(part.blob_id, part.size, b"", LocalPlacement(part.instance_id))
+                    await discard(self._context, blob)
+
+    async def _publish_concatenation(
+        self, principal: Principal, plan: UploadPlan, parts: Sequence[Part]
+    ) -> Progress:
         context = self._context
         stored = {part.id: await self._stored_parts(principal, part.id) for part in parts if not part.blob_id}
-        # The shared parts are already charged to the user.
+        # The completion checks the user's quota, to which the shared parts are already charged.
         plan = await admit_upload(context, replace(principal, quota=None), plan)
-        charged_bytes = sum(each.size for inodes in stored.values() for each in inodes)
-        if plan.length > charged_bytes:
-            await check_part(context, principal, plan.path, plan.length, charged_bytes)
         upload = await self._begin(principal, plan)
         completion = self._completion(principal, upload)
         completion.consumed = tuple(stored)
-        blobs = [part for part in parts if part.blob_id]
+        for inodes in stored.values():
+            completion.charged += Totals(min(len(inodes), 1), sum(each.size for each in inodes))
         try:
-            if blobs:
+            if any(part.blob_id for part in parts):
                 async with aclosing(self._read_all(parts, stored)) as body:
                     await Write(completion).store(Source(body, plan.length))
             else:
                 await publish_joined(completion, [each for part in parts for each in stored[part.id]])
-        except CallFSError as error:
+        except Exception as error:
+            # The client does not know this upload. Aborting it also settles an unknown outcome.
             with suppress(CallFSError):
-                await self._abort(upload.id)  # the client does not know this upload, and still has its parts
-            raise _rejection(error) from None
-        finally:
-            for part in blobs:
-                await discard(context, BlobRef(part.blob_id, part.size, b"", LocalPlacement(part.instance_id)))
+                await self._abort(upload.id)
+                return await self.peek(principal, upload.id)  # this finds only a published result
+            if isinstance(error, CallFSError):
+                raise _rejection(error) from None
+            raise
         context.on_garbage_queued()
         return await self.peek(principal, upload.id)
 
@@ -349,4 +397,6 @@ def _rejection(error: CallFSError) -> CallFSError:
     """Return the error of a completion in the form that tus clients expect."""
     if isinstance(error, NotFound):
         return upload_not_found()
+    if error.details.get(S3_CODE) == "InvalidPart":
+        return FileNotFound("a part of the upload is lost; start a new one")
     return to_precondition_failed(error) if isinstance(error, Conflict) else error

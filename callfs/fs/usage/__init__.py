@@ -19,5 +19,6 @@ corrected with the feed entries that were appended while it was read.
 ``reader.py``      Reads totals that include the entries that the job has yet to apply
 ``bounds.py``      Keeps upper bounds of those totals, which are cheaper to bring up to date
 ``multipart.py``   Counts each unfinished multipart upload as one file of its user
+``overwrites.py``  Credits shared uploads with the files that they will replace
 =================  ===========================================================================
 """

@@ -4,21 +4,30 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Any
 
 from callfs.errors import Conflict
-from callfs.metadata.buckets.multipart import RESULT_RETENTION_SECONDS, RESULTS
+from callfs.metadata.buckets.multipart import CLAIMS, RESULT_RETENTION_SECONDS, RESULTS
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import RecordKind
 from callfs.storage.context import microseconds
 
 _PAGE_SIZE = 100
 
 
 async def delete_expired_results(metadata: IMetadataStore, now: int, stopping: Callable[[], bool]) -> None:
-    """Delete the results that are older than :data:`RESULT_RETENTION_SECONDS`."""
+    """Delete the results and the abandoned claims that are older than :data:`RESULT_RETENTION_SECONDS`."""
+    for kind in (RESULTS, CLAIMS):
+        await _delete_expired(metadata, kind, now, stopping)
+
+
+async def _delete_expired(
+    metadata: IMetadataStore, kind: RecordKind[Any], now: int, stopping: Callable[[], bool]
+) -> None:
     after, before_at = None, now - microseconds(RESULT_RETENTION_SECONDS)
-    while not stopping() and (page := await RESULTS.read_page(metadata, after=after, limit=_PAGE_SIZE)):
+    while not stopping() and (page := await kind.read_page(metadata, after=after, limit=_PAGE_SIZE)):
         after = page[-1].name
         if writes := tuple(each.delete() for each in page if each.value.at < before_at):
             with suppress(Conflict):  # another node was faster
-                await metadata.apply(WriteRecords(at=now, lock=RESULTS.prefix, writes=writes))
+                await metadata.apply(WriteRecords(at=now, lock=kind.prefix, writes=writes))

@@ -85,6 +85,16 @@ class UploadResult(msgspec.Struct, frozen=True):
 RESULTS = RecordKind("job/uploaded", UploadResult)
 """The results, named by upload ID."""
 
+
+class Claim(msgspec.Struct, frozen=True):
+    """A completion in progress, and its last renewal; see :mod:`callfs.fs.uploads.claims`."""
+
+    at: int
+
+
+CLAIMS = RecordKind("job/completing", Claim)
+"""The claims, named by upload ID."""
+
 _decode = msgspec.json.Decoder(UploadState).decode
 
 

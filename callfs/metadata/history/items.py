@@ -19,7 +19,7 @@ import msgspec
 from callfs import paths
 from callfs.metadata.records import SEPARATOR, DropRecords, RecordKind, SetRecord, key_part, key_range
 from callfs.metadata.system_attributes import RETAINED, UNFINISHED
-from callfs.model import FIRM_ID, HISTORY_ID, Inode
+from callfs.model import FIRM_ID, HISTORY_ID, ROOT_INODE_ID, Inode
 
 HISTORY_PATH = paths.HIDDEN_PREFIX + "history"
 FIRM_PATH = paths.HIDDEN_PREFIX + "firm"
@@ -172,7 +172,8 @@ def index_item(item: Inode, retained: Retained) -> tuple[SetRecord, ...]:
     version = version_of(item.id, retained.at)
     expiry = BY_EXPIRY.create(f"{retained.expires_at:016x}{version}", (item.path, item.is_directory))
     if retained.kind is Kind.UPLOAD:
-        key = retained.path.split("/", 2)[-1]  # a resumable upload can be outside any bucket
+        is_in_bucket = retained.ancestor_ids[0] != ROOT_INODE_ID  # a resumable upload is indexed under the root
+        key = retained.path.split("/", 2 if is_in_bucket else 1)[-1]
         return UPLOADS.create(upload_name(retained.ancestor_ids[0], key, version), item), expiry
     by_path = BY_PATH.create(index_name(retained.path, version), item)
     if is_unfinished(item):

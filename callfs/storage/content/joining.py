@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 
 from twisted.internet.defer import Deferred
+from twisted.logger import Logger
 
 from callfs.backends.interfaces import BlobMissing, IJoiningBackend
 from callfs.backends.sidecars import BlobHasher
@@ -23,6 +24,8 @@ MIN_JOINED_BYTES = 5 * 1024 * 1024
 """S3's minimum size for every part but the last."""
 
 _Update = Callable[[bytes], None]
+
+_log = Logger()
 
 
 def may_join(context: StorageContext, parts: Sequence[BlobRef]) -> bool:
@@ -94,6 +97,11 @@ async def verify_or_discard(
         await discard(context, blob)
         raise
     if not is_intact:
+        _log.warn(
+            "the server-side copy {blob_id} has the wrong content, so this node reads its sources",
+            event="copy_discarded",
+            blob_id=blob.id,
+        )
         await discard(context, blob)
     return is_intact
 

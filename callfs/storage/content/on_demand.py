@@ -20,8 +20,10 @@ def opens_on_demand(context: StorageContext, blob: BlobRef) -> bool:
     """
     Return whether a blob of several chunks is read from the bucket.
 
-    Opening such a blob early would not protect it from deletion. ``garbage_delay`` does.
+    Opening such a blob early would not protect it from deletion. ``garbage_delay`` does, unless it is zero.
     """
+    if not context.settings.garbage_delay_seconds:
+        return False
     if blob.size <= CHUNK_BYTES or not IRangeBackend.providedBy(context.own_backend(S3Placement())):
         return False
     return any(isinstance(copy.placement, S3Placement) for copy in readable_copies(context, blob)[:1])

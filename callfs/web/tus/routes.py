@@ -74,11 +74,14 @@ class UploadResource:
 
     An upload's URL ends with the ID of the node that stores it. Other nodes forward requests to that node. The URL
     of a shared upload names no node.
+
+    :param has_disk: whether this node stores uploads itself. Only its main process knows those.
     """
 
     router = Klein()
 
-    def __init__(self, local: LocalUploads, remote: RemoteUploads) -> None:
+    def __init__(self, local: LocalUploads, remote: RemoteUploads, has_disk: bool = True) -> None:
+        self.runs_in_workers = not has_disk
         self._local = local
         self._remote = remote
 

@@ -72,6 +72,14 @@ def test_a_range_costs_one_chunk_in_every_front_end(bucket, alice, nobody, s3, n
     assert (len(traffic), traffic.content) == (2, (0, CHUNK_BYTES))
 
 
+def test_without_a_garbage_delay_a_blob_is_opened_at_its_lookup(own_bucket, start_daemon):
+    client = start_daemon(own_bucket.settings(garbage_delay=0)).client()
+    client.stored("/f", CONTENT)
+    with own_bucket.recording() as traffic:
+        assert client.request("GET", "/v1/files/f", None, RANGE).body == CONTENT[START : START + 100]
+    assert traffic.content[1] > CHUNK_BYTES
+
+
 def test_each_range_costs_one_request(bucket, alice, home):
     path = alice.stored(f"{home}/f", CONTENT)
     for spans, chunks in (
@@ -162,7 +170,7 @@ def test_a_copy_transfers_no_content(bucket, alice, s3, name, size):
     assert label_of(bucket, bucket.blobs()[-1]).path == f"/{name}/copy"
 
 
-def test_a_copy_is_fetched_once_for_missing_digests(bucket, alice, s3, name):
+def test_a_copy_is_fetched_once_for_missing_digests(bucket, daemon, alice, s3, name):
     alice.stored(f"/{name}/k", CONTENT)
     source = bucket.blobs()[-1]
     with bucket.recording() as traffic:
@@ -173,6 +181,7 @@ def test_a_copy_is_fetched_once_for_missing_digests(bucket, alice, s3, name):
     bucket.replace(source, bytes(len(CONTENT)))
     with refused(503, "ServiceUnavailable"):
         s3.copy_object(Bucket=name, Key="damaged", CopySource=f"{name}/k")
+    eventually(lambda: "copy_discarded" in daemon.log_text())
 
 
 def test_a_copy_keeps_a_private_source_private(daemon, alice, s3, name):
@@ -192,10 +201,11 @@ def check_join_and_copy(s3):
 
 
 @pytest.mark.parametrize("refusal", [(501, "NotImplemented"), (403, "AccessDenied")])
-def test_a_refusal_falls_back_to_streaming(bucket, s3, monkeypatch, refusal):
+def test_a_refusal_falls_back_to_streaming(bucket, daemon, s3, monkeypatch, refusal):
     monkeypatch.setattr(bucket, "refusal", refusal)
     check_join_and_copy(s3)
     assert bucket.server.uploads(bucket.prefix) == []
+    eventually(lambda: "s3_join_failed" in daemon.log_text())
 
 
 def test_encrypted_content_is_streamed(encrypted):

@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import signal
 from contextlib import closing
 
 import pytest
@@ -64,7 +65,9 @@ def test_a_digest_of_the_whole_file_is_verified(alice, home):
 
 
 @pytest.mark.parametrize("is_taken_over", [False, True])
-def test_an_interrupted_request_keeps_its_bytes(daemon, alice, home, is_taken_over):
+def test_an_interrupted_request_keeps_its_bytes(encrypted, is_taken_over):
+    daemon, _ = encrypted  # it has no workers, and a request takes over only within its process
+    alice, home = daemon.client(), f"/interrupted-{is_taken_over}"
     url = begun(alice, MIB, path=f"{home}/f")
     with alice.connect() as wire:
         start_patch(wire, alice, url, 0, MIB)
@@ -76,6 +79,25 @@ def test_an_interrupted_request_keeps_its_bytes(daemon, alice, home, is_taken_ov
     assert offset_of(alice, url) == 1000
     assert add(alice, url, 1000, CONTENT[1000:MIB]).status == 204
     assert alice.content(f"{home}/f") == CONTENT[:MIB]
+
+
+@pytest.mark.full
+def test_workers_serve_uploads_and_store_them_at_a_shutdown(own_bucket, start_daemon):
+    node = start_daemon(own_bucket.settings() | {"server": {"workers": 2, "shutdown_timeout": "4s"}})
+    client = node.client()
+    url = begun(client, MIB, path="/f")
+    node.signal(signal.SIGSTOP)  # a worker keeps serving its connection without the main process
+    try:
+        assert offset_of(client, url) == 0
+    finally:
+        node.signal(signal.SIGCONT)
+    with client.connect() as wire:
+        start_patch(wire, client, url, 0, MIB)
+        wire.send(CONTENT[:1000])
+        eventually(lambda: b"\ncallfs_open_uploads 1" in node.client("carol").request("GET", "/metrics").body)
+        assert node.terminate() == 0
+        assert wire.read_answer("PATCH").refused(423, "RESOURCE_LOCKED")
+    assert offset_of(node.start().client(), url) == 1000
 
 
 def test_listing_and_termination(daemon, alice, bob, carol):

@@ -7,13 +7,13 @@ from typing import Any
 
 from botocore.credentials import ReadOnlyCredentials
 from twisted.internet import reactor
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, fail
 from twisted.trial.unittest import TestCase
 from zope.interface.verify import verifyObject
 
 from callfs.backends.interfaces import BlobMissing, ICopyingBackend
 from callfs.backends.s3.client import S3Client
-from callfs.backends.s3.errors import S3Refusal
+from callfs.backends.s3.errors import S3Refusal, S3Unreachable
 from callfs.backends.s3.multipart_requests import S3Multipart
 from callfs.backends.s3.objects import S3Objects
 from callfs.backends.s3.parts import CopyLimits
@@ -139,6 +139,16 @@ class CopyTests(FaultyServer, TestCase):
         await backend.set_aside(copy)
         await backend.put_back(copy)
         assert await get(backend, copy) == data
+
+    async def test_a_join_uses_short_copies_and_may_give_up(self) -> None:
+        await self.begin()
+        backend = self.backend({"copy_limits": CopyLimits(part_bytes=5 * MIB), "random": lambda: 0.0})
+        sources = [(await put(backend, content(10 * MIB)), 10 * MIB)]
+        self.faulty.seen.clear()
+        assert await backend.join(sources, new_id())
+        assert len(self.faulty.matching("PUT .*partNumber")) == 2
+        self.patch(S3Multipart, "_copy_part", lambda *_: fail(S3Unreachable("timed out")))
+        assert not await backend.join(sources, new_id())
 
     async def test_parts_that_fail(self) -> None:
         """A copy in parts that fails leaves nothing."""

@@ -1,0 +1,39 @@
+"""
+Keeps a shared upload and the file that it will replace from both counting against their user's quota.
+
+An upload is never credited with more than its parts, so the user's files still cannot exceed the quota.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from callfs import paths
+from callfs.metadata.buckets.multipart import state_of
+from callfs.metadata.decisions.tree.quotas import write_demands
+from callfs.metadata.history.items import UPLOADS, retained_of
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.model import ROOT_INODE_ID, Principal
+
+
+async def overwritten_bytes(
+    metadata: IMetadataStore, principal: Principal, at: int, completed_id: str, arriving: dict[str, int]
+) -> int:
+    """
+    Return how many bytes of the principal's shared uploads take the place of existing content.
+
+    :param principal: a user with a quota.
+    :param completed_id: an upload to omit, because its completion deducts all its parts.
+    :param arriving: the size of a part that is about to be added, by the path of its upload.
+    """
+    uploaded, total = Counter(arriving), 0
+    async for record in UPLOADS.read_all(metadata, ROOT_INODE_ID):
+        item = record.value
+        if item.owner == principal.user and paths.name(item.path) != completed_id:
+            uploaded[retained_of(item).path] += state_of(item).parts.bytes
+    for path, size in (+uploaded).items():
+        chain = await metadata.get_chain(path)
+        if chain[-1].path == path and not chain[-1].is_directory:
+            of_user = write_demands(principal, chain, chain[-1], 0, at)[-1]
+            total += min(size, -of_user.growth.bytes)
+    return total
