@@ -79,7 +79,8 @@ def load(
         raise ConfigurationError(dict.fromkeys(problems))
     config, sources = with_implied(config, sources)
     inputs += _required_files(config).values()
-    warnings = (*environment.warnings, *rule_warnings(config))
+    implied = [key for key, source in sources.items() if source.startswith("implied by ")]
+    warnings = (*environment.warnings, *rule_warnings(config, implied))
     doubts = _doubts({**(in_file or {}), **environment.values})
     return LoadedConfig(config, sources, warnings, path, tuple(inputs), tuple(doubts))
 

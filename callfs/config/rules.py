@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hmac
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from itertools import combinations
 from operator import attrgetter
 
@@ -70,11 +70,11 @@ directory that is not known here. The buckets are directories, which all front e
 """
 
 
-def unused_option_warnings(config: Config) -> Iterator[str]:
-    """Yield a warning for each key that differs from its default but has no effect."""
+def unused_option_warnings(config: Config, implied: Container[str]) -> Iterator[str]:
+    """Yield a warning for each key that differs from its default but has no effect, unless it is implied."""
     defaults = dict(Config().items())
     for key, value in config.items():
-        if key in _EXEMPT_FROM_UNUSED_WARNING or value == defaults[key]:
+        if key in _EXEMPT_FROM_UNUSED_WARNING or key in implied or value == defaults[key]:
             continue
         condition, used = next((found for start, found in _USED_WHEN.items() if key.startswith(start)), ("", None))
         if used is not None and not used(config):
@@ -100,7 +100,7 @@ def rule_problems(config: Config) -> list[Problem]:
     return [problem for rule in _RULES for problem in rule(config)]
 
 
-def rule_warnings(config: Config) -> list[str]:
+def rule_warnings(config: Config, implied: Container[str]) -> list[str]:
     """Return warnings about settings that are allowed but discouraged."""
     warnings = []
     if config.auth.api_keys:
@@ -117,7 +117,7 @@ def rule_warnings(config: Config) -> list[str]:
         warnings.append(guessed_url_warning(config))
     if config.erasure.shard_path is not None:
         warnings.append("erasure.shard_path: has no effect: shards are stored alongside the other blobs")
-    return [*warnings, *unused_option_warnings(config)]
+    return [*warnings, *unused_option_warnings(config, implied)]
 
 
 def has_peers(config: Config) -> bool:

@@ -364,6 +364,7 @@ class S3Config:
     """The ``s3`` section: the S3 API. Without a listen address, it is not served."""
 
     listen_addr: Annotated[str | None, Optional(ListenAddress())] = None
+    external_url: Annotated[str | None, Optional(BaseUrl())] = None
     domains: Annotated[tuple[str, ...], ListOf(DOMAIN)] = ()
     region: Annotated[str, Matching(r"[A-Za-z0-9_-]{1,64}", "a name like us-east-1")] = "us-east-1"
     buckets: Annotated[tuple[str, ...], ListOf(BUCKET)] = ()

@@ -284,6 +284,8 @@ notifications:
 s3:
   # Address of the S3 API, such as 127.0.0.1:9000; empty to disable. It uses the server's certificate.
   #listen_addr: null
+  # The URL of the S3 API that users are shown, if they connect through a proxy
+  #external_url: null
   # Domains for virtual-hosted requests, as in BUCKET.s3.example.org. Path-style requests always work.
   #domains: []
   # The region that buckets report. Signatures may name any region.

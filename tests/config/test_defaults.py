@@ -41,7 +41,7 @@ auth: {oidc: {issuer: null, client_id: null, client_secret: null, name: single s
 webhooks: {allowed_networks: []}
 notifications: {urls: [], heartbeat_url: null}
 s3: {listen_addr: null, domains: [], region: us-east-1, signature_v2: true, managers_may_lock: false,
-  managers_may_publish: false, lifecycle_day: 24h, buckets: [], default_cors_origins: []}
+  managers_may_publish: false, lifecycle_day: 24h, buckets: [], default_cors_origins: [], external_url: null}
 sftp: {listen_addr: null, host_key_files: [], legacy_algorithms: false}
 thumbnails: {enabled: true, cache_size: 512MiB}
 """

@@ -54,3 +54,10 @@ def test_default_cors_origins(tmp_path, settings, environment, shown, shared):
     loaded = Folder(tmp_path).load(settings, CALLFS_S3__LISTEN_ADDR=":9000", **environment)
     assert f"  default_cors_origins: {shown}" in render_config(loaded.config, loaded.sources)
     assert shared_settings(loaded.config, loaded.sources).get("s3.default_cors_origins") == shared
+
+
+def test_only_given_cors_origins_are_reported_as_unused(tmp_path):
+    folder = Folder(tmp_path)
+    assert folder.load("s3: {buckets: [uploads]}").warnings == ()
+    (warning,) = folder.load("s3: {default_cors_origins: ['*']}").warnings
+    assert warning.startswith("s3.default_cors_origins: has no effect")

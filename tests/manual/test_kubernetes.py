@@ -210,6 +210,7 @@ def test_ingress(standalone, namespace):
     assert ingress["tls"] == [{"hosts": list(backends), "secretName": "callfs-tls"}]
     server = settings(namespace)["server"]
     assert (server["external_url"], server["trusted_proxies"]) == ("https://files.example.org", ["10.42.0.0/24"])
+    assert settings(namespace)["s3"]["external_url"] == "https://s3.example.org"
     assert "its own host name" in namespace.refused(UPGRADE, {"ingress": {"s3Host": "files.example.org"}})
 
 

@@ -78,7 +78,9 @@ def _other_listeners(config: Config) -> Iterator[str]:
     host = urlsplit(config.external_url).hostname or ""
     if config.sftp.listen_addr and (address := tcp_address(config.sftp.listen_addr)):
         yield f"SFTP is at sftp://{HostPort(address.host or host, address.port)}."
-    if config.s3.listen_addr and (address := tcp_address(config.s3.listen_addr)):
+    if config.s3.listen_addr and config.s3.external_url:
+        yield f"The S3 API is at {config.s3.external_url}."
+    elif config.s3.listen_addr and (address := tcp_address(config.s3.listen_addr)):
         public = (
             proxy.s3_address(config) if is_behind_proxy(config) else HostPort(address.host or host, address.port)
         )

@@ -173,9 +173,8 @@ class EndpointResource:
         """Get the URLs of this node's REST API, WebDAV, S3 API and SFTP server."""
         config, s3, sftp = self._config, None, None
         if config.s3.listen_addr is not None:
-            s3 = _S3Endpoint(
-                _url(config, "https" if config.tls else "http", config.s3.listen_addr), config.s3.region
-            )
+            own_url = _url(config, "https" if config.tls else "http", config.s3.listen_addr)
+            s3 = _S3Endpoint(config.s3.external_url or own_url, config.s3.region)
         if config.sftp.listen_addr is not None and self._host_keys is not None:
             keys = await self._host_keys()
             fingerprints = [fingerprint(base64.b64decode(key.split()[1])) for key in keys]

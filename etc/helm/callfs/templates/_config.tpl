@@ -22,6 +22,9 @@ auth:
   stored_users: true
 s3:
   buckets: {{ toJson .Values.buckets }}
+  {{- if and .Values.ingress.enabled .Values.ingress.s3Host }}
+  external_url: {{ printf "https://%s" .Values.ingress.s3Host | quote }}
+  {{- end }}
 {{- if eq .Values.mode "standalone" }}
 metadata_store:
   sqlite_path: /var/lib/callfs/data/callfs.sqlite3
