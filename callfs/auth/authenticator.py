@@ -69,11 +69,13 @@ class ApiKeys:
         admins: Iterable[str] = (),
         internal_secrets: Sequence[str] = (),
         session_secrets: Sequence[bytes] = (),
+        node_tokens: Sequence[str] = (),
     ) -> None:
         """
         Replace the keys after a configuration reload. The parameters are those of the constructor.
 
         :param session_secrets: see :meth:`callfs.auth.browser_session.BrowserSessions.replace`.
+        :param node_tokens: this node's tokens, which count as internal secrets on the internal routes only.
         """
         administrators = {ROOT_USER, *admins}
         named = [(user, key) for user, keys in users.items() for key in keys]
@@ -81,7 +83,7 @@ class ApiKeys:
         principals = {self._digest(key): Principal(user, user in administrators) for user, key in named}
         internal = {self._digest(secret): INTERNAL for secret in internal_secrets}
         self.counts = Counter(user for user, _ in named)
-        self._internal = internal
+        self._internal = internal | {self._digest(token): INTERNAL for token in node_tokens}
         self._principals = principals | internal
         self.sessions.replace(
             session_secrets, [(Principal(user, user in administrators), key) for user, key in named]

@@ -14,6 +14,7 @@ from callfs.client import Client
 from callfs.client.connections import ConnectionPool
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.addresses import base_url, default_base_url
+from callfs.config.node_token import node_token
 from callfs.config.schema import Config
 from callfs.quick_healthcheck import LOCAL_SERVER_NAME
 
@@ -40,6 +41,7 @@ def connect(
     timeout_seconds: float = TIMEOUT_SECONDS,
     secret: str | None = None,
     own_certificate: bool = False,
+    token_for: str | None = None,
 ) -> DaemonClient:
     """
     Return a client for a daemon.
@@ -48,15 +50,20 @@ def connect(
     :param secret: an internal secret to use instead of the configured one.
     :param own_certificate: whether to also trust this configuration's certificate at ``url``, regardless of its
         issuer.
+    :param token_for: the ID of the diskless node at ``url``, to send its token instead of the secret.
     :raises DaemonFailure: ``url`` is invalid, or the secret cannot be sent in a header.
     """
     scheme = "https" if config.tls else "http"
     base = default_base_url(config.server.listen_addr, scheme) if url is None else base_url(url, scheme)
     if base is None:
         raise DaemonFailure(f"{url} is not a valid base URL; use the form https://node-1.example:8443")
-    if secret is None:
+    if token_for is not None:
+        secret = node_token(config.auth.internal_proxy_secret[0], token_for)
+    elif secret is None:
         secret = config.auth.internal_proxy_secret[0].reveal()
-    return DaemonClient(base, secret, timeout_seconds, _tls_context(config, base, url is None, own_certificate))
+    return DaemonClient(
+        base, secret, timeout_seconds, _tls_context(config, base, url is None, own_certificate), token_for
+    )
 
 
 def node_url(config: Config, instance_id: str, url: str) -> str | None:

@@ -132,6 +132,8 @@ def list_command(url: str | None, usage: bool, as_json: bool) -> None:
     def job() -> None:
         client = connect(config, url)
         nodes = client.get("/v1/internal/nodes")["nodes"]
+        for each in nodes:
+            each.pop("takes_token", None)  # only for commands that contact the node
         if usage:
             for each in nodes:
                 each |= client.get(f"/v1/internal/nodes/{quote(each['instance_id'], safe='')}/copies")

@@ -36,13 +36,22 @@ class DaemonClient:
     :param secret: the internal secret.
     :param timeout_seconds: the socket timeout.
     :param tls: the trusted certificates, or ``None`` for the system's.
+    :param token_for: the ID of a node, if ``secret`` is a token that only this node accepts.
     :raises DaemonFailure: the secret cannot be sent in a header.
     """
 
-    def __init__(self, url: str, secret: str, timeout_seconds: float, tls: ssl.SSLContext | None) -> None:
+    def __init__(
+        self,
+        url: str,
+        secret: str,
+        timeout_seconds: float,
+        tls: ssl.SSLContext | None,
+        token_for: str | None = None,
+    ) -> None:
         if _BEARER.fullmatch(secret) is None:
             raise DaemonFailure("the internal secret must consist of visible ASCII characters without spaces")
         self.url = url
+        self._token_for = token_for
         self.date: str | None = None
         headers = {"Authorization": f"Bearer {secret}", "Connection": "close"}
         self._pool = ConnectionPool(url, headers, timeout_seconds, tls, mutation_timeout_seconds=timeout_seconds)
@@ -94,9 +103,10 @@ class DaemonClient:
         if not error.code:
             return DaemonFailure(f"{self.url} responded with {status} {reason}; check that it is a CallFS daemon")
         if isinstance(error, AuthenticationFailed):
+            other_cause = "" if self._token_for is None else f"is not {self._token_for}, or "
             return DaemonFailure(
-                f"the daemon at {self.url} uses a different internal secret; auth.internal_proxy_secret must be "
-                "the same on all nodes",
+                f"the daemon at {self.url} {other_cause}uses a different internal secret; "
+                "auth.internal_proxy_secret must be the same on all nodes",
                 error.code,
             )
         return DaemonFailure(str(error), error.code)

@@ -18,6 +18,7 @@ locations, suggests keys, reads secrets from files and keeps them out of all out
 ``scalars.py``       Scalar value types: numbers, durations, text, paths, addresses
 ``addresses.py``     Parses addresses and URLs
 ``secret.py``        Keeps secrets out of all output
+``node_token.py``    Derives a token for one node from the internal secret
 ``rules.py``         Cross-key validation, and warnings about options that have no effect
 ``references.py``    Lists the files that a configuration refers to
 ``reload.py``        Determines which changed keys a running daemon can apply

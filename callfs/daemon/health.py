@@ -12,7 +12,7 @@ import msgspec
 from twisted.internet.defer import Deferred, DeferredLock, FirstError
 
 from callfs import __version__
-from callfs.backends.peer.client import PeerClient
+from callfs.backends.peer.client import PeerClient, Recipient
 from callfs.backends.peer.responses import error_text, read_small
 from callfs.config.loader import LoadedConfig
 from callfs.config.schema import Config
@@ -178,31 +178,32 @@ class NodeReports:
     ) -> SelfReport:
         """Request the report of another node. A failure does not affect the routing of other requests."""
         query = f"checks={with_checks}&cached={cached}".lower()
-        return await self._ask(node.id, node.api_endpoint, f"{SELF_REPORT}?{query}", SelfReport, timeout_seconds)
+        to = Recipient(node.id, has_disk=node.root_id is not None)
+        return await self._ask(to, node.api_endpoint, f"{SELF_REPORT}?{query}", SelfReport, timeout_seconds)
 
     async def sender_state(self, instance_id: str, url: str) -> SenderState | None:
         """Request the state of another node's notifier. Return ``None`` if it does not send one."""
         try:
-            return await self._ask(instance_id, url, SENDER_STATE, SenderState, _STATE_SECONDS)
+            return await self._ask(Recipient(instance_id), url, SENDER_STATE, SenderState, _STATE_SECONDS)
         except PeerUnavailable:
             return None
 
-    async def _ask(self, instance_id: str, url: str, target: str, kind: type[R], timeout_seconds: float) -> R:
-        base = self.loaded.config.instance_discovery.peer_endpoints.get(instance_id, url).rstrip("/")
-        request = self._fetch(base + target, kind, timeout_seconds)
+    async def _ask(self, to: Recipient, url: str, target: str, kind: type[R], timeout_seconds: float) -> R:
+        base = self.loaded.config.instance_discovery.peer_endpoints.get(to.instance_id, url).rstrip("/")
+        request = self._fetch(to, base + target, kind, timeout_seconds)
         report = await with_timeout(
             Deferred.fromCoroutine(request),
             timeout_seconds,
             self._context.clock,
             lambda: PeerUnavailable(f"it did not respond within {timeout_seconds:.0f} s"),
         )
-        if report.instance_id != instance_id:
+        if report.instance_id != to.instance_id:
             raise PeerUnavailable(f"a different node, {report.instance_id}, responded at {base}")
         return report
 
-    async def _fetch(self, url: str, kind: type[R], timeout_seconds: float) -> R:
+    async def _fetch(self, to: Recipient, url: str, kind: type[R], timeout_seconds: float) -> R:
         try:
-            response = await self._client.request("GET", url, {})
+            response = await self._client.request(to, "GET", url, {})
             body = await read_small(response, self._context.clock, timeout_seconds)
             if response.code == 404:
                 raise PeerUnavailable("it runs an older version, which cannot report its health")

@@ -376,7 +376,7 @@ def build(
     store = instrumented_store(raw_store, metrics.metadata_query, reactor.seconds)
     store.apply = guarded_apply(store, CLOCK)  # type: ignore[method-assign,assignment]
     space_requests = connect_writes(config, reactor, processes, store, disk, lambda: early_purge)
-    peer_clients = build_peer_clients(config, reactor, pools.disk, metrics, store.instances, processes.suspected)
+    peer_clients = build_peer_clients(config, reactor, pools.disk, metrics, store, processes.suspected)
     raft_tls = None if membership is None else membership.tls
     certificates = Certificates(config, peer_clients, raft_tls, metrics.registry, reactor)
     locks = build_locks(config, reactor, metrics, membership, processes.locks())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from callfs.auth.authenticator import INTERNAL, ApiKeys
 from callfs.auth.root_password import RootPassword
+from callfs.config.node_token import node_token
 from callfs.config.schema import Config
 from callfs.config.secret import Secret
 from callfs.fs.users import Users
@@ -72,6 +73,7 @@ def load_keys(keys: ApiKeys, config: Config) -> None:
         auth.administrators(),
         [secret.reveal() for secret in auth.internal_proxy_secret],
         encode_secrets(auth.single_use_link_secret),
+        [node_token(secret, config.instance_discovery.instance_id) for secret in auth.internal_proxy_secret],
     )
     keys.signing.replace(
         {user: [key.reveal() for key in user_keys] for user, user_keys in auth.keys_by_user().items()},

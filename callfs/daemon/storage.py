@@ -6,12 +6,11 @@ import os
 import random
 import secrets
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import Deferred
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.encrypted.backend import encrypted_backend
@@ -33,7 +32,8 @@ from callfs.backends.peer.tls import VerifiedPeers, policy_for
 from callfs.backends.s3.startup_gate import StartupGate
 from callfs.config.schema import Config
 from callfs.encryption.keys import Keyring
-from callfs.model import Instance
+from callfs.metadata.features import accepts_node_tokens
+from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint
 from callfs.runtime.threads import JobRunner, ThreadRunner
@@ -224,7 +224,7 @@ def build_peer_clients(
     reactor: Any,
     pool: ThreadPool,
     metrics: Metrics,
-    registered: Callable[[], Deferred[Sequence[Instance]]],
+    store: IMetadataStore,
     suspected: SuspicionTable | None = None,
 ) -> PeerClients:
     """
@@ -232,12 +232,12 @@ def build_peer_clients(
 
     Certificates are verified against the system CAs until :meth:`PeerClients.configure_tls` is called.
 
-    :param registered: returns the nodes that are registered in the metadata store.
     :param suspected: the suspected nodes, if other processes share them.
     """
     client = PeerClient(
         reactor,
         secrets=config.auth.internal_proxy_secret,
+        uses_tokens=lambda: accepts_node_tokens(store),
         policy=VerifiedPeers(),
         connect_seconds=config.server.file_op_timeout,
     )
@@ -253,7 +253,7 @@ def build_peer_clients(
         instance_id=config.instance_discovery.instance_id,
         endpoint=config.advertise_url,
         configured=config.instance_discovery.peer_endpoints,
-        registered=registered,
+        registered=store.instances,
         suspected=suspected,
         jobs=ThreadRunner(reactor, pool),
     )

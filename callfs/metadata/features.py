@@ -44,6 +44,11 @@ def rules_of(version: int) -> int:
     return min(version, 2)
 
 
+def accepts_node_tokens(store: _Store) -> bool:
+    """Return whether all nodes accept the tokens of :mod:`callfs.config.node_token`."""
+    return store.supports(Feature.FORMAT_5)
+
+
 def require(store: _Store, feature: Feature, action: str) -> None:
     """
     Check that a feature is available.

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 from twisted.web.iweb import IPolicyForHTTPS, IResponse
 
+from callfs.config.node_token import node_token
 from callfs.config.secret import Secret
 from callfs.runtime import written_file
 from callfs.runtime.deferreds import returns_deferred
@@ -20,6 +21,13 @@ MAX_IDLE_CONNECTIONS = 16
 """Maximum number of idle connections per peer."""
 
 
+class Recipient(NamedTuple):
+    """The node that a request is for. It gets a token instead of the secret, unless it is known to have a disk."""
+
+    instance_id: str
+    has_disk: bool = False
+
+
 class PeerClient:
     """
     An HTTP client that authenticates with the internal secret. All requests share one connection pool.
@@ -27,11 +35,19 @@ class PeerClient:
     :param secrets: the values of ``auth.internal_proxy_secret``. Only the first is sent.
     :param policy: the certificate verification policy. See :mod:`callfs.backends.peer.tls`.
     :param connect_seconds: the connection timeout.
+    :param uses_tokens: returns whether all nodes accept the tokens of :mod:`callfs.config.node_token`.
     """
 
     def __init__(
-        self, reactor: Any, *, secrets: Sequence[Secret], policy: IPolicyForHTTPS, connect_seconds: float
+        self,
+        reactor: Any,
+        *,
+        secrets: Sequence[Secret],
+        policy: IPolicyForHTTPS,
+        connect_seconds: float,
+        uses_tokens: Callable[[], bool],
     ) -> None:
+        self.uses_tokens = uses_tokens
         self._secrets = tuple(secrets)
         self._closed = False
         self._client = HttpClient(
@@ -51,6 +67,7 @@ class PeerClient:
 
     async def request(
         self,
+        to: Recipient,
         method: str,
         url: str,
         headers: Mapping[str, str],
@@ -58,22 +75,32 @@ class PeerClient:
         inactivity_seconds: float | None = None,
     ) -> IResponse:
         """See :meth:`callfs.runtime.http.client.HttpClient.request`."""
-        return await self._client.request(method, url, self._headers(method, headers), body, inactivity_seconds)
+        return await self._client.request(method, url, self._headers(to, method, headers), body, inactivity_seconds)
 
     async def short_request(
-        self, method: str, base_url: str, path: str, headers: Mapping[str, str], body: bytes, timeout_seconds: float
+        self,
+        to: Recipient,
+        method: str,
+        base_url: str,
+        path: str,
+        headers: Mapping[str, str],
+        body: bytes,
+        timeout_seconds: float,
     ) -> ShortResponse:
         """See :meth:`callfs.runtime.http.short_requests.ShortRequests.request`."""
-        headers = self._headers(method, headers)
+        headers = self._headers(to, method, headers)
         return await self._client.short.request(method, base_url, path, headers, body, timeout_seconds)
 
-    def _headers(self, method: str, headers: Mapping[str, str]) -> dict[str, str]:
+    def _headers(self, to: Recipient, method: str, headers: Mapping[str, str]) -> dict[str, str]:
         """Return all headers of a request. Raise ``ClientClosed`` if no request may be sent anymore."""
         if self._closed:
             raise ClientClosed
-        secret = f"Bearer {self._secrets[0].reveal()}"
+        if not to.has_disk and self.uses_tokens():
+            bearer = node_token(self._secrets[0], to.instance_id)
+        else:
+            bearer = self._secrets[0].reveal()
         path_headers = written_file.headers() if method == "PUT" else {}
-        return {**headers, **tracing.headers(), **path_headers, "Authorization": secret}
+        return {**headers, **tracing.headers(), **path_headers, "Authorization": f"Bearer {bearer}"}
 
     @returns_deferred
     async def close(self) -> None:

@@ -13,6 +13,7 @@ from zope.interface import implementer
 from callfs.backends.interfaces import BlobMissing, IBlobBackend, IPeers
 from callfs.backends.peer.backend import PeerBackend
 from callfs.backends.peer.circuit_breaker import BreakerSettings, CircuitBreaker
+from callfs.backends.peer.client import Recipient
 from callfs.backends.peer.requests import PeerContext, PeerSession
 from callfs.backends.peer.responses import read_small
 from callfs.backends.peer.suspicion import FailureDetector, SuspicionTable
@@ -74,6 +75,7 @@ class Peers:
         self._breaker = breaker or BreakerSettings(trial_seconds=context.timeout_seconds)
         self._endpoints: dict[str, str] = {}
         self._seen_at: dict[str, int] = {}
+        self._with_disk: set[str] = set()
         self._may_have_moved: set[str] = set()
         self._refreshed_at: float | None = None
         self._nodes: dict[str, _Node] = {}
@@ -160,6 +162,8 @@ class Peers:
         :raises PeerUnavailable: the node is unknown.
         """
         if (configured := self._configured.get(instance_id)) is not None:
+            if instance_id not in self._seen_at and self._context.client.uses_tokens() and self._may_refresh():
+                await self._refresh_for(instance_id)  # its credentials depend on whether it has a disk
             return configured
         if instance_id in self._endpoints and instance_id not in self._may_have_moved:
             return self._endpoints[instance_id]
@@ -188,6 +192,7 @@ class Peers:
         self._refreshed_at = self._context.clock.seconds()
         registered = await self._registered()
         self._seen_at = {instance.id: instance.last_seen_at for instance in registered}
+        self._with_disk = {instance.id for instance in registered if instance.root_id is not None}
         self._endpoints = {
             instance.id: instance.api_endpoint.rstrip("/")
             for instance in registered
@@ -208,6 +213,7 @@ class Peers:
                 on_response=lambda: self._may_have_moved.discard(instance_id),
             )
             node = self._nodes[instance_id] = _Node(session, PeerBackend(session, self._jobs))
+        node.session.recipient = Recipient(instance_id, instance_id in self._with_disk)
         return node
 
     def _record_failure(self, instance_id: str) -> None:

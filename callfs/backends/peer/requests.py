@@ -14,7 +14,7 @@ from twisted.web.iweb import IResponse
 from callfs.backends.blob_batch import BATCHES_HEADER
 from callfs.backends.interfaces import BlobDamaged, BlobMissing
 from callfs.backends.peer.circuit_breaker import BreakerState, CircuitBreaker
-from callfs.backends.peer.client import PeerClient
+from callfs.backends.peer.client import PeerClient, Recipient
 from callfs.backends.peer.metrics import PeerMetrics
 from callfs.backends.peer.responses import discard_body, error_text, header, read_small
 from callfs.errors import ContentLost, InsufficientStorage, PayloadTooLarge, PeerUnavailable
@@ -70,6 +70,7 @@ class PeerSession:
     :param endpoint: the base URL of the node's API, without a trailing slash.
     :param on_failure: called when the endpoint is unreachable or belongs to a different node.
     :param on_response: called when any response arrives from the endpoint.
+    :ivar recipient: selects the credentials. The registry keeps it current.
     :ivar accepts_batches: whether the node has announced that it does. Earlier versions do not.
     """
 
@@ -86,6 +87,7 @@ class PeerSession:
         on_response: Callable[[], None],
     ) -> None:
         self.instance_id = instance_id
+        self.recipient = Recipient(instance_id)
         self.endpoint = endpoint
         self.context = context
         self.accepts_batches = False
@@ -181,7 +183,9 @@ class PeerSession:
     ) -> ShortResponse:
         request, timeout_seconds = self.context.client.short_request, self.context.timeout_seconds
         headers = {**headers, INSTANCE_HEADER: self.instance_id}
-        response = await self._call(operation, request, method, self.endpoint, path, headers, data, timeout_seconds)
+        response = await self._call(
+            operation, request, self.recipient, method, self.endpoint, path, headers, data, timeout_seconds
+        )
         found = response.headers.get(INSTANCE_HEADER.lower())
         if response.status == 401 or found != self.instance_id:
             raise self._identity_error(response.status, found, error_text(response.body))
@@ -198,7 +202,9 @@ class PeerSession:
         self.context.metrics.peer_request(self.instance_id, "probe")
         url = self.endpoint + _PROBE_PATH
         try:
-            response = await self.context.client.request("HEAD", url, {INSTANCE_HEADER: self.instance_id})
+            response = await self.context.client.request(
+                self.recipient, "HEAD", url, {INSTANCE_HEADER: self.instance_id}
+            )
         except RequestFailed:
             return False
         self.discard_body(response)
@@ -214,7 +220,14 @@ class PeerSession:
         inactivity_seconds = None if body is not None else self.context.timeout_seconds
         request = self.context.client.request
         return await self._call(
-            operation, request, method, self.endpoint + path, request_headers, body, inactivity_seconds
+            operation,
+            request,
+            self.recipient,
+            method,
+            self.endpoint + path,
+            request_headers,
+            body,
+            inactivity_seconds,
         )
 
     async def _call(self, operation: str, request: Callable[..., Awaitable[T]], *args: object) -> T:
@@ -300,7 +313,7 @@ class PeerSession:
                 "credentials",
                 "peer_refuses_secret",
                 "node {instance_id} at {endpoint} rejects the internal secret: set auth.internal_proxy_secret to "
-                "the same value on all nodes",
+                "the same value on all nodes, and check that no other node has taken this address",
             )
         if found is not None:
             return self._misconfigured(

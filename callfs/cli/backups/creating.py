@@ -233,7 +233,7 @@ async def _back_up_cluster(
     if (bucket := build_shared_bucket(config, reactor, pool, metrics, wall_clock, keys=order.keys)) is not None:
         bucket.gate.open_gate()  # the bucket is only read, and everything that is read is verified
         backends[S3_BACKEND] = bucket.blobs
-    clients = build_peer_clients(config, reactor, pool, metrics, store.instances)
+    clients = build_peer_clients(config, reactor, pool, metrics, store)
     context = StorageContext(
         metadata=store,
         backends=backends,

@@ -72,7 +72,7 @@ class Services:
         if config.raft_metadata:
             click.echo(self.call(describe_local_copy, config.raft.data_dir, config.raft_node_id), err=True)
         self.call(partial(store.open, expected_id=expected_id))
-        clients = self.call(build_peer_clients, config, self._reactor, self._pool, Metrics(), store.instances)
+        clients = self.call(build_peer_clients, config, self._reactor, self._pool, Metrics(), store)
         self._stack.callback(self.call, clients.peers.close)
         self.call(clients.configure_tls, config)
         self._peers = clients.peers

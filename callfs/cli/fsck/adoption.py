@@ -82,9 +82,10 @@ def _is_alive(instance: Instance, config: Config, now: int) -> bool:
         # The public name may lead to another host, and the new directory lacks the certificate for a local request.
         return True
     try:
-        connect(config, instance.api_endpoint, _PROBE_TIMEOUT_SECONDS, own_certificate=True).get(
-            "/v1/internal/nodes"
-        )
+        # An older node rejects the token, which is a sufficient response.
+        connect(
+            config, instance.api_endpoint, _PROBE_TIMEOUT_SECONDS, own_certificate=True, token_for=instance.id
+        ).get("/v1/internal/nodes")
     except DaemonFailure as failure:
         # An error response also shows that the node is alive. The new node may have a different internal secret.
         return bool(failure.code)

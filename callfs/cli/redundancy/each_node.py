@@ -56,7 +56,10 @@ def post_to_node(
     """
     name = node["instance_id"]
     url = config.instance_discovery.peer_endpoints.get(name, node["url"])
-    response = (client or connect(config, node_url(config, name, url), timeout_seconds)).post(route, body)
+    if client is None:
+        token_for = name if node.get("takes_token") else None
+        client = connect(config, node_url(config, name, url), timeout_seconds, token_for=token_for)
+    response = client.post(route, body)
     if response["instance_id"] != name:
         raise DaemonFailure(f"a different node, {response['instance_id']}, responded at {url}")
     return response

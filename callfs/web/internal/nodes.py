@@ -15,7 +15,7 @@ from callfs.jobs.backup_lease import BACKUP_LEASES, release_lease, renew_lease
 from callfs.jobs.redundancy import drain, scans
 from callfs.jobs.redundancy.description import describe_disk
 from callfs.metadata.decisions.instances import draining_in
-from callfs.metadata.features import Feature
+from callfs.metadata.features import Feature, accepts_node_tokens
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobPlacement, LocalPlacement, S3Placement
 from callfs.storage.cluster_state import read_root
@@ -101,6 +101,7 @@ class NodeResource:
                 "instance_id": node.id,
                 "url": node.api_endpoint,
                 "last_seen_at": rfc3339(node.last_seen_at),
+                "takes_token": node.root_id is None and accepts_node_tokens(self._metadata),
                 "draining": node.id in draining,
                 **describe_disk(cluster, node.id),
             }

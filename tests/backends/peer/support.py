@@ -157,7 +157,11 @@ def make_client(
 ) -> PeerClient:
     """Connections to peers, closed at the end of the test."""
     client = PeerClient(
-        reactor, secrets=[Secret(secret)], policy=policy or VerifiedPeers(), connect_seconds=timeout_seconds
+        reactor,
+        secrets=[Secret(secret)],
+        policy=policy or VerifiedPeers(),
+        connect_seconds=timeout_seconds,
+        uses_tokens=lambda: False,
     )
     case.addCleanup(client.close)
     return client
