@@ -99,7 +99,7 @@ class NodeReports:
             return []
 
         if with_checks:
-            checks = [(name, self._recent(name, check, age * cached)) for name, check, age in self._checks()]
+            checks = [(name, self._recent(name, check, age * cached)) for name, check, age in self._checks(cached)]
             found = await run_checks([("backups", find_backups()), *checks], LOCAL_SECONDS, context.clock)
             found += context.alarms.findings()
         return SelfReport(context.settings.instance_id, __version__, context.now(), found, self._machine, backups)
@@ -122,7 +122,7 @@ class NodeReports:
             raise found
         return found
 
-    def _checks(self) -> Iterator[tuple[str, Callable[[], Check], float]]:
+    def _checks(self, in_background: bool = False) -> Iterator[tuple[str, Callable[[], Check], float]]:
         """Yield each check with its subject, and the time for which the background assessment reuses its result."""
         config = self.loaded.config
         probe_seconds = _NOTIFYING_PROBE_SECONDS if config.notifications.urls else _PROBE_SECONDS
@@ -140,6 +140,8 @@ class NodeReports:
         if config.integrity.strict and self._disk is not None:
             placement = LocalPlacement(config.instance_discovery.instance_id)
             yield "checksums", partial(census, placement, self._disk.raw_backend.read_sidecar), _SCAN_SECONDS
+        if in_background and not self._context.maintenance.is_held:
+            return  # the holder's report covers the bucket
         if (bucket := self._bucket) is not None and bucket.gate.is_open:
             yield "foreign files in S3", partial(self._check_bucket, bucket), _SCAN_SECONDS
             if config.integrity.strict:

@@ -11,7 +11,7 @@ import secrets
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from twisted.python.threadpool import ThreadPool
@@ -28,7 +28,6 @@ from callfs.metadata.features import Feature
 from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.store import SqliteStore
-from callfs.runtime.deferreds import shielded
 from callfs.runtime.disk_space import FreeSpaceGauge
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.telemetry.metrics import Metrics
@@ -130,17 +129,10 @@ def build_store(
 
 
 @asynccontextmanager
-async def extra_connection(
-    config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics, store: IMetadataStore
-) -> AsyncIterator[IMetadataStore]:
-    """Provide an open PostgreSQL store on a temporary connection. A main process may have only one of its own."""
-    single = replace(config, metadata_store=replace(config.metadata_store, pool_size=1))
-    extra = build_store(single, reactor, pool, metrics, opened=getattr(store, "opened", None))
-    await extra.open()
-    try:
+async def extra_connection(store: Any, metrics: Metrics, reactor: Any) -> AsyncIterator[IMetadataStore]:
+    """Provide a PostgreSQL store's temporary connection, with metrics."""
+    async with store.extra_connection() as extra:
         yield instrumented_store(extra, metrics.metadata_query, reactor.seconds)
-    finally:
-        await shielded(extra.close())
 
 
 def inline_space_check(

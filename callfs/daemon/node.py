@@ -419,7 +419,7 @@ def build(
         earliest=storage.earliest,
         alarms=storage.alarms,
         lease=maintenance,
-        slow_reader=partial(extra_connection, *store_args, raw_store) if is_postgres else None,
+        slow_reader=partial(extra_connection, raw_store, metrics, reactor) if is_postgres else None,
     )
     reconciler: Reconciler = Reconciler(storage, config.erasure.repair_delay)
     scrubber = Scrubber(storage, scrub_settings(config))
@@ -548,7 +548,7 @@ def build(
     jobs.add("the clock check", clock_watch)
     lease = departures = None
     if maintenance.is_contested:
-        lease = MaintenanceLease(storage, lambda: bucket is not None and bucket.gate.is_open)
+        lease = MaintenanceLease(storage, lambda: bucket is not None and bucket.is_usable)
         jobs.add("the maintenance lease", lease, stops_first=True)
     if not config.raft_metadata:
         departures = Departures(storage, reports, clock_watch, config.advertise_url)

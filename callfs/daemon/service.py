@@ -373,7 +373,7 @@ class NodeService(Service):
             state = free, used, node.scrubber.is_checked, node.reconciler.failing_count, reclaimable
             if self._config.raft_metadata:
                 return NodeReport(*state)
-            return NodeReport(*state, level=COMMAND_VERSION, active_level=node.store.version)
+            return NodeReport(*state, level=COMMAND_VERSION)
 
         if node.disk is not None:
             node.disk.presence.expected = identity

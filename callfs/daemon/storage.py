@@ -97,6 +97,11 @@ class SharedBucket:
     gate: StartupGate
     blobs: IBlobBackend
 
+    @property
+    def is_usable(self) -> bool:
+        """Whether the bucket is verified, and has not failed its latest readiness check."""
+        return self.gate.is_open and not self.bucket.has_failed_check
+
 
 @dataclass(frozen=True, kw_only=True)
 class PeerClients:

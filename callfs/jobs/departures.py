@@ -21,6 +21,7 @@ from callfs.metadata.records import Stored
 from callfs.model import Instance
 from callfs.runtime.deferreds import gather_all, returns_deferred
 from callfs.runtime.periodic_job import PeriodicService
+from callfs.storage.cluster_state import ALIVE_SECONDS
 from callfs.storage.context import StorageContext
 
 SILENCE_SECONDS = 120.0
@@ -46,6 +47,8 @@ class Departures(PeriodicService):
         self._clock_watch = clock_watch
         self._endpoint = endpoint
         self._heartbeats = LeaseWatch(context.clock, SILENCE_SECONDS)
+        self._own_heartbeat = LeaseWatch(context.clock, ALIVE_SECONDS)
+        self._read_seconds = context.clock.seconds()
 
     @returns_deferred
     async def leave(self) -> None:
@@ -68,12 +71,16 @@ class Departures(PeriodicService):
 
     async def _run(self) -> None:
         read_seconds = self._context.clock.seconds()
-        heartbeats = [
-            Stored(node.id, node.id, node, b"%d" % node.last_seen_at)
-            for node in await self._diskless_nodes()
-            if node.id != self._context.settings.instance_id
-        ]
-        silent = [each.value for each in self._heartbeats.expired(heartbeats, read_seconds)]
+        nodes = await self._context.metadata.instances()
+        heartbeats = [Stored(node.id, node.id, node, b"%d" % node.last_seen_at) for node in nodes]
+        own = [each for each in heartbeats if each.name == self._context.settings.instance_id]
+        # Silence counts only while this node watches, and while the store accepts heartbeats.
+        has_gap = self._context.clock.seconds() - self._read_seconds > ALIVE_SECONDS
+        if self._own_heartbeat.expired(own, read_seconds) or has_gap:
+            self._heartbeats = LeaseWatch(self._context.clock, SILENCE_SECONDS)
+        self._read_seconds = read_seconds
+        others = [each for each in heartbeats if each.value.root_id is None and each not in own]
+        silent = [each.value for each in self._heartbeats.expired(others, read_seconds)]
         responses = await gather_all([self._responds(node) for node in silent])
         for node, responds in zip(silent, responses, strict=True):
             if not responds and not self.job.should_stop():
@@ -91,9 +98,11 @@ class Departures(PeriodicService):
     async def _forget(self, node: Instance) -> None:
         context = self._context
         try:
-            await context.metadata.apply(ForgetInstance(at=context.now(), instance_id=node.id, only_diskless=True))
+            await context.metadata.apply(
+                ForgetInstance(at=context.now(), instance_id=node.id, silent_since=node.last_seen_at)
+            )
         except Conflict:
-            return  # it has returned with a disk, or the walker has yet to turn its replications into goals
+            return  # it has returned, or the walker has yet to turn its replications into goals
         _log.info("the diskless node {node} has stopped and was forgotten", event="node_departed", node=node.id)
         await release_reservation(context, node.id)
         await forget_schedule(context, node.id)

@@ -849,14 +849,15 @@ class ForgetInstance(Command[Purged], frozen=True, kw_only=True, tag="forget_ins
     An unknown ID is not an error. The command runs in one transaction, so a large garbage backlog is first removed
     in batches with :class:`DropGarbage`.
 
-    :param only_diskless: whether to refuse a node with a data directory. It is never set in a Raft cluster.
+    :param silent_since: the last heartbeat of a diskless node. A node with another heartbeat, or with a data
+        directory, is then refused. It is never set in a Raft cluster.
     :return: the number of garbage queue entries removed.
     :raises callfs.errors.Conflict: a file still has a copy on the node (drain it first), or a queued replication
         involves it.
     """
 
     instance_id: str
-    only_diskless: bool | msgspec.UnsetType = msgspec.UNSET
+    silent_since: int | msgspec.UnsetType = msgspec.UNSET
 
     def locks(self) -> tuple[str, ...]:
         return (f"instance {self.instance_id}", paths.ROOT)

@@ -1,8 +1,8 @@
 """
 The feature level of a store on a database server, which nodes of several releases may share.
 
-Each node reports the level that it supports and the level that it uses. The store's level is the highest that all
-nodes support, or that one already uses. A process polls the reports only until it has reached its own level.
+Each node reports the level that it supports. The store's level is the highest that all nodes support, or that it
+has reached before. A process polls the reports only until it has reached its own level.
 """
 
 from __future__ import annotations
@@ -17,12 +17,21 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from callfs.errors import CallFSError
-from callfs.metadata.commands import Command, CreateFile, ForgetInstance, Move, PutFile, RegisterInstance
+from callfs.metadata.commands import (
+    Command,
+    CreateFile,
+    ForgetInstance,
+    Move,
+    PutFile,
+    RegisterInstance,
+    WriteRecords,
+)
 from callfs.metadata.features import COMMAND_VERSION, Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.older_saves import apply_after_upgrade
 from callfs.metadata.reads import StoreReads
 from callfs.metadata.receipts import Receipts
+from callfs.metadata.records import RecordKind
 from callfs.metadata.rolling_upgrade import apply_compatibly
 from callfs.metadata.storage.topology import NODE_REPORTS, NodeReport
 from callfs.metadata.vacancies import REFILL_TIME
@@ -31,6 +40,8 @@ from callfs.runtime.deferreds import returns_deferred
 R = TypeVar("R")
 
 POLL_SECONDS = 1.0
+_REACHED = RecordKind("job", int)
+_NAME = "level"
 
 
 def supported_level(report: NodeReport) -> int:
@@ -38,11 +49,16 @@ def supported_level(report: NodeReport) -> int:
     return report.level if isinstance(report.level, int) else int(Feature.FORMAT_4)
 
 
-def common_level(reports: Sequence[NodeReport]) -> int:
+def common_level(reports: Sequence[NodeReport], reached: int) -> int:
     """Return the level to use. A registration without a report comes from an import, and holds nothing back."""
     supported = min(map(supported_level, reports), default=COMMAND_VERSION)
-    in_use = [each.active_level for each in reports if isinstance(each.active_level, int)]
-    return min(COMMAND_VERSION, max([supported, *in_use]))
+    return min(COMMAND_VERSION, max(supported, reached))
+
+
+def _reports_level(command: Command[R]) -> bool:
+    if not isinstance(command, RegisterInstance) or not isinstance(command.report, NodeReport):
+        return False
+    return isinstance(command.report.level, int)
 
 
 class ServerStore(StoreReads):
@@ -53,6 +69,7 @@ class ServerStore(StoreReads):
     _clock: IReactorTime
     _next_poll: IDelayedCall | None = None
     _upgraded_seconds = -math.inf
+    _recorded_level = int(Feature.FORMAT_4)
 
     @property
     @abstractmethod
@@ -65,7 +82,7 @@ class ServerStore(StoreReads):
 
     def apply(self, command: Command[R]) -> Deferred[R]:
         """Apply a command in a form that all nodes support."""
-        if self.version < COMMAND_VERSION:
+        if self.version < COMMAND_VERSION or (self._recorded_level < self.version and _reports_level(command)):
             return self._apply_compatibly(command)
         is_recent = self._clock.seconds() - self._upgraded_seconds < REFILL_TIME / 1e6 + POLL_SECONDS
         if is_recent and isinstance(command, CreateFile | PutFile | Move) and command.save_began is not None:
@@ -77,7 +94,19 @@ class ServerStore(StoreReads):
         result = await apply_compatibly(IMetadataStore(self), command, None, self._apply)
         if isinstance(command, RegisterInstance | ForgetInstance):
             await self._raise_level()
+            await self._record_level(command.at)
         return result
+
+    async def _record_level(self, at: int) -> None:
+        """Store a new level, so that it outlasts the nodes that have reached it."""
+        if (level := self.version) <= self._recorded_level:
+            return
+        with suppress(CallFSError):  # the next heartbeat tries again
+            stored = await _REACHED.read(self, _NAME)
+            if stored is None or stored.value < level:
+                write = _REACHED.create(_NAME, level) if stored is None else stored.replace(level)
+                await self._apply(WriteRecords(at=at, lock=_NAME, writes=(write,)))
+            self._recorded_level = level
 
     async def _follow_level(self, is_known: bool) -> None:
         """
@@ -114,4 +143,6 @@ class ServerStore(StoreReads):
                 self.version, self._upgraded_seconds = level, self._clock.seconds()
 
     async def _read_level(self) -> int:
-        return common_level([each.value async for each in NODE_REPORTS.read_all(self)])
+        reports = [each.value async for each in NODE_REPORTS.read_all(self)]
+        reached = await _REACHED.read(self, _NAME)
+        return common_level(reports, 0 if reached is None else reached.value)

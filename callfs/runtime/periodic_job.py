@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable
 
 from twisted.application.service import Service
@@ -27,6 +28,10 @@ class RunSkipped(Exception):
 
 class HandledByAnotherNode(RunSkipped):
     """A run was skipped because another node is doing the same work on shared storage."""
+
+
+class RetryPostponed(Exception):
+    """A run was skipped because an expensive one has failed recently. It does not count as progress."""
 
 
 class LeaseState:
@@ -77,7 +82,8 @@ class PeriodicJob:
     :param overdue_seconds: the time without progress after which the job is overdue. Defaults to two intervals, but
         at least an hour.
     :param on_failure: logs and counts the exception of a failed run.
-    :param lease: if given, the job runs only while this node holds the lease, and as soon as it acquires it.
+    :param lease: if given, the job runs only while this node holds the lease, and as soon as it acquires it. All
+        nodes then export when the holder's last run finished.
     """
 
     def __init__(
@@ -93,7 +99,9 @@ class PeriodicJob:
         lease: LeaseState | None = None,
     ) -> None:
         self._lease = lease or LeaseState()
-        self._lease.on_acquired.append(self.trigger)
+        self._lease.on_acquired += [self.trigger, self._publish_finish]
+        self._lease.on_received.append(self._receive_finish)
+        self._finished_unix_seconds = 0
         self._has_lost_lease = False
         self.name = name
         self._work = work
@@ -184,6 +192,8 @@ class PeriodicJob:
             self._reset_watchdog()
             self._is_overdue = False
             self._metrics.job_overdue(self.name, False)
+        except RetryPostponed:
+            pass
         except RunSkipped:
             self._reset_watchdog()
         except Exception as error:
@@ -199,10 +209,21 @@ class PeriodicJob:
         self._finished_seconds = self._clock.seconds()
         self._last_error = ""
         self._metrics.job_finished(self.name)
+        self._finished_unix_seconds = int(time.time())
+        self._publish_finish()
         if self._is_overdue:
             self._is_overdue = False
             self._metrics.job_overdue(self.name, False)
             _log.info("the background job {job} has finished again", event="job_recovered", job=self.name)
+
+    def _publish_finish(self) -> None:
+        if self._lease.is_contested and self._finished_unix_seconds:
+            self._lease.published[f"finished {self.name}"] = b"%d" % self._finished_unix_seconds
+
+    def _receive_finish(self) -> None:
+        if received := self._lease.received.get(f"finished {self.name}"):
+            self._finished_unix_seconds = int(received)
+            self._metrics.job_finished(self.name, self._finished_unix_seconds)
 
     def _reset_watchdog(self) -> None:
         if self._watchdog is not None:

@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from callfs.backends.interfaces import IBlobBackend, IPeers
 from callfs.encryption.keys import Key, Keyring
-from callfs.errors import BadRequest, PeerUnavailable
+from callfs.errors import BadRequest, KeyUnavailable, PeerUnavailable
 from callfs.ids import TokenBytes, new_blob_id, new_small_blob_id, with_key_number
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import NO_ENCRYPTION, Encryption, encryption_of
@@ -38,6 +38,8 @@ REPORT_INTERVAL_SECONDS = 60.0
 
 ENCRYPTION_CACHE_SECONDS = 1.0
 """Time after which every write follows a change of the encryption key."""
+_REGISTERED_SECONDS = 45.0
+"""A node whose heartbeat is younger than this is not forgotten for as long again; see ``jobs.departures``."""
 
 
 class DamageReports:
@@ -95,6 +97,7 @@ class ClusterCache:
     cluster_inputs: object = None
     encryption: Encryption = NO_ENCRYPTION
     encryption_seconds: float = -math.inf
+    keyless_until_seconds: float = -math.inf
     plaintext_buckets: set[str] = field(default_factory=set)
     """The top-level directories that were found to have no default encryption, since ``encryption`` was read."""
 
@@ -178,6 +181,11 @@ class StorageContext:
         """Whether this node has nothing of its own to watch, and another node has the maintenance lease."""
         return self.is_diskless and not self.maintenance.is_held
 
+    @property
+    def diskless_audience(self) -> LeaseState:
+        """The lease for results that only diskless nodes use. A Raft cluster has none, and would log them."""
+        return LeaseState() if self.settings.has_metadata_replica else self.maintenance
+
     def earliest(self) -> int:
         """Return a time that has certainly been reached. Only this may decide that data has expired."""
         return (self.lower_bound or self.now)()
@@ -190,7 +198,9 @@ class StorageContext:
         """Return the encryption state for new content, which may be :data:`ENCRYPTION_CACHE_SECONDS` old."""
         cache = self.cache
         if self.keys.path is None:
-            return NO_ENCRYPTION  # a node without a key file cannot run if the store has a key
+            if self._may_have_missed_key():
+                await self._require_no_key()
+            return NO_ENCRYPTION
         if (seconds := self.clock.seconds()) >= cache.encryption_seconds + ENCRYPTION_CACHE_SECONDS:
             root = await self.metadata.get(ROOT)
             assert root is not None
@@ -198,6 +208,23 @@ class StorageContext:
                 cache.encryption, cache.encryption_seconds = encryption_of(root), seconds
                 cache.plaintext_buckets = set()
         return cache.encryption
+
+    def _may_have_missed_key(self) -> bool:
+        """Return whether this node may have been forgotten. No key can be enabled that a registered node lacks."""
+        return self.is_diskless and self.clock.seconds() >= self.cache.keyless_until_seconds
+
+    async def _require_no_key(self) -> None:
+        seconds, own_id = self.clock.seconds(), self.settings.instance_id
+        ages = [
+            abs(self.now() - each.last_seen_at) for each in await self.metadata.instances() if each.id == own_id
+        ]
+        root = await self.metadata.get(ROOT)
+        assert root is not None
+        if encryption_of(root).fingerprints:
+            raise KeyUnavailable("encryption was enabled while this node was cut off; set encryption.key_file")
+        stays_registered = any(age < microseconds(_REGISTERED_SECONDS) for age in ages)
+        valid_seconds = _REGISTERED_SECONDS if stays_registered else ENCRYPTION_CACHE_SECONDS
+        self.cache.keyless_until_seconds = seconds + valid_seconds
 
     async def disk_key(self) -> Key | None:
         """Return the key for new data on the disks, or ``None`` if that is plaintext."""
@@ -210,7 +237,8 @@ class StorageContext:
 
         :param is_small: see :func:`callfs.ids.new_small_blob_id`.
         """
-        number = 0 if self.keys.path is None else (await self.encryption()).key_for(placement)
+        is_plaintext = self.keys.path is None and not self._may_have_missed_key()
+        number = 0 if is_plaintext else (await self.encryption()).key_for(placement)
         blob_id = (new_small_blob_id if is_small else new_blob_id)(self.now(), self.token_bytes)
         return with_key_number(blob_id, number) if number else blob_id
 

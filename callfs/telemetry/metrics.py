@@ -413,6 +413,10 @@ class Metrics(MetricRegistry):
     def sweep_passed(self, orphaned: int, backend_type: str) -> None:
         """Record a completed sweep of a backend and the number of orphaned blobs that it found."""
         self._sweep_passes.inc()
+        self.sweep_orphans(orphaned, backend_type)
+
+    def sweep_orphans(self, orphaned: int, backend_type: str) -> None:
+        """Set the number of orphaned blobs that the last sweep of a backend found, on any node."""
         self._sweep_orphaned[backend_type,].set(orphaned)
 
     def sweep_blobs(self, finding: SweepFinding, count: int) -> None:

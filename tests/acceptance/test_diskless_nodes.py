@@ -11,12 +11,15 @@ import pytest
 
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.jobs.maintenance_lease import POLL_SECONDS
+from tests.acceptance.readers.test_matrix import released_code  # noqa: F401
 from tests.acceptance.test_metrics import metrics_of, samples, value
 from tests.support.cluster import Cluster, instance_of, metadata_server, running_cluster
 from tests.support.counting_proxies import BucketProxy
-from tests.support.daemon import callfs, merged
+from tests.support.daemon import ADMINS, callfs, merged
 from tests.support.encryption import enable
+from tests.support.images import decoded, plain
 from tests.support.s3 import shared_server
+from tests.support.sftp import connect
 from tests.support.waiting import eventually, pace
 
 pytestmark = [pytest.mark.postgres, pytest.mark.moto]
@@ -88,6 +91,68 @@ def test_a_backup_is_restored_under_another_name(tmp_path, settings, options):
             run(cluster.nodes[1], "restore", tmp_path / "backups")
             with closing(cluster.nodes[1].start().client()) as client:
                 assert client.request("GET", "/v1/files/file").body == b"content"
+
+
+def test_sftp_sessions_thumbnails_and_imports_need_no_disk(tmp_path, settings):
+    (source := tmp_path / "source").mkdir()
+    (source / "note").write_bytes(b"imported")
+    with running_cluster(tmp_path, "postgres", settings=settings | {"sftp": {}}, nodes=2) as cluster:
+        one, other = cluster.nodes
+        run(one, "import", source, "/imported")
+        with closing(connect(one)) as first, closing(connect(other)) as second:
+            assert first.transport.get_remote_server_key() == second.transport.get_remote_server_key()
+            first.write_file("/picture.jpg", plain())
+            first.write_file("/edited", b"content")
+            second.write_file("/edited", b"C", "r+b")
+            assert first.read_file("/edited") == b"Content"
+        with closing(one.client()) as client:
+            cookie = {"Cookie": client.request("POST", "/v1/session")["Set-Cookie"].partition(";")[0]}
+        assert one.terminate() == 0
+        with closing(other.client(None)) as browser, closing(other.client(ADMINS[0])) as admin:
+            thumbnail = browser.get("/picture.jpg", "thumbnail=160", cookie)
+            assert thumbnail.status == 200, thumbnail.body
+            assert decoded(thumbnail.body).width < 800
+            assert admin.get("/imported/note").body == b"imported"
+
+
+@pytest.mark.full
+def test_a_holder_that_loses_the_bucket_hands_over(tmp_path, settings):
+    with running_cluster(tmp_path, "postgres", settings=settings, nodes=0) as cluster:
+        with closing(BucketProxy(urlsplit(shared_server().endpoint).port)) as proxy:
+            holder = cluster.add_node({"backend": {"s3_endpoint": proxy.endpoint}}).start()
+            other = cluster.add_node().start()
+        eventually(lambda: holder.health().status == 503, within_seconds=30)
+        for data in (b"old", b"new"):
+            put(other, "file", data)
+        eventually(lambda: value(other, "callfs_garbage_deleted_total") == 1, within_seconds=60)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("kind", ["postgres", pytest.param("redis", marks=pytest.mark.redis)])
+def test_a_rolling_upgrade_from_the_release(tmp_path, settings, kind, released_code):  # noqa: F811
+    def start_released():
+        node = cluster.add_node()
+        node.fresh, node.environment = True, {"PYTHONPATH": str(released_code)}
+        return node.start()
+
+    def status():
+        return callfs("status", "--json", "-c", str(new.config_path)).stdout
+
+    with running_cluster(tmp_path, kind, settings=settings, nodes=0) as cluster:
+        old = start_released()
+        new = cluster.add_node().start()
+        for writer, reader in ((old, new), (new, old)):
+            put(writer, "file", data := instance_of(writer).encode())
+            with closing(reader.client()) as client:
+                assert client.get("/file").body == data
+        assert "node-1 runs an older version, which holds back" in status()
+        assert old.terminate() == 0
+        old.environment = {}
+        with closing(old.start().client()) as client:
+            assert client.get("/file").body == data
+        assert "older version" not in run(new, "status", "--json")
+        start_released()
+        eventually(lambda: "node-3 runs an older version than the store requires" in status())
 
 
 def test_slow_statistics_leave_the_node_ready(tmp_path, settings):

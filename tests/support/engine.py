@@ -497,6 +497,9 @@ class Counts:
         """A pass is complete."""
         self.of["sweep_passes",] += 1
 
+    def sweep_orphans(self, orphaned: int, backend_type: str) -> None:
+        """See :class:`callfs.telemetry.metrics.Metrics`."""
+
     def sweep_blobs(self, finding: str, count: int) -> None:
         """What the sweep did."""
         self.of["sweep", finding] += count

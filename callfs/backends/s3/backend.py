@@ -124,6 +124,7 @@ class S3Backend:
         keyring: Keyring | None = None,
     ) -> None:
         self._keyring = keyring or Keyring()
+        self.has_failed_check = False
         self._settings = settings
         self._now = now
         self._keys = S3Keys(settings.key_prefix)
@@ -241,10 +242,12 @@ class S3Backend:
         try:
             await self._objects.list(self._keys.blobs, limit=1, policy=self.client.check_policy)
         except S3Fault as error:
+            self.has_failed_check = True
             is_rejected = isinstance(error, S3Refusal) and not error.is_transient
             translate_read_error(error, self._settings, "check", "")
             text = "S3 rejects requests" if is_rejected else "S3 is not responding"
             raise PeerUnavailable(f"{text}; see the log for details") from error
+        self.has_failed_check = False
 
     @returns_deferred
     async def foreign_keys(self, limit: int) -> list[str]:

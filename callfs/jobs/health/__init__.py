@@ -14,6 +14,7 @@ the daemon is down, the commands run the checks of the machine in their own proc
 - ``machine``: checks of a node's directories, certificates and limits
 - ``encryption``: the check of the key file
 - ``store``: checks that read the metadata store
+- ``levels``: the nodes of an older release on PostgreSQL or Redis
 - ``eviction``: the check of Redis's eviction policy
 - ``early_purges``: the history that was recently purged early
 - ``acknowledgments``: ends the alarms about past events

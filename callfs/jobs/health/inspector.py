@@ -19,6 +19,7 @@ from callfs.jobs.health import redundancy
 from callfs.jobs.health.backups import check_backups, covering
 from callfs.jobs.health.early_purges import check_early_purges
 from callfs.jobs.health.last_backup import LastBackup
+from callfs.jobs.health.levels import check_levels
 from callfs.jobs.health.store import (
     RetentionWatch,
     check_heartbeat,
@@ -29,6 +30,7 @@ from callfs.jobs.health.store import (
 )
 from callfs.jobs.health.stored_backups import read_stored_backups
 from callfs.jobs.health.sync_targets import check_sync_targets
+from callfs.jobs.maintenance.bucket_sweep import read_sweep_alarm
 from callfs.jobs.redundancy.description import describe, describe_nodes
 from callfs.jobs.redundancy.status import Status, Survey, read_status
 from callfs.jobs.rewinds.alarm import check_rewind
@@ -82,6 +84,7 @@ class _Round:
     :param survey: the state of the nodes and files, or ``None`` if the store did not respond.
     :param nodes: the URL of each node, or ``None`` if the store did not return them.
     :param job_alarms: the names of the alarms in this node's report that its jobs have raised.
+    :param sweep_alarm: the stored alarm of the bucket's sweep.
     """
 
     in_background: bool
@@ -89,6 +92,7 @@ class _Round:
     survey: Survey | None = None
     nodes: dict[str, str] | None = None
     job_alarms: set[str] = field(default_factory=set)
+    sweep_alarm: Finding | None = None
 
 
 class _Shared(msgspec.Struct, frozen=True):
@@ -175,7 +179,7 @@ class Inspector:
         self._disks = [self.instance_id] if store_type == "sqlite" else ["any node"]
         self._needs_backup = store_type == "sqlite"
         context.alarms.on_change = self._export_alarms
-        self._shared = SharedResult(context.maintenance, "assessment", _Shared)
+        self._shared = SharedResult(context.diskless_audience, "assessment", _Shared)
 
     def adopt(self, max_age_seconds: float, must_be_new: bool = False) -> Assessment | None:
         """
@@ -220,6 +224,8 @@ class Inspector:
         found = await run_checks(checks, _CLUSTER_SECONDS, context.clock)
         found = await run_checks([("Raft", self._check_quorum())], LOCAL_SECONDS, context.clock) + found
         found += self.check_notifications()
+        if (sweep := seen.sweep_alarm) is not None:  # it belongs to no node, so that a takeover does not resolve it
+            found = [*(each for each in found if each.alarm != sweep.alarm), sweep]
         machines = {node: each.machine for node, each in seen.reports.items() if each.machine}
         if (survey := seen.survey) is not None:
             found += redundancy.check_machines(survey.cluster.topology.zones, machines, survey.survives_loss_of)
@@ -297,6 +303,10 @@ class Inspector:
         if stored := await read_stored_backups(context.metadata):
             self._backups[_DISKLESS] = stored
         found += await check_rewind(context.metadata)
+        if context.metadata.may_rewind:
+            found += await check_levels(context.metadata)
+        if context.maintenance.is_contested:
+            seen.sweep_alarm = await read_sweep_alarm(context.metadata, context.now)
         if not seen.in_background:  # this cannot find a problem
             found += await describe_history(context.metadata, context.clock, context.now())
         return found
@@ -395,14 +405,27 @@ class StatusWatch(Service):
 
     def __init__(self, context: StorageContext, inspector: Inspector) -> None:
         self._is_outdated = False
+        self._is_first_run = True
+        self._awaits_holder = False
+
+        def adopt_first() -> None:
+            if self._awaits_holder and inspector.adopt(1.5 * INTERVAL_SECONDS) is not None:
+                self._awaits_holder = False
 
         async def assess() -> None:
+            is_first_run, self._is_first_run = self._is_first_run, False
             if self._is_outdated:
                 self._is_outdated = False
                 await inspector.assess(in_background=True)
             elif inspector.adopt(1.5 * INTERVAL_SECONDS) is None:
-                await inspector.recent(INTERVAL_SECONDS / 2)  # the notifier may just have made one
+                # The holder's first assessment that covers this node may be due only now.
+                self._awaits_holder = (
+                    is_first_run and context.relies_on_holder and bool(context.maintenance.received)
+                )
+                if not self._awaits_holder:
+                    await inspector.recent(INTERVAL_SECONDS / 2)  # the notifier may just have made one
 
+        context.maintenance.on_received.append(adopt_first)
         self._job = new_job(context, "status", "status", "assessment_failed", assess, INTERVAL_SECONDS)
 
     def assess_soon(self) -> None:

@@ -10,7 +10,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
 
 _BACKUPS = RecordKind("job/last-backup", LastBackup)
-"""Named by the scope and by whether the backup omits S3, so that a partial backup does not hide a whole one."""
+"""Named by the scope, by whether the backup omits S3 and by its disk, so that no backup hides a better one."""
 
 
 async def read_stored_backups(store: IMetadataStore) -> list[LastBackup]:
@@ -20,7 +20,9 @@ async def read_stored_backups(store: IMetadataStore) -> list[LastBackup]:
 
 async def store_backup(store: IMetadataStore, backup: LastBackup, at: int) -> None:
     """Record a complete and verified backup."""
-    writes = _BACKUPS.put(f"{backup.scope} {'partial' if backup.omits_s3 else 'whole'}", backup)
+    extent = "partial" if backup.omits_s3 else "whole"
+    disk = "external" if backup.is_external else "internal"
+    writes = _BACKUPS.put(f"{backup.scope} {extent} {disk}", backup)
     await store.apply(WriteRecords(at=at, lock="last backup", writes=writes))
 
 

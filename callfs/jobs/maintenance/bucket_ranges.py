@@ -71,15 +71,25 @@ class InventoryProgress(msgspec.Struct, frozen=True):
     The state of the bucket's inventory.
 
     :param began_at: the start of the latest pass.
-    :param cursor: the start of its next range, or empty if it has ended.
+    :param cursor: the start of its next range, :data:`END` if only deferred ones remain, or empty if it has ended.
     :param counted: its findings so far.
     :param census: the findings of the last complete pass, if that had several ranges.
+    :param ranges: the number of ranges that the latest pass has listed.
+    :param expected: the number of referenced blobs in them, of which ``missing`` were not listed.
+    :param deferred: the starts of the ranges that are mostly missing. They are marked last, if the totals show that
+        the bucket is the right one.
+    :param request: the last scrub request before the latest pass.
     """
 
     began_at: int = 0
     cursor: str = ""
     counted: Census = Census()
     census: Census | None = None
+    ranges: int = 0
+    expected: int = 0
+    missing: int = 0
+    deferred: tuple[str, ...] = ()
+    request: int = 0
 
     @property
     def is_large(self) -> bool:

@@ -20,8 +20,18 @@ from callfs.jobs.maintenance.bucket_ranges import Candidates, Census, inventory_
 from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.jobs.maintenance.orphans import PAGE_SIZE, Pass, Stopped, Sweep, Verdict, find_orphans
 from callfs.jobs.progress import StoredProgress
+from callfs.jobs.shared_results import SharedResult
+from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import encryption_of
-from callfs.runtime.periodic_job import RunSkipped
+from callfs.runtime.periodic_job import LeaseState, RunSkipped
+from callfs.storage.findings import Finding
+
+
+class _Outcome(msgspec.Struct, frozen=True):
+    """The number of orphaned blobs that a pass has found, and its alarm."""
+
+    orphaned: int
+    alarm: Finding | None
 
 
 class _Progress(msgspec.Struct, frozen=True):
@@ -31,21 +41,46 @@ class _Progress(msgspec.Struct, frozen=True):
     :param settled_at: the start of the window. Earlier orphans are candidates, or are left to the inventory.
     :param window: the end of the window and the findings so far, if a pass was interrupted.
     :param after: the last blob that this pass has listed.
-    :param is_alarming: whether the last complete pass raised the alarm.
+    :param outcome: the result of the last complete pass.
     """
 
     settled_at: int = 0
     window: Census | None = None
     after: str = ""
-    is_alarming: bool = False
+    outcome: _Outcome | None = None
+
+
+def _stored_progress(metadata: IMetadataStore, now: Callable[[], int]) -> StoredProgress[_Progress]:
+    return StoredProgress(metadata, now, "bucket sweep", _Progress)
+
+
+async def read_sweep_alarm(metadata: IMetadataStore, now: Callable[[], int]) -> Finding | None:
+    """Return the alarm of the last pass, whichever node has made it."""
+    progress = await _stored_progress(metadata, now).load() or _Progress()
+    return None if progress.outcome is None else progress.outcome.alarm
 
 
 class BucketSweep(Sweep):
     """The sweep of a backend that all nodes share."""
 
+    _shared: SharedResult[_Outcome] | None = None
+
+    def follow(self, lease: LeaseState) -> None:
+        """Export the gauges of whichever node holds the lease."""
+        self._shared = SharedResult(lease, "bucket sweep", _Outcome, self._export)
+        lease.on_received.append(self._clear_alarm)
+
+    def _publish(self, outcome: _Outcome) -> None:
+        if self._shared is not None:
+            self._shared.publish(outcome)
+
+    def _export(self, outcome: _Outcome) -> None:
+        self._metrics.sweep_orphans(outcome.orphaned, self._backend.name)
+        self._metrics.sweep_alarm(outcome.alarm is not None, self._backend.name)
+
     @cached_property
     def _progress(self) -> StoredProgress[_Progress]:
-        return StoredProgress(self._metadata, self._now, "bucket sweep", _Progress)
+        return _stored_progress(self._metadata, self._now)
 
     @cached_property
     def _candidates(self) -> Candidates:
@@ -53,16 +88,19 @@ class BucketSweep(Sweep):
 
     async def has_inherited_alarm(self) -> bool:
         """Return whether another process has raised the alarm, which a pass must then confirm or end."""
-        if not (await self._load()).is_alarming:
-            self.clear_alarm()
+        if (outcome := (await self._load()).outcome) is None:
+            self._alarms.expect(self._alarm_name, self._subject)
+            return False
+        self._publish(outcome)
+        if outcome.alarm is None:
+            self._clear_alarm()
             return False
         return self._alarm_name not in self._alarms.active
 
-    def clear_alarm(self) -> None:
+    def _clear_alarm(self) -> None:
         """Stop reporting the alarm on this node."""
         if self._alarm_name in self._alarms.active or self._alarm_name in self._alarms.unchecked:
             self._alarms.set(self._alarm_name, None)
-            self._metrics.sweep_alarm(False, self._backend.name)
 
     async def _load(self) -> _Progress:
         return await self._progress.load() or _Progress()
@@ -113,11 +151,14 @@ class BucketSweep(Sweep):
         return orphans
 
     async def _remember(self, found: Pass, verdict: Verdict) -> list[str]:
+        alarm = next((each for each in self._alarms.findings() if each.alarm == self._alarm_name), None)
         seen = await self._candidates.load()
         current = found.candidates if verdict is Verdict.OK else []
         await self._candidates.remove(sorted(seen.keys() - set(current)))
         is_settled = await self._candidates.add(current) and verdict is Verdict.OK and not found.has_overflowed
         settled_at = found.before_at if is_settled else (await self._load()).settled_at
-        await self._progress.save(_Progress(settled_at, is_alarming=verdict is Verdict.ALARM))
+        outcome = _Outcome(found.orphaned_blob_count, alarm)
+        await self._progress.save(_Progress(settled_at, outcome=outcome))
+        self._publish(outcome)
         # A grace period before this pass began, so that it never confirms its own findings.
         return [each for each in current if each in seen and seen[each] <= found.before_at]

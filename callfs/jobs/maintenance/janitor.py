@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import nullcontext
 from functools import partial
@@ -37,7 +38,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import ROOT_USER, Principal
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
-from callfs.runtime.periodic_job import HandledByAnotherNode, LeaseState, PeriodicJob, RunSkipped
+from callfs.runtime.periodic_job import HandledByAnotherNode, LeaseState, PeriodicJob, RetryPostponed, RunSkipped
 from callfs.storage.alarms import Alarms
 from callfs.storage.context import microseconds
 from callfs.storage.placement.rules import LOCAL_BACKEND
@@ -243,13 +244,25 @@ class Janitor(Service):
         if not self._lease.is_contested:
             return self._job(name, work, interval_seconds)
         completion = StoredProgress(self._metadata, self._now, name, int)
+        pause_seconds, retry_seconds = _SCHEDULE_CHECK_SECONDS / 2, -math.inf
 
         async def run_if_due() -> None:
+            nonlocal pause_seconds, retry_seconds
             if (last_at := await completion.load()) is None:
                 await completion.save(last_at := self._now())
             if not (await is_urgent() or has_elapsed(interval_seconds, last_at, self._now())):
                 raise RunSkipped
-            await work()
+            if self._clock.seconds() < retry_seconds:
+                raise RetryPostponed
+            try:
+                await work()
+            except RunSkipped:
+                raise
+            except Exception:  # the attempt may have listed the whole bucket
+                retry_seconds = self._clock.seconds() + min(pause_seconds, 0.99 * interval_seconds)
+                pause_seconds *= 4
+                raise
+            pause_seconds = _SCHEDULE_CHECK_SECONDS / 2
             if not job.should_stop():
                 await completion.save(self._now())
 
@@ -305,7 +318,7 @@ class Janitor(Service):
         run = self._with_sweep_lock(name, sweep.run)
         sweeping: PeriodicJob
         if isinstance(sweep, BucketSweep):
-            self._lease.on_received.append(sweep.clear_alarm)
+            sweep.follow(self._lease)
             sweeping = self._rare_job(f"sweep_{name}", run, interval_seconds, sweep.has_inherited_alarm)
         else:
             sweeping = self._job(f"sweep_{name}", run, interval_seconds, is_shared=False)

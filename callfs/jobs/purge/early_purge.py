@@ -116,6 +116,7 @@ class EarlyPurge(PeriodicService):
         return await self._disk.free(self._disk.min_free_bytes + request.size)
 
     async def _run(self) -> None:
+        await self._store.pause.check()  # a refused write can begin the pause on any node
         if self._context.relies_on_holder:
             raise HandledByAnotherNode
         if self._disk is not None and self._context.metadata.may_rewind:

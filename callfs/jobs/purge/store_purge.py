@@ -108,7 +108,7 @@ class StorePurge:
         self._collector = collector
         self._inline = Candidates(context, "metadata", _inline_weight)
         self._any = Candidates(context, "metadata", _metadata_weight)
-        self._pause = PurgePause(context, "metadata")
+        self.pause = PurgePause(context, "metadata")
         self._freed_seconds = -math.inf
         self._unmergeable_seconds = -math.inf
         """When a store that cannot be measured last had only traces that no merge shortens."""
@@ -160,7 +160,6 @@ class StorePurge:
 
         :param disk_verdict: the result of :meth:`DiskPurge.keep_margin`.
         """
-        await self._pause.check()
         if (space := await self._tools.measure()) is None:
             return
         low = space.low
@@ -222,12 +221,12 @@ class StorePurge:
             return Verdict.REFUSED
         if not await self._traces.spare_bytes() and not has_items:
             return Verdict.REFUSED
-        if await self._pause.check():
+        if await self.pause.check():
             return Verdict.LATER
         if refused_seconds > self._freed_seconds + _BLIND_RESET_SECONDS:
             self._blind_steps = iter(_BLIND_STEPS)
         if (wanted := next(self._blind_steps, 0)) == 0:
-            self._pause.begin()
+            self.pause.begin()
             return Verdict.LATER
         step = self._pacer.step
         await self._tools.vacuum()  # the purge itself writes rows

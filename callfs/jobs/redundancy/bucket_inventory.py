@@ -27,6 +27,7 @@ from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.jobs.maintenance.orphans import Pass
 from callfs.jobs.progress import has_elapsed
 from callfs.jobs.redundancy.inventory import PAGE_SIZE, compare_with_listing, confirm_any, mark_missing
+from callfs.jobs.redundancy.scrub_schedule import last_request
 from callfs.jobs.stored_alarms import BUCKET_CONTENT, store_alarm
 from callfs.metadata.timeline import read_timeline
 from callfs.model import S3Placement
@@ -61,12 +62,14 @@ class BucketInventory:
 
     def request(self) -> None:
         """Make a pass due. It follows the current one, which may already have passed the damage."""
-        self._is_requested = True
+        self._is_requested |= self._context.maintenance.is_held
 
     async def is_due(self) -> bool:
         """Return whether a pass must start or continue. A new holder checks a small bucket at once."""
         progress = await self._progress.load() or InventoryProgress()
         if self._is_requested or progress.cursor or (self._is_new_holder and not progress.is_large):
+            return True
+        if progress.request != await last_request(self._context):
             return True
         store, now = self._context.metadata, self._context.now()
         if store.may_rewind and progress.began_at < (await read_timeline(store)).began_at <= now:
@@ -80,7 +83,8 @@ class BucketInventory:
         if not progress.cursor:
             self._is_requested = False
             before_at = context.earliest() - microseconds(JanitorSettings.sweep_grace_seconds)
-            progress = replace(progress, began_at=context.now(), counted=Census(before_at))
+            request = await last_request(context)
+            progress = replace(progress, began_at=context.now(), counted=Census(before_at), request=request)
         try:
             await self._check_ranges(progress)
         except BaseException:
@@ -89,35 +93,62 @@ class BucketInventory:
 
     async def _check_ranges(self, progress: InventoryProgress) -> None:
         while True:
+            orphans: list[str] = []
             with closing(Inventory()) as inventory:
-                progress = await self._check_range(inventory, progress)
+                if progress.cursor == END:
+                    progress = await self._mark_deferred(inventory, progress)
+                else:
+                    progress, orphans = await self._check_range(inventory, progress)
             if self._should_stop():
                 return  # the range may be incomplete
+            if progress.cursor == END:
+                progress = await self._judge(progress)
             await self._progress.save(progress)
+            if orphans:  # only now, because the sweep's brake needs their count
+                await Candidates(self._context.metadata, self._context.now).add(orphans)
             if not progress.cursor:
                 self._is_new_holder = False
                 return
 
-    async def _check_range(self, inventory: Inventory, progress: InventoryProgress) -> InventoryProgress:
-        context, start = self._context, progress.cursor
+    async def _check_range(
+        self, inventory: Inventory, progress: InventoryProgress
+    ) -> tuple[InventoryProgress, list[str]]:
+        """Check the next range, and return the new state and the range's orphans."""
+        context, start, orphans = self._context, progress.cursor, []
         end = await self._expect_range(inventory, start)
-        expected, is_whole = len(inventory), (start, end) == ("", END)
-        if is_whole:
+        progress = replace(progress, cursor=end, ranges=progress.ranges + 1)
+        expected = len(inventory)
+        if (start, end) == ("", END):
             await compare_with_listing(context, _BUCKET, inventory, self._should_stop)
         else:
-            progress = replace(progress, counted=await self._compare_range(inventory, start, end, progress.counted))
-        # The last range may have only a few blobs, whose loss says nothing about the bucket.
-        sample = expected if is_whole else max(expected, bucket_ranges.RANGE_BLOBS)
-        is_implausible = len(inventory) > 1 and 2 * len(inventory) > sample
-        if not is_implausible:
+            found = await self._compare_range(inventory, start, end, progress.counted)
+            counted = Census(found.before_at, found.examined, found.orphaned_upload_count)
+            progress, orphans = replace(progress, counted=counted), found.candidates
+        missing = len(inventory)
+        if not _is_implausible(missing, expected):
             await mark_missing(context, _BUCKET, inventory, self._should_stop)
         elif await confirm_any(context, _BUCKET, inventory, self._should_stop):
-            await _report_wrong_bucket(context, len(inventory), expected)
-            return InventoryProgress(progress.began_at)  # without a census, the sweep judges the bucket itself
-        if end != END or self._should_stop():
-            return replace(progress, cursor=end)
-        await store_alarm(context, BUCKET_CONTENT, None)
-        return InventoryProgress(progress.began_at, census=None if is_whole else progress.counted)
+            progress = replace(progress, deferred=(*progress.deferred, start))
+        else:
+            missing = 0  # the files were deleted meanwhile
+        return replace(progress, expected=progress.expected + expected, missing=progress.missing + missing), orphans
+
+    async def _judge(self, progress: InventoryProgress) -> InventoryProgress:
+        """Judge the bucket by the totals of all ranges, and end the pass unless deferred ranges must be marked."""
+        if not progress.deferred:
+            await store_alarm(self._context, BUCKET_CONTENT, None)
+        elif _is_implausible(progress.missing, progress.expected):
+            await _report_wrong_bucket(self._context, progress.missing, progress.expected)
+        else:
+            return progress
+        census = progress.counted if progress.ranges > 1 else None
+        return InventoryProgress(progress.began_at, census=census, request=progress.request)
+
+    async def _mark_deferred(self, inventory: Inventory, progress: InventoryProgress) -> InventoryProgress:
+        start = progress.deferred[0]
+        await self._compare_range(inventory, start, await self._expect_range(inventory, start), Census())
+        await mark_missing(self._context, _BUCKET, inventory, self._should_stop)
+        return replace(progress, deferred=progress.deferred[1:])
 
     async def _expect_range(self, inventory: Inventory, start: str) -> str:
         """Add the referenced blobs of the next range, and return its end. The shards of an upload stay together."""
@@ -133,20 +164,23 @@ class BucketInventory:
             after = page[-1][0].id
         return END
 
-    async def _compare_range(self, inventory: Inventory, start: str, end: str, counted: Census) -> Census:
-        """List a range, store its orphans as candidates, and return the new counts."""
+    async def _compare_range(self, inventory: Inventory, start: str, end: str, counted: Census) -> Pass:
+        """List a range, and return its orphans with the new counts."""
         context, bucket = self._context, self._context.backends[S3_BACKEND]
         found = Pass(counted.before_at, await held_blobs(context.metadata))
         found.count(counted.examined, counted.orphaned)
         async for page in range_pages(bucket, start, end):
             if self._should_stop():
-                return counted
+                break
             if page and await context.jobs.run(inventory.mark_seen, page) < len(page):
                 await found.examine(page, bucket, context.metadata)
             else:
                 found.add(page, ())
-        await Candidates(context.metadata, context.now).add(found.candidates)
-        return Census(counted.before_at, found.examined, found.orphaned_upload_count)
+        return found
+
+
+def _is_implausible(missing: int, expected: int) -> bool:
+    return missing > 1 and 2 * missing > expected
 
 
 async def _report_wrong_bucket(context: StorageContext, missing: int, expected: int) -> None:

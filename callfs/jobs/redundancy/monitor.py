@@ -70,7 +70,7 @@ class Monitor(PeriodicService):
         self._pending_since: dict[str, int] = {}
         self._not_before_seconds = 0.0
         self._has_released = False
-        self._gauges = SharedResult(context.maintenance, "redundancy", _Gauges)
+        self._gauges = SharedResult(context.diskless_audience, "redundancy", _Gauges)
         job = PeriodicJob(
             "redundancy",
             self.update,

@@ -86,7 +86,7 @@ class Reconciler(Service):
         self._resting_until: dict[str, float] = {}
         self._tasks = TaskGroup()
         self._retried_seconds = -math.inf
-        self._has_work = SharedResult(context.maintenance, "repairs", bool)
+        self._has_work = SharedResult(context.diskless_audience, "repairs", bool)
         self._must_look = False
         """Whether this node has reason to expect work, whatever the holder of the maintenance lease has seen."""
 

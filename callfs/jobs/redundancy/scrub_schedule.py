@@ -18,6 +18,7 @@ from twisted.internet.defer import DeferredLock
 
 from callfs.errors import CallFSError
 from callfs.ids import is_blob_id
+from callfs.jobs.progress import StoredProgress
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.records import RecordKind
 from callfs.storage.context import MICROSECONDS, StorageContext
@@ -51,6 +52,7 @@ class _Progress(msgspec.Struct):
     :param age_seconds: the time from the start of the last pass until ``saved_at``.
     :param run_seconds: the part of that time for which the node ran. No step of the wall clock affects it.
     :param finished_at: the timestamp at which a pass last finished, or 0.
+    :param request: the last stored request that the diskless nodes' schedule has taken up.
     """
 
     after: str | None = None
@@ -60,11 +62,29 @@ class _Progress(msgspec.Struct):
     run_seconds: float = 0.0
     finished_at: int = 0
     unresolved: Unresolved = Unresolved()
+    request: int = 0
 
 
 _RECORDS = RecordKind("job/scrub", _Progress)
 _SHARED = ""
 """The name of the record of all diskless nodes, of which only the holder of the maintenance lease scrubs."""
+
+
+def _requests(context: StorageContext) -> StoredProgress[int]:
+    return StoredProgress(context.metadata, context.now, "scrub request", int)
+
+
+async def store_request(context: StorageContext) -> None:
+    """Request the scrub of shared state from whichever node holds the maintenance lease, now or later."""
+    if context.maintenance.is_contested:
+        await _requests(context).save(context.now())
+
+
+async def last_request(context: StorageContext) -> int:
+    """Return a number that changes with each :func:`store_request`."""
+    if not context.maintenance.is_contested:
+        return 0
+    return await _requests(context).load() or 0
 
 
 async def forget_schedule(context: StorageContext, instance_id: str) -> None:
@@ -110,7 +130,7 @@ class ScrubSchedule:
 
     def request(self) -> None:
         """Make a pass due. It follows the current one, which may already have passed the damage."""
-        self._is_requested = True
+        self._is_requested |= not self._context.relies_on_holder
 
     async def resume(self) -> str | None:
         """Return the blob ID after which the pass continues, or ``None`` if no pass is due."""
@@ -118,6 +138,8 @@ class ScrubSchedule:
             self._progress, self._is_outdated = await self._load(), False
             self._on_loaded(self._progress.unresolved)
         progress = self._aged(self._progress)
+        if self._context.is_diskless and (request := await last_request(self._context)) != progress.request:
+            progress.request, progress.is_requested = request, True
         # The checks are not exactly punctual, and one that is slightly early must not postpone the pass.
         is_due = progress.age_seconds >= self._interval_seconds - self.check_seconds / 100
         if progress.after is None and (is_due or progress.is_requested):

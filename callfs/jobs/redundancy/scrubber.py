@@ -26,7 +26,7 @@ from callfs.errors import CallFSError, PeerUnavailable
 from callfs.jobs.redundancy.bucket_inventory import BucketInventory
 from callfs.jobs.redundancy.inline_scrub import InlineScrub
 from callfs.jobs.redundancy.inventory import take_inventory
-from callfs.jobs.redundancy.scrub_schedule import ScrubSchedule, Unresolved
+from callfs.jobs.redundancy.scrub_schedule import ScrubSchedule, Unresolved, store_request
 from callfs.jobs.services import is_responsible, new_job
 from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
@@ -42,7 +42,7 @@ from callfs.metadata.storage.layout import (
 from callfs.metadata.storage.stored import COPIES, damaged_ids
 from callfs.model import INLINE, BlobRef, Inode, LocalPlacement
 from callfs.runtime.deferreds import TaskGroup, gather_all, returns_deferred
-from callfs.runtime.periodic_job import PeriodicJob, RunSkipped
+from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob, RunSkipped
 from callfs.storage.cluster_state import read_cluster, read_groups
 from callfs.storage.content.healing import find_successor, heal_from
 from callfs.storage.content.read import Unreadable
@@ -51,6 +51,7 @@ from callfs.storage.context import StorageContext, do_nothing
 from callfs.storage.display import display_path
 from callfs.storage.findings import Finding, Verdict
 from callfs.storage.marks import log_corrupt, mark
+from callfs.storage.placement.cluster import responsible_node
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
 from callfs.storage.shards.labels import label_shards
 
@@ -144,7 +145,7 @@ class Scrubber(Service):
 
     def _new_job(self, name: str, event: str, work: Callable[[], Awaitable[None]], seconds: float) -> PeriodicJob:
         overdue_seconds = _PASS_OVERDUE_SECONDS if name == "scrub" else None
-        is_shared = name == "bucket_census" or self._context.is_diskless
+        is_shared = name == "bucket_census" or (name == "scrub" and self._context.is_diskless)
         return new_job(self._context, "scrub", name, event, work, seconds, overdue_seconds, is_shared)
 
     def _take_over(self, unresolved: Unresolved) -> None:
@@ -172,6 +173,11 @@ class Scrubber(Service):
             stopped = [job.stop() for job in self._jobs]
             self._tasks.stop()
             await gatherResults(stopped)
+
+    async def request_scrub(self) -> None:
+        """Like :meth:`scrub_now`, but the request also reaches the next holder of the maintenance lease."""
+        await store_request(self._context)
+        self.scrub_now()
 
     def scrub_now(self) -> None:
         """Schedule an inventory and a pass, in addition to the periodic ones."""
@@ -224,11 +230,19 @@ class Scrubber(Service):
         await self.check_bucket()
 
     async def _minds_bucket(self) -> bool:
-        return S3_BACKEND in self._context.backends and await self._is_responsible(BUCKET)
-
-    async def _is_responsible(self, key: str) -> bool:
+        if S3_BACKEND not in self._context.backends:
+            return False
         live = [node.id for node in (await read_cluster(self._context)).nodes.values() if node.has_heartbeat]
-        return is_responsible(self._context, key, live)
+        return is_responsible(self._context, BUCKET, live)
+
+    async def _minds_inline(self) -> bool:
+        """Return whether a pass includes inline content. A disk's schedule does not follow the lease."""
+        if self._context.settings.has_metadata_replica or self._context.is_diskless:
+            return True
+        cluster = await read_cluster(self._context)
+        disks = {self._own_id, *cluster.topology.zones}
+        live = [node.id for node in cluster.nodes.values() if node.has_heartbeat and node.id in disks]
+        return responsible_node("inline", live) == self._own_id
 
     async def verify_disk(self) -> None:
         """Run or resume a pass over the local blobs, and any inline content that it is responsible for."""
@@ -236,8 +250,7 @@ class Scrubber(Service):
         if (after := await self._schedule.resume()) is None:
             raise RunSkipped
         _log.info("{verb} a scrub pass", event="scrub_started", verb="resuming" if after else "starting")
-        with_inline = context.settings.has_metadata_replica or await self._is_responsible("inline")
-        node = None if with_inline else self._own_id
+        node = None if await self._minds_inline() else self._own_id
         while page := await context.metadata.list_blobs(after, PASS_PAGE_SIZE, node):
             needs_lookups = await self._has_marks_or_shards()
             for batch in self._batches(page):
@@ -352,6 +365,8 @@ class Scrubber(Service):
         if not context.metadata.supports(Feature.FORMAT_3):
             return
         await self.inline.retry(self._recheck.should_stop)
+        if context.relies_on_holder:
+            raise HandledByAnotherNode
         if (not self.is_checked or self._is_listing_denied) and not self._inventory.is_busy:
             self._inventory.trigger()
         cluster, cursors = await read_cluster(context.recent), {}

@@ -83,12 +83,11 @@ def _topology_effects(command: RegisterInstance, zone: str, facts: Facts) -> tup
 
 def forget_instance(command: ForgetInstance, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.ForgetInstance`."""
-    if (
-        command.only_diskless is True
-        and (found := facts.instance(command.instance_id))
-        and found.root_id is not None
-    ):
-        raise Conflict(f"{command.instance_id} has a data directory; drain it first")
+    if isinstance(command.silent_since, int) and (found := facts.instance(command.instance_id)):
+        if found.root_id is not None:
+            raise Conflict(f"{command.instance_id} has a data directory; drain it first")
+        if found.last_seen_at != command.silent_since:
+            raise Conflict(f"{command.instance_id} has sent another heartbeat")
     usage = facts.instance_usage(command.instance_id)
     if usage.copies:
         raise Conflict(f"files still have copies on {command.instance_id}; drain it first")

@@ -84,6 +84,14 @@ RECORD_GROUPS = f"""WITH RECURSIVE found (name) AS (SELECT ({_FIRST_GROUP.format
     SELECT ({_FIRST_GROUP.format("left(name, -1) || '0'")}) FROM found WHERE name IS NOT NULL)
     SELECT name FROM found WHERE name IS NOT NULL ORDER BY name"""
 COUNT_RECORDS = adapt_sql(sql.COUNT_RECORDS)
+_PROBE = """SELECT id, current_setting('transaction_read_only'), current_setting('synchronous_standby_names')
+    FROM callfs_store"""
+MANY_ROWS = 10_000
+"""The number of rows from which a count needs its own connection."""
+_COUNT_FEW_RECORDS = "SELECT count(*) FROM (SELECT FROM callfs_records WHERE key >= %s AND key < %s LIMIT %s) few"
+_SHORT_BACKLOG = adapt_sql(
+    sql.REPLICATION_BACKLOG.replace("FROM replications", "FROM (SELECT * FROM replications LIMIT ?) few")
+)
 
 
 def record_groups(connection: Connection, start: str, end: str) -> Sequence[str]:
@@ -98,16 +106,23 @@ def count_records(connection: Connection, start: str, end: str) -> int:
         return int(connection.execute(COUNT_RECORDS, (start, end)).fetchall()[0][0])
 
 
+def count_few_records(connection: Connection, start: str, end: str) -> int | None:
+    """Like :func:`count_records`, but return ``None`` instead of reading :data:`MANY_ROWS` or more."""
+    ((count,),) = connection.execute(_COUNT_FEW_RECORDS, (start, end, MANY_ROWS)).fetchall()
+    return int(count) if count < MANY_ROWS else None
+
+
 def probe(connection: Connection) -> None:
     """
     Check that the store is reachable and writable.
 
     :raises callfs.errors.MetadataUnavailable: the store is read-only or is waiting for a standby.
     """
-    rows = connection.execute("SELECT id, current_setting('transaction_read_only') FROM callfs_store").fetchall()
-    if rows[0][1] != "off":
+    _, read_only, standbys = connection.execute(_PROBE).fetchall()[0]
+    if read_only != "off":
         raise MetadataUnavailable("the metadata store is currently read-only")
-    check_standby(connection)
+    if standbys:
+        check_standby(connection)
 
 
 def list_children(connection: Connection, directory_id: str, after_name: str, limit: int) -> Sequence[Inode]:
@@ -211,6 +226,12 @@ def replication_backlog(connection: Connection) -> Sequence[ReplicationBacklog]:
     with snapshot(connection, whole_store=True):
         rows = connection.execute(adapt_sql(sql.REPLICATION_BACKLOG)).fetchall()
     return [ReplicationBacklog(*row) for row in rows]
+
+
+def short_replication_backlog(connection: Connection) -> Sequence[ReplicationBacklog] | None:
+    """Like :func:`replication_backlog`, but return ``None`` instead of reading :data:`MANY_ROWS` or more."""
+    found = [ReplicationBacklog(*row) for row in connection.execute(_SHORT_BACKLOG, (MANY_ROWS,)).fetchall()]
+    return found if sum(each.waiting for each in found) < MANY_ROWS else None
 
 
 def instances(connection: Connection) -> Sequence[Instance]:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
 import psycopg
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, DeferredLock, fail
 from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
 from twisted.logger import Logger
 from zope.interface import implementer
@@ -18,7 +18,7 @@ from callfs.metadata.activation import activate_or_close
 from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command
 from callfs.metadata.export_format import Record
-from callfs.metadata.interfaces import IMetadataStore, StoreUnusable, UnfinishedImport
+from callfs.metadata.interfaces import IMetadataStore, ReplicationBacklog, StoreUnusable, UnfinishedImport
 from callfs.metadata.postgres import queries
 from callfs.metadata.postgres.apply import CommandExecutor
 from callfs.metadata.postgres.commit import prune_applied
@@ -34,7 +34,7 @@ from callfs.metadata.receipts import Receipts
 from callfs.metadata.records import Row
 from callfs.metadata.server_store import ServerStore
 from callfs.model import Inode, Principal
-from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.periodic_job import PeriodicJob
 from callfs.telemetry.metrics import Metrics
@@ -101,6 +101,8 @@ class PostgresStore(ServerStore):
         self._observer = Metrics() if observer is None else observer
         self._read_only = read_only
         self._failpoint = failpoint
+        self._extras: set[PostgresStore] = set()
+        self._counting = DeferredLock()
         self._pool: ConnectionPool | None = None
         self._attempts: AttemptRunner | None = None
         self._executor: CommandExecutor | None = None
@@ -201,6 +203,8 @@ class PostgresStore(ServerStore):
         if executor is not None:
             await executor.wait_until_idle()
         await prune_job_stopped
+        while self._extras:
+            await self._extras.pop().close()
         if pool is not None:
             await pool.close()
 
@@ -232,6 +236,45 @@ class PostgresStore(ServerStore):
         await self._threaded(export.run, limited=False)
         if export.consumer_error is not None:
             raise export.consumer_error
+
+    @asynccontextmanager
+    async def extra_connection(self) -> AsyncIterator[PostgresStore]:
+        """Provide this store on a temporary connection, for slow reads. A main process may have only one other."""
+        if self._pool is None:
+            await _not_open()
+        extra = PostgresStore(
+            self._dsn,
+            reactor=self._reactor,
+            token_bytes=self._token_bytes,
+            op_timeout_seconds=self._op_timeout_seconds,
+            pool_size=1,
+            clock=self._clock,
+            opened=self.opened,
+            observer=self._observer,
+        )
+        await extra.open(importing=True)
+        self._extras.add(extra)
+        try:
+            yield extra
+        finally:
+            self._extras.discard(extra)
+            await shielded(extra.close())
+
+    def count_records(self, start: str, end: str) -> Deferred[int]:
+        """Return the number of records in a range."""
+        return self._count(queries.count_few_records, queries.count_records, start, end)
+
+    def replication_backlog(self) -> Deferred[Sequence[ReplicationBacklog]]:
+        """Return the replication backlog per node."""
+        return self._count(queries.short_replication_backlog, queries.replication_backlog)
+
+    @returns_deferred
+    async def _count(self, bounded: Callable[..., R | None], unbounded: Callable[..., R], *args: Any) -> R:
+        """Count few rows in the pool, and many on a temporary connection without a timeout."""
+        if (result := await self._threaded(bounded, *args)) is not None:
+            return result
+        async with self._counting, self.extra_connection() as extra:
+            return await extra._threaded(unbounded, *args, limited=False)
 
     def vacuum(self) -> Deferred[None]:
         """Make the space of deleted rows reusable now, instead of waiting for autovacuum."""

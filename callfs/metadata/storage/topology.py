@@ -77,7 +77,6 @@ class NodeReport(msgspec.Struct, frozen=True):
     :param reclaimable_bytes: the part of the used space that a purge of the ordinary history would free.
     :param level: the highest command version that the node supports; see :mod:`callfs.metadata.server_store`. A
         Raft node omits it, because the membership has that version.
-    :param active_level: the command version that it uses.
     """
 
     free_bytes: int | None = None
@@ -86,7 +85,6 @@ class NodeReport(msgspec.Struct, frozen=True):
     failing_repairs: int = 0
     reclaimable_bytes: int = 0
     level: int | msgspec.UnsetType = msgspec.UNSET
-    active_level: int | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def available_bytes(self) -> int | None:

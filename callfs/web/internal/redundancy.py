@@ -90,7 +90,7 @@ class RedundancyResource:
     @route(router, f"{_ROUTES}/scrub", methods=("POST",), access=Access.INTERNAL)
     async def scrub(self, request: Request) -> Response:
         """Start an inventory and a verification pass on this node."""
-        self._scrubber.scrub_now()
+        await self._scrubber.request_scrub()
         return json_response(request, {"instance_id": self._context.settings.instance_id})
 
     @route(router, f"{_ROUTES}/balance", access=Access.INTERNAL)

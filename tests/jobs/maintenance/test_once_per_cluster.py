@@ -2,15 +2,21 @@
 
 import secrets
 from bisect import bisect_right
+from dataclasses import replace
 from types import SimpleNamespace
 
-from twisted.internet.defer import fail, gatherResults, succeed
+import pytest
+from twisted.internet.defer import fail, gatherResults, maybeDeferred, succeed
 from twisted.trial.unittest import TestCase
 
-from callfs.errors import InsufficientStorage, MetadataUnavailable, PeerUnavailable
+from callfs.config.schema import Config
+from callfs.daemon.health import NodeReports
+from callfs.errors import InsufficientStorage, KeyUnavailable, MetadataUnavailable, PeerUnavailable
 from callfs.ids import new_blob_id, time_prefix, with_key_number
-from callfs.jobs.departures import Departures
-from callfs.jobs.health.inspector import Inspector, SelfReport
+from callfs.jobs.departures import SILENCE_SECONDS, Departures
+from callfs.jobs.health.inspector import Inspector, SelfReport, StatusWatch
+from callfs.jobs.health.last_backup import LastBackup
+from callfs.jobs.health.stored_backups import read_stored_backups, store_backup
 from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.maintenance import bucket_ranges, orphans, statistics
 from callfs.jobs.maintenance.bucket_ranges import Candidates, range_pages
@@ -18,7 +24,9 @@ from callfs.jobs.maintenance.bucket_sweep import BucketSweep
 from callfs.jobs.maintenance.fsck_hold import hold_record
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.maintenance_lease import LEASE_SECONDS, POLL_SECONDS, MaintenanceLease
+from callfs.jobs.purge.early_purge import EarlyPurge
 from callfs.jobs.redundancy.bucket_inventory import BucketInventory
+from callfs.jobs.redundancy.scrub_schedule import ScrubSchedule
 from callfs.jobs.stored_alarms import BUCKET_CONTENT, read_alarm
 from callfs.metadata.commands import RegisterInstance, SetEncryption, WriteRecords
 from callfs.metadata.records import SetRecord
@@ -26,7 +34,7 @@ from callfs.runtime.periodic_job import LeaseState
 from callfs.storage.settings import JanitorSettings
 from callfs.telemetry.metrics import Metrics
 from tests.support.engine import DAY_SECONDS, HOUR_SECONDS, NODE, START_AT, started
-from tests.support.nodes import NODES, NodesCase
+from tests.support.nodes import NODES, S3, NodesCase
 from tests.support.waiting import completed
 
 
@@ -45,13 +53,27 @@ class ClusterCase(NodesCase):
             raise PeerUnavailable("it is down")
         return SelfReport(name, "", self.now())
 
+    def register(self, name):
+        return self.store.apply(RegisterInstance(at=self.now(), instance_id=name, root_id=None, api_endpoint=name))
+
+    def inspector(self, node):
+        name = node.context.settings.instance_id
+        reports = SimpleNamespace(own=lambda *_: self.report(name), of_peer=self.reports.of_peer)
+        return Inspector(node.context, reports, lambda: None, "redis", 0)
+
+    def diskless(self, is_held=False):
+        """Return the arguments for the context of a diskless node."""
+        lease = LeaseState(is_contested=True)
+        lease.set_held(is_held)
+        return {"backends": {"s3": self.s3}, "maintenance": lease}
+
     async def start(self, name, has_bucket=True):
         """Start the jobs of a diskless node, which registers once and sends no heartbeats."""
         lease, backends = LeaseState(is_contested=True), {"s3": self.s3}
         context = self.context_of(
             settings=self.settings(name), backends=backends, metrics=Metrics(), maintenance=lease
         )
-        await self.store.apply(RegisterInstance(at=self.now(), instance_id=name, root_id=None, api_endpoint=name))
+        await self.register(name)
         janitor = Janitor(
             metadata=self.store,
             backends=backends,
@@ -77,14 +99,16 @@ class ClusterCase(NodesCase):
 
     async def stop(self, name):
         for job in self.running.pop(name).jobs if name in self.running else ():
-            await job.stopService()
+            await maybeDeferred(job.stopService)
 
     async def crash(self, name):
         self.running[name].context.maintenance.is_held = False  # so that it releases nothing
         await self.stop(name)
 
-    async def wait(self, seconds):
+    async def wait(self, seconds, beating=None):
         for _ in range(int(seconds / POLL_SECONDS)):
+            if beating:
+                await self.register(beating)
             await self.advance(POLL_SECONDS)
 
     def holders(self):
@@ -138,10 +162,7 @@ class TestLease(ClusterCase):
         assert self.store.steps.passed["statistics"] == 1
 
     async def test_the_holders_assessment_serves_until_the_store_fails(self):
-        reports = SimpleNamespace(own=lambda *_: self.report("a"), of_peer=self.reports.of_peer)
-        holder, other = [
-            Inspector((await self.start(name)).context, reports, lambda: None, "redis", 0) for name in "ab"
-        ]
+        holder, other = [self.inspector(await self.start(name)) for name in "ab"]
         assessment = await holder.assess()
         await self.wait(LEASE_SECONDS)
         assert other.adopt(1) is None
@@ -182,15 +203,112 @@ class TestLease(ClusterCase):
         alarms = (await self.start("c")).context.alarms
         assert (alarms.active, alarms.unchecked) == ({}, {})
 
+    async def test_every_node_reports_the_last_sweep(self):
+        for _ in range(11):
+            await self.orphan()
+        assert "sweep_s3" in (await self.start("a")).context.alarms.unchecked
+        await self.advance(6 * HOUR_SECONDS)
+        other = await self.start("b")
+        await self.wait(LEASE_SECONDS)
+        gauge = other.context.metrics.registry.get_sample_value
+        assert gauge("callfs_sweep_unnamed_blobs", {"backend_type": "s3"}) == 11
+        assert gauge("callfs_sweep_alarm", {"backend_type": "s3"}) == 1
+        assert gauge("callfs_job_last_finished_timestamp_seconds", {"name": "sweep_s3"}) > 0
+        await self.crash("a")
+        findings = (await self.inspector(other).assess()).findings
+        assert [each.node for each in findings if each.alarm == "sweep_s3"] == [None]
+
+    async def test_a_failing_sweep_backs_off(self):
+        self.s3.purge_set_aside = lambda _: fail(PeerUnavailable("denied"))
+        await self.start("a")
+        await self.advance(6 * HOUR_SECONDS)
+        for _ in range(36):
+            await self.advance(300)
+        assert self.s3.steps.passed["list_blobs"] == 4
+
+    async def test_nodes_that_start_together_assess_once(self):
+        inspectors = []
+        for name in "ab":
+            inspectors.append(self.inspector(node := await self.start(name)))
+            node.jobs.append(watch := StatusWatch(node.context, inspectors[-1]))
+            watch.startService()
+        await self.wait(70)
+        assert await inspectors[0].recent() == await inspectors[1].recent()
+
+    async def test_a_raft_node_does_not_publish_its_assessment(self):
+        context = (await self.start("a")).context
+        context = replace(context, settings=replace(context.settings, has_metadata_replica=True))
+        await self.inspector(SimpleNamespace(context=context)).assess()
+        assert "assessment" not in context.maintenance.published
+
+
+class TestWithoutTheLease(ClusterCase):
+    async def test_a_pause_of_the_purge_ends(self):
+        context = self.context_of(**self.diskless(), metrics=Metrics())
+        purge = EarlyPurge(context, None, None, None)
+        purge._store.pause.begin()
+        purge.startService()
+        self.addCleanup(purge.stopService)
+        assert "metadata_purge_paused" in context.alarms.active
+        await self.advance(70)
+        assert context.alarms.active == {}
+
+    async def test_inline_repairs_are_retried(self):
+        scrubber = self.make_scrubber(**self.diskless())
+        scrubber.inline.report([new_blob_id(self.now(), secrets.token_bytes)])
+        scrubber.startService()
+        await self.advance(10)
+        assert scrubber.inline.lowest_pending_id is None
+
+    async def test_one_node_with_a_disk_scrubs_inline_content(self):
+        scopes = []
+        self.store.list_blobs = lambda after, limit, node: succeed(scopes.append(node))
+        for name in NODES:
+            await self.make_scrubber(name, maintenance=LeaseState(is_contested=True)).verify_disk()
+        assert scopes.count(None) == 1
+
+    async def test_the_bucket_is_scanned_only_for_an_explicit_status(self):
+        context, bucket = self.context_of(**self.diskless()), SimpleNamespace(gate=SimpleNamespace(is_open=True))
+        reports = NodeReports(Config(), context, None, bucket, None, None, None)
+        for in_background in (False, True):
+            assert ("foreign files in S3" in [each[0] for each in reports._checks(in_background)]) != in_background
+
+    async def test_a_scratch_backup_does_not_hide_an_external_one(self):
+        for is_external in (True, False):
+            backup = LastBackup(at=1, store_id="", scope="cluster", destination="/b", is_external=is_external)
+            await store_backup(self.store, backup, 1)
+        assert {each.is_external for each in await read_stored_backups(self.store)} == {True, False}
+
 
 class TestDepartures(ClusterCase):
+    async def test_silence_during_an_outage_does_not_count(self):
+        await self.register("peer")
+        await self.start("holder")
+        await self.wait(130)  # the store accepts no heartbeat
+        outage = TestCase.patch(self, self.store, "instances", lambda: fail(MetadataUnavailable("down")))
+        await self.wait(130)
+        outage.restore()
+        await self.wait(20, beating="holder")
+        assert "peer" in {each.id for each in await self.store.instances()}
+
+    async def test_a_forgotten_node_without_keys_writes_no_plaintext(self):
+        await self.register("pod")
+        context = self.context_of(**self.diskless(), settings=self.settings("pod"))
+        await context.new_blob_id(S3)
+        await self.advance(SILENCE_SECONDS / 2)
+        await context.new_blob_id(S3)  # its heartbeat is now too old to rely on
+        await self.store.apply(SetEncryption(at=self.now(), key_number=1, fingerprint="f" * 16))
+        await self.advance(1)
+        with pytest.raises(KeyUnavailable):
+            await context.new_blob_id(S3)
+
     async def test_only_a_dead_diskless_node_is_forgotten(self):
         for name in ("holder", "successor", "silent"):
             await self.start(name)
         await self.crash("holder")
-        await self.wait(118)
+        await self.wait(118, beating="successor")
         assert "holder" in {each.id for each in await self.store.instances()}
-        await self.wait(62)
+        await self.wait(62, beating="successor")
         assert {each.id for each in await self.store.instances()} == {*NODES, "successor", "silent"}
 
     async def test_a_node_that_once_had_a_disk_does_not_leave(self):
@@ -275,7 +393,39 @@ class TestRanges(ClusterCase):
         await self.advance(1)
         assert await self.marks_of("/0") == {lost}
 
-    async def test_a_missing_range_raises_the_alarm_and_marks_nothing(self):
+    async def test_a_scrub_request_is_served_once_by_any_holder(self):
+        async def work_of_new_holder():
+            context = self.context_of(**self.diskless(is_held=True))
+            inventory = BucketInventory(context, DAY_SECONDS, lambda: False)
+            schedule = ScrubSchedule(context, DAY_SECONDS, None, lambda _: None)
+            due = await inventory.is_due(), await schedule.resume() is not None
+            await inventory.run()
+            await schedule.advance(None)
+            return due
+
+        await work_of_new_holder()
+        await self.make_scrubber(**self.diskless()).request_scrub()
+        assert await work_of_new_holder() == (True, True)
+        assert await work_of_new_holder() == (False, False)
+
+    async def test_a_missing_range_is_marked_if_the_bucket_is_right(self):
+        ids = await self.ids_at(self.s3)
+        for each in (lost := {*ids[:60], ids[250]}):
+            await self.s3.inner.delete(each)
+        await self.count()
+        assert not await read_alarm(self.context_of(), BUCKET_CONTENT)
+        assert await self.marks_of(*(f"/{n}" for n in range(300))) == lost
+
+    async def test_a_failed_range_leaves_no_uncounted_candidates(self):
+        await self.s3.inner.delete((await self.ids_at(self.s3))[-1])
+        await self.advance(1)
+        await self.orphan()
+        self.store.steps.fail("MarkDamaged", MetadataUnavailable("down"))
+        with pytest.raises(MetadataUnavailable):
+            await self.count()
+        assert await Candidates(self.store, self.now).load() == {}
+
+    async def test_a_mostly_missing_bucket_raises_the_alarm_and_marks_nothing(self):
         for each in (await self.ids_at(self.s3))[100:]:
             await self.s3.inner.delete(each)
         await self.count()

@@ -47,7 +47,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "ae5fb674f1035623c53e5b8f4eea4472ce22349b379ca486012a44ff127ae100"
+WIRE_FORMAT = "1091334191859efc4cf5ad4ecdba3e05447c3000840f32f74fecbfce6f882536"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

@@ -1,0 +1,26 @@
+"""Reports the nodes of an older release on PostgreSQL or Redis, where no membership check keeps them out."""
+
+from __future__ import annotations
+
+from callfs.metadata.features import COMMAND_VERSION
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.server_store import supported_level
+from callfs.metadata.storage.topology import NODE_REPORTS
+from callfs.storage.findings import Finding, warning
+
+_SUBJECT = "versions"
+
+
+async def check_levels(store: IMetadataStore) -> list[Finding]:
+    """Name each node that is too old for the store, or that holds back new features."""
+    found, active = [], store.version
+    step = "upgrade that node, or stop and remove it"
+    async for each in NODE_REPORTS.read_all(store):
+        level = supported_level(each.value)
+        if level < active:
+            text = f"{each.name} runs an older version than the store requires, and ignores the newer access rules"
+            found.append(warning(_SUBJECT, text, step))
+        elif level < COMMAND_VERSION:
+            text = f"{each.name} runs an older version, which holds back new features and the witness of rewinds"
+            found.append(Finding(_SUBJECT, text, step, is_advisory=True))
+    return found
