@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -21,6 +21,7 @@ from benchmarks.figures import Figure, Scale
 from benchmarks.servers import USER
 from benchmarks.slow_writes import Writer, total_rate, warm_up
 from benchmarks.stateless_cluster import QUOTA_USER, REPLACED_FILES, StatelessCluster, running_stores
+from callfs.jobs import clock
 from tests.support.cluster import at_once, instance_of
 from tests.support.counting_proxies import BucketRequest, RoundTrip
 
@@ -36,21 +37,13 @@ _PERIOD_SECONDS = 60
 _SETTINGS = {"metadata_store": {"pool_size": _POOL_SIZE}, "backend": {"garbage_delay": "25s"}}
 
 
-def _is_heartbeat(trip: RoundTrip) -> bool:
-    return trip.is_in_transaction_with("INSERT INTO callfs_instances")
-
-
-_SQL_KINDS: Mapping[str, Callable[[RoundTrip], bool]] = {
-    "all": lambda trip: True,
-    "heartbeats": _is_heartbeat,
-    "other writes": lambda trip: trip.is_in_transaction_with("BEGIN") and not _is_heartbeat(trip),
-    "reads and polls": lambda trip: not trip.is_in_transaction_with("BEGIN"),
+_LIVENESS_SQL: Mapping[str, Callable[[RoundTrip], bool]] = {
+    "heartbeat": lambda trip: trip.is_in_transaction_with("INSERT INTO callfs_instances"),
+    "lease": lambda trip: b"job/maintenance" in trip.parameters,
+    "readiness": lambda trip: trip.is_in_transaction_with("current_setting('transaction_read_only')"),
+    "rewind check": lambda trip: trip.is_in_transaction_with("ARRAY(SELECT id FROM callfs_outcomes"),
 }
-_BUCKET_KINDS: Mapping[str, Callable[[BucketRequest], bool]] = {
-    "all": lambda request: True,
-    f"garbage of {REPLACED_FILES} files": lambda request: request.is_for_content,
-    "checks and listings": lambda request: not request.is_for_content,
-}
+"""The traffic that each node needs for itself, with its clock check. Everything else counts as maintenance."""
 
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
@@ -68,14 +61,44 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
 
 
 def _maintenance(many: StatelessCluster, one: StatelessCluster) -> Iterator[Figure]:
-    """Report all background requests, and their parts. Some parts necessarily grow with the number of nodes."""
+    """Report all background requests, and split them into maintenance and each node's own liveness traffic."""
     sql, bucket = zip(*at_once([partial(_background_requests, each) for each in (many, one)]), strict=True)
-    for kind, matches in _SQL_KINDS.items():
-        yield _count_ratio(f"background SQL, {kind}", *(sum(map(matches, each)) for each in sql), "round trips")
-    for kind, matches in _BUCKET_KINDS.items():
-        counts = [Counter(request.kind for request in each if matches(request)) for each in bucket]
-        methods = ", ".join(f"{name} {counts[0][name]} vs. {counts[1][name]}" for name in counts[0] | counts[1])
-        yield _count_ratio(f"background S3, {kind}", *(each.total() for each in counts), f"requests ({methods})")
+    yield from _split("SQL", "round trips", sql, [_sql_liveness(sql[0], _NODES), _sql_liveness(sql[1], 1)])
+    liveness = [Counter(readiness=sum(map(_is_readiness_check, each))) for each in bucket]
+    yield from _split("S3", "requests", bucket, liveness)
+    # The garbage would hide a growth of the other requests.
+    kinds = [
+        Counter(request.kind for request in each if request.method != "DELETE" and not _is_readiness_check(request))
+        for each in bucket
+    ]
+    title = "background S3, maintenance without DELETEs"
+    yield _count_ratio(title, kinds[0].total(), kinds[1].total(), f"requests ({_compared(*kinds)})")
+
+
+def _sql_liveness(trips: Sequence[RoundTrip], nodes: int) -> Counter[str]:
+    found = Counter({kind: sum(map(matches, trips)) for kind, matches in _LIVENESS_SQL.items()})
+    # Maintenance lists the nodes with the same statement, so the clock check's share follows from its interval.
+    listings = sum(trip.is_in_transaction_with("FROM callfs_instances ORDER BY") for trip in trips)
+    found["clock"] = min(listings, nodes * int(_PERIOD_SECONDS / clock.INTERVAL_SECONDS))
+    return found
+
+
+def _is_readiness_check(request: BucketRequest) -> bool:
+    return request.target.endswith("&max-keys=1&prefix=blobs%2F")
+
+
+def _split(server: str, unit: str, requests: Sequence[Sized], liveness: Sequence[Counter[str]]) -> Iterator[Figure]:
+    """Report a total and its two parts. Both sequences have the large cluster first."""
+    (many, one), (own_many, own_one) = map(len, requests), (each.total() for each in liveness)
+    yield _count_ratio(f"background {server}, all", many, one, unit)
+    yield _count_ratio(f"background {server}, maintenance", many - own_many, one - own_one, unit)
+    detail = f"{own_many:,} vs. {own_one:,} in {_PERIOD_SECONDS} s ({_compared(*liveness)})"
+    per_node = (own_many - own_one) / (_NODES - 1)
+    yield Figure(f"background {server}, liveness traffic per additional node", per_node, detail, unit)
+
+
+def _compared(many: Counter[str], one: Counter[str]) -> str:
+    return ", ".join(f"{name} {many[name]} vs. {one[name]}" for name in many | one)
 
 
 def _background_requests(cluster: StatelessCluster) -> tuple[list[RoundTrip], list[BucketRequest]]:

@@ -129,10 +129,12 @@ class RoundTrip:
 
     :param transaction: the statements of all round trips of the same transaction.
     :param statements: the SQL that it executed. It is empty for signing in, and for preparing a statement.
+    :param parameters: the encoded parameters of all statements of the same transaction.
     """
 
     transaction: list[str] = field(repr=False)
     statements: list[str] = field(default_factory=list)
+    parameters: bytearray = field(default_factory=bytearray, repr=False)
 
     def is_in_transaction_with(self, text: str) -> bool:
         """Return whether a statement of its transaction contains ``text``."""
@@ -159,6 +161,7 @@ class _SqlParser:
         self._response_end = b""
         self._prepared: dict[bytes, bytes] = {}
         self._transaction: list[str] = []
+        self._parameters = bytearray()
         self._unanswered: RoundTrip | None = None
 
     def from_client(self, data: bytes) -> None:
@@ -172,13 +175,13 @@ class _SqlParser:
         self._unanswered = None
         self._response_end = (self._response_end + data)[-len(_READY_OUTSIDE_TRANSACTION) :]
         if self._response_end == _READY_OUTSIDE_TRANSACTION:
-            self._transaction = []
+            self._transaction, self._parameters = [], bytearray()
 
     def _on_message(self, kind: str, strings: list[bytes]) -> None:
         if kind in "HX":  # Flush and Terminate have no response of their own
             return
         if self._unanswered is None:
-            self._unanswered = RoundTrip(self._transaction)
+            self._unanswered = RoundTrip(self._transaction, parameters=self._parameters)
             self._record(self._unanswered)
         if kind == "P":  # Parse has a name and the SQL
             self._prepared[strings[0]] = strings[1]
@@ -186,6 +189,7 @@ class _SqlParser:
             statement = (strings[0] if kind == "Q" else self._prepared[strings[1]]).decode()
             self._unanswered.statements.append(statement)
             self._transaction.append(statement)
+            self._parameters += b"".join(strings[2:])
 
 
 @dataclass
