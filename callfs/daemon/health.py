@@ -122,7 +122,7 @@ class NodeReports:
             raise found
         return found
 
-    def _checks(self, in_background: bool = False) -> Iterator[tuple[str, Callable[[], Check], float]]:
+    def _checks(self, in_background: bool) -> Iterator[tuple[str, Callable[[], Check], float]]:
         """Yield each check with its subject, and the time for which the background assessment reuses its result."""
         config = self.loaded.config
         probe_seconds = _NOTIFYING_PROBE_SECONDS if config.notifications.urls else _PROBE_SECONDS

@@ -33,7 +33,7 @@ from callfs.metadata.reads import StoreReads
 from callfs.metadata.receipts import Receipts
 from callfs.metadata.records import RecordKind
 from callfs.metadata.rolling_upgrade import apply_compatibly
-from callfs.metadata.storage.topology import NODE_REPORTS, NodeReport
+from callfs.metadata.storage.topology import NODE_REPORTS, NodeReport, supported_level
 from callfs.metadata.vacancies import REFILL_TIME
 from callfs.runtime.deferreds import returns_deferred
 
@@ -42,11 +42,6 @@ R = TypeVar("R")
 POLL_SECONDS = 1.0
 _REACHED = RecordKind("job", int)
 _NAME = "level"
-
-
-def supported_level(report: NodeReport) -> int:
-    """Return the level that a node supports. Releases before format 5 do not report one."""
-    return report.level if isinstance(report.level, int) else int(Feature.FORMAT_4)
 
 
 def common_level(reports: Sequence[NodeReport], reached: int) -> int:

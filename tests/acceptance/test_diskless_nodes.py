@@ -11,6 +11,7 @@ import pytest
 
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.jobs.maintenance_lease import POLL_SECONDS
+from callfs.web.credentials import cookie_name
 from tests.acceptance.readers.test_matrix import released_code  # noqa: F401
 from tests.acceptance.test_metrics import metrics_of, samples, value
 from tests.support.cluster import Cluster, instance_of, metadata_server, running_cluster
@@ -106,7 +107,9 @@ def test_sftp_sessions_thumbnails_and_imports_need_no_disk(tmp_path, settings):
             second.write_file("/edited", b"C", "r+b")
             assert first.read_file("/edited") == b"Content"
         with closing(one.client()) as client:
-            cookie = {"Cookie": client.request("POST", "/v1/session")["Set-Cookie"].partition(";")[0]}
+            session = client.request("POST", "/v1/session")["Set-Cookie"].partition(";")[0].partition("=")[2]
+        # The name has the port, which a load balancer would make the same.
+        cookie = {"Cookie": f"{cookie_name(urlsplit(other.origin).netloc, False)}={session}"}
         assert one.terminate() == 0
         with closing(other.client(None)) as browser, closing(other.client(ADMINS[0])) as admin:
             thumbnail = browser.get("/picture.jpg", "thumbnail=160", cookie)

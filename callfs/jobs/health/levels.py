@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.server_store import supported_level
-from callfs.metadata.storage.topology import NODE_REPORTS
+from callfs.metadata.storage.topology import NODE_REPORTS, supported_level
 from callfs.storage.findings import Finding, warning
 
 _SUBJECT = "versions"
