@@ -55,7 +55,7 @@ def test_description_holds(start_daemon: StartDaemon) -> None:
         "--url": daemon.origin,
         "--exclude-path": WEBSOCKETS,
         "--exclude-checks": ",".join(NOT_CHECKED),
-        "--phases": "examples,coverage,fuzzing" + (",stateful" if TIMES else ""),
+        "--phases": "examples,fuzzing" + (",coverage,stateful" if TIMES else sized("", ",coverage")),
         "--max-examples": str(5 * TIMES if TIMES else sized(2, 5)),
         "--seed": str(random.randrange(2**32) if TIMES else 1),
         "--request-timeout": "60",

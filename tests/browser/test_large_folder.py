@@ -73,6 +73,7 @@ def test_live_update(page, node, names):
     page.wait_for_selector(f"text={len(names) + 1:,} items")
 
 
+@pytest.mark.full
 def test_filter_during_a_reload(page, node, names):
     page.fill("#search", names[9000])
     expect(page.locator(".entry .name")).to_have_text([names[9000]])

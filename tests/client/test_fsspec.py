@@ -44,6 +44,9 @@ class TestConformance(
     abstract.AbstractOpenTests,
     abstract.AbstractPipeTests,
 ):
+    # fsspec expands the patterns of a copy as it does those of a download.
+    test_copy_glob_edge_cases = pytest.mark.full(abstract.AbstractCopyTests.test_copy_glob_edge_cases)
+
     @pytest.fixture
     def fs(self, fs):
         return fs

@@ -114,6 +114,7 @@ def test_home_server(machine, pebble, backup_disk):
     assert node.run("ls /mnt/backup") == ""
 
 
+@pytest.mark.full
 def test_a_refusal_of_the_ca_is_rolled_back_and_can_be_repeated(machine, pebble):
     machine.fork_commands().run("systemctl enable --now callfs")
     before = machine.read("/etc/callfs/config.yaml")

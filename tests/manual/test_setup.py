@@ -307,6 +307,7 @@ def test_existing_and_running_backups_are_reported(node):
     assert "The first backup to /srv/new is outstanding" in node.run("callfs setup --yes --backup-dir /srv/new")
 
 
+@pytest.mark.full
 def test_a_stopped_service_with_a_json_configuration(machine):
     machine.write("/run/password", "correct horse battery")
     machine.write("/etc/callfs/config.json", json.dumps(yaml.safe_load(machine.read(CONFIG))))
