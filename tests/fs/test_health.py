@@ -194,7 +194,7 @@ class TestWatch(CodedCase):
             return result
 
         reports = NodeReports(Config(), self.context_of(clock=clock), None, None, None, SynchronousRunner(), None)
-        self.patch(reports, "_checks", lambda: [("scan", scan, 6 * 3600)])
+        self.patch(reports, "_checks", lambda _: [("scan", scan, 6 * 3600)])
         for expected in (["unknown"], ["unknown"], ["warning"], ["warning"], [], [], []):
             assert [each.severity for each in (await reports.own(True, True)).findings] == expected
             clock.advance(150)
@@ -202,7 +202,7 @@ class TestWatch(CodedCase):
     def test_each_round_of_the_notifier_gets_fresh_checks(self):
         config = Config(notifications=NotificationsConfig(urls=(Secret("json://127.0.0.1"),)))
         reports = NodeReports(config, self.context_of(), None, None, None, SynchronousRunner(), None)
-        assert max(age for _, _, age in reports._checks()) < ROUND_SECONDS
+        assert max(age for _, _, age in reports._checks(True)) < ROUND_SECONDS
 
     async def test_the_alarm_of_any_job_reaches_the_metrics_without_a_request(self):
         context = self.context_of(metrics=Metrics())
