@@ -128,7 +128,9 @@ def doctor() -> None:
                 show(_to_findings("S3", warnings))
         show(warning("foreign files", notice) for notice in notices if notice)
         show(checksums + history)
-        show(check_daemon(config, nodes, set(problems), bool(nodes) and accepts_node_tokens(store)))
+        # The local copy of a Raft store does not know the versions of the other members.
+        uses_tokens = bool(nodes) and not config.raft_metadata and accepts_node_tokens(store)
+        show(check_daemon(config, nodes, set(problems), uses_tokens))
         if problems:
             raise CommandFailed(count_text(len(problems), "finding"))
 

@@ -246,7 +246,7 @@ def _announce(config: Config, s3_address: str, user: str, key: str | None) -> No
 
 def _s3_settings(config: Config, address: str, user: str, quoted_key: str) -> str:
     """Return the shell commands that configure the AWS CLI and the AWS SDKs for this node."""
-    endpoint = shlex.quote(default_base_url(address, "https" if config.tls else "http"))
+    endpoint = shlex.quote(config.s3.external_url or default_base_url(address, "https" if config.tls else "http"))
     return (
         "S3 API:\n\n"
         f"    export AWS_ENDPOINT_URL={endpoint} AWS_DEFAULT_REGION={config.s3.region}\n"

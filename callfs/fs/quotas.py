@@ -235,7 +235,13 @@ async def _read(
         return reading
     if principal.quota.bytes is not None and used.bytes + size > principal.quota.bytes:
         arriving = {appended_to: size} if appended_to else {}
-        credit = await overwritten_bytes(context.metadata, principal, context.now(), completed_id, arriving)
+        for _ in range(_MAX_ATTEMPTS):
+            credit = await overwritten_bytes(context.metadata, principal, context.now(), completed_id, arriving)
+            # An upload that completes during the scan gives no credit, so the total must reflect its completion.
+            reading = await context.usage.read(context.metadata, context.clock, context.now(), accounts)
+            earlier, used = used, reading.totals[account]
+            if used.bytes >= earlier.bytes:
+                break
         reading = Reading({**reading.totals, account: used + Totals(0, -credit)}, reading.users, reading.accuracy)
     if principal.quota.files is None:
         return reading

@@ -3,6 +3,7 @@
 import json
 import os
 import sys
+from contextlib import suppress
 
 import pytest
 
@@ -110,12 +111,18 @@ def test_a_synchronous_standby_raises_no_alarm(start_daemon, primary):
         assert "store_rewound" not in node.log_text()
 
 
+def block(path):
+    with suppress(FileExistsError):
+        path.mkdir()
+    return path.is_dir()
+
+
 @pytest.mark.postgres
 def test_a_worker_notices_a_commit_that_no_witness_has_seen(start_daemon, primary):
     with standby_of(primary) as standby:
         node = start_daemon(on_postgres(standby.failover_dsn()) | {"server": {"workers": 2}}, launcher=WATCHFUL)
         eventually((node.root / "witness").exists, what="the witness")
-        (node.root / "witness.new").mkdir()
+        eventually(lambda: block(node.root / "witness.new"), what="a moment between two writes of the witness")
         standby.fall_behind()
         node.client().stored("/lost")
         fail_over(standby)

@@ -74,9 +74,11 @@ class TestTakingDown(SynchronousTestCase):
                 changes=SimpleNamespace(stop=self.step("feed")),
                 copies=SimpleNamespace(stop=self.step("copies")),
                 wait_for_background_tasks=uploads,
+                shared_uploads=SimpleNamespace(stop_appending=lambda: None),
                 uploads=SimpleNamespace(stop=self.step("unfinished uploads")),
             ),
             jobs=jobs,
+            departures=None,
             disk=SimpleNamespace(
                 blobs=place("localfs"),
                 root=SimpleNamespace(unlock=self.step("unlock")),

@@ -111,7 +111,11 @@ class Hosts:
             finished.set()
 
     def _is_gone(self, server: _Server) -> bool:
-        """Return whether a server's address is silent or leads to another server. A refusal proves neither."""
+        """
+        Return whether a server's address is silent or leads to another server.
+
+        A refusal or an unanswered query proves neither, because a full server or pooler causes those too.
+        """
         try:
             with closing(psycopg.connect(**server.address)) as probe, abort_after(probe, self._op_timeout_seconds):
                 return bool(probe.execute(STARTED_AT).fetchall()[0][0] != server.started_at)

@@ -267,8 +267,7 @@ class ConnectionPool:
             with nullcontext() if is_timed else self._hosts.watched(connection, attempt.disconnect):
                 result = work(connection, *args)
         except BaseException as error:
-            is_stalled = connection.broken and self._worked_at <= self._clock.seconds() - self._op_timeout_seconds
-            if is_stalled or is_read_only_server(error):
+            if self._has_stalled(attempt) or is_read_only_server(error):
                 self._hosts.demote(connection)
             if is_read_only_server(error):
                 self.replace_idle()
@@ -282,6 +281,10 @@ class ConnectionPool:
             # End the attempt first, so that it cannot abort a connection that is being closed.
             if attempt.end() or not is_reusable:
                 self._discard()
+
+    def _has_stalled(self, attempt: Attempt) -> bool:
+        """Return whether an attempt timed out, and no other has succeeded meanwhile."""
+        return attempt.abandoned and self._worked_at <= self._clock.seconds() - self._op_timeout_seconds
 
     def _connection(self, attempt: Attempt) -> Connection:
         """Return this thread's connection, opening a new one if necessary."""

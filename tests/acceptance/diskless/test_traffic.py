@@ -179,9 +179,10 @@ def test_a_copy_is_fetched_once_for_missing_digests(bucket, daemon, alice, s3, n
     assert result["CopyObjectResult"]["ETag"] == f'"{hashlib.md5(CONTENT, usedforsecurity=False).hexdigest()}"'
     assert result["CopyObjectResult"]["ChecksumCRC32"] == b64encode(zlib.crc32(CONTENT).to_bytes(4)).decode()
     bucket.replace(source, bytes(len(CONTENT)))
+    logged = len(daemon.log_text())
     with refused(503, "ServiceUnavailable"):
         s3.copy_object(Bucket=name, Key="damaged", CopySource=f"{name}/k")
-    eventually(lambda: "copy_discarded" in daemon.log_text())
+    eventually(lambda: "copy_discarded" in daemon.log_text()[logged:])
 
 
 def test_a_copy_keeps_a_private_source_private(daemon, alice, s3, name):
@@ -203,9 +204,10 @@ def check_join_and_copy(s3):
 @pytest.mark.parametrize("refusal", [(501, "NotImplemented"), (403, "AccessDenied")])
 def test_a_refusal_falls_back_to_streaming(bucket, daemon, s3, monkeypatch, refusal):
     monkeypatch.setattr(bucket, "refusal", refusal)
+    logged = len(daemon.log_text())
     check_join_and_copy(s3)
     assert bucket.server.uploads(bucket.prefix) == []
-    eventually(lambda: "s3_join_failed" in daemon.log_text())
+    eventually(lambda: "s3_join_failed" in daemon.log_text()[logged:])
 
 
 def test_encrypted_content_is_streamed(encrypted):

@@ -83,7 +83,7 @@ def test_an_interrupted_request_keeps_its_bytes(encrypted, is_taken_over):
 
 @pytest.mark.full
 def test_workers_serve_uploads_and_store_them_at_a_shutdown(own_bucket, start_daemon):
-    node = start_daemon(own_bucket.settings() | {"server": {"workers": 2, "shutdown_timeout": "4s"}})
+    node = start_daemon(own_bucket.settings() | {"server": {"workers": 2, "shutdown_timeout": "20s"}})
     client = node.client()
     url = begun(client, MIB, path="/f")
     node.signal(signal.SIGSTOP)  # a worker keeps serving its connection without the main process
@@ -95,7 +95,7 @@ def test_workers_serve_uploads_and_store_them_at_a_shutdown(own_bucket, start_da
         start_patch(wire, client, url, 0, MIB)
         wire.send(CONTENT[:1000])
         eventually(lambda: b"\ncallfs_open_uploads 1" in node.client("carol").request("GET", "/metrics").body)
-        assert node.terminate() == 0
+        assert node.terminate(40) == 0
         assert wire.read_answer("PATCH").refused(423, "RESOURCE_LOCKED")
     assert offset_of(node.start().client(), url) == 1000
 

@@ -6,6 +6,7 @@ from twisted.trial.unittest import TestCase
 
 from callfs.backends.blob_batch import BATCH_PATH, BATCH_READS_HEADER, MAX_BATCH_BLOBS, MAX_BATCHED_READ_BYTES
 from callfs.backends.peer.circuit_breaker import BreakerSettings, BreakerState
+from callfs.backends.peer.client import Recipient
 from callfs.errors import PeerUnavailable
 from callfs.telemetry import tracing
 from tests.backends.peer.support import (
@@ -64,7 +65,8 @@ class HolderTests(TestCase):
 
     async def status(self, listed, secret=SECRET):
         path = f"{BATCH_PATH}?blobs={listed}"
-        return (await make_client(self, secret).short_request("GET", self.holder.url, path, {}, b"", 5.0)).status
+        client = make_client(self, secret)
+        return (await client.short_request(Recipient(THERE), "GET", self.holder.url, path, {}, b"", 5.0)).status
 
     async def test_only_peers_may_read(self):
         (blob_id,) = await self.stored(b"data")

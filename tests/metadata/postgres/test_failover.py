@@ -51,7 +51,10 @@ class FailoverTests(PostgresBinding, TestCase):
     async def test_work_without_a_timeout_ends_when_a_proxy_switches_servers(self):
         proxy = CommitProxy(self.primary.port)
         self.addCleanup(proxy.close)
-        store = await self.opened(self.primary.dsn(port=proxy.port), op_timeout_seconds=2, pool_size=1)
+        store = await self.opened(
+            self.primary.dsn(port=proxy.port), op_timeout_seconds=2, pool_size=1, opened=self.store.opened
+        )
+        assert await store.verify() == []
         self.standby.promote()
         proxy.switch_to(self.standby.port)
         await failure(store.verify(), MetadataUnavailable)
@@ -90,7 +93,9 @@ class SilentHostTests(PostgresBinding, TestCase):
 
     async def test_work_without_a_timeout_ends(self):
         dsn = self.server().new_schema().replace(str(self.server().port), str(self.proxy.port))
-        store = await self.opened(dsn, op_timeout_seconds=1, pool_size=1)
+        first = await self.opened(dsn)
+        store = await self.opened(dsn, op_timeout_seconds=2, pool_size=1, opened=first.opened)
+        assert await store.verify() == []
         self.proxy.vanish()
         await failure(store.verify(), MetadataUnavailable)
 

@@ -22,6 +22,7 @@ class TestLongCounts(PostgresBinding, TestCase):
 
     async def check_during(self, name, *arguments):
         def hang(connection, *_):
+            self.addCleanup(self.server().execute, "SELECT pg_terminate_backend(%s)", connection.info.backend_pid)
             reactor.callFromThread(started.callback, None)
             connection.execute("SET statement_timeout = 0; SELECT pg_sleep(60)")
 

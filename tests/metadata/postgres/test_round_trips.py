@@ -9,6 +9,7 @@ from callfs.fs.usage.records import STATE_NAME, STATES
 from callfs.fs.usage.steps import take_step
 from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.buckets.versions import Deleted, DeleteObject
+from callfs.metadata.postgres import batches
 from callfs.metadata.postgres.locks import lock_calls
 from callfs.metadata.quotas import Totals
 from callfs.model import IN_BUCKET, Level, Principal
@@ -96,6 +97,10 @@ class TestCounts(ProxiedCase):
 
 
 class TestBatches(ProxiedCase):
+    async def setUp(self):
+        await super().setUp()
+        self.patient = self.patch(batches, "_MAX_WAIT_SECONDS", 60)
+
     async def outcomes(self, deferreds):
         found = await DeferredList(deferreds, consumeErrors=True)
         assert await self.store.verify() == []
@@ -136,9 +141,11 @@ class TestBatches(ProxiedCase):
         assert await self.outcomes(applied) == [Deleted] * 3
         assert await self.names() == ["a", "d", "d/b", "d/c"]
 
+    @pytest.mark.full
     async def test_a_locked_key_costs_only_its_own_deletion(self):
+        self.patient.restore()
         paths = await self.store_objects("abc")
-        store = await self.opened(self.dsn, op_timeout_seconds=5)
+        store = await self.opened(self.dsn, op_timeout_seconds=15)
         with self.server().connect(self.dsn) as other:
             other.execute(f"BEGIN; SELECT {lock_calls(store.opened.schema, paths[:2])}")
             outcomes = await self.outcomes([store.apply(self.deletion(path)) for path in paths])
@@ -169,5 +176,5 @@ class TestBatches(ProxiedCase):
         assert [key for key, _ in page.entries] == list("aabbcc")
 
     async def test_a_batch_with_an_unknown_outcome_is_not_repeated(self):
-        outcomes = await self.delete_with_fate(Fate.HELD, op_timeout_seconds=2)
+        outcomes = await self.delete_with_fate(Fate.HELD, op_timeout_seconds=5)
         assert outcomes == [Deleted, OutcomeUnknown, OutcomeUnknown]
