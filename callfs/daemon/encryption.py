@@ -6,7 +6,6 @@ import shutil
 from collections.abc import Awaitable, Callable
 
 import msgspec
-from twisted.internet.defer import DeferredLock
 from twisted.logger import Logger
 
 from callfs.config.schema import Config
@@ -17,7 +16,7 @@ from callfs.encryption.key_file import load_keyring
 from callfs.encryption.keys import Fingerprints, Key, conflicting
 from callfs.errors import KeysUnusable, PeerUnavailable, StartupError
 from callfs.metadata.storage.encryption import encryption_of
-from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.deferreds import Mutex, returns_deferred
 from callfs.runtime.threads import JobRunner
 from callfs.storage.cluster_state import read_root
 from callfs.storage.context import StorageContext
@@ -52,7 +51,7 @@ class NodeKeys:
         self._disk = disk
         self._bucket = bucket
         self._jobs = jobs
-        self._lock = DeferredLock()
+        self._lock = Mutex()
         self._last_problem = ""
         self._fetch = processes.procedure("encryption_keys", lambda _: self._confirmed_keys())
         self.keys.refresh = self._refresh

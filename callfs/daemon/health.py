@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
-from twisted.internet.defer import Deferred, DeferredLock, FirstError
+from twisted.internet.defer import Deferred, FirstError
 
 from callfs import __version__
 from callfs.backends.peer.client import PeerClient, Recipient
@@ -30,7 +30,7 @@ from callfs.jobs.health.store import check_checksums
 from callfs.jobs.notifications.notifier import SenderState
 from callfs.metadata.storage.encryption import encryption_of
 from callfs.model import Instance, LocalPlacement, S3Placement
-from callfs.runtime.deferreds import with_timeout
+from callfs.runtime.deferreds import Mutex, with_timeout
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.response_body import BodyFailed
 from callfs.runtime.threads import ThreadRunner
@@ -82,7 +82,7 @@ class NodeReports:
         self._client = client
         self._jobs = jobs
         self._readiness = readiness
-        self._machine_lock = DeferredLock()
+        self._machine_lock = Mutex()
         self._machine = machine_id()
         self._results: dict[str, tuple[float, list[Finding] | Exception]] = {}
 

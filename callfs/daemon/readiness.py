@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import Deferred, DeferredLock, gatherResults
+from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
@@ -15,7 +15,7 @@ from callfs.config.schema import Config
 from callfs.daemon.node import Node
 from callfs.daemon.storage import LocalDisk, SharedBucket
 from callfs.errors import CallFSError, MetadataUnavailable, StartupError
-from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
+from callfs.runtime.deferreds import Mutex, returns_deferred, shielded, with_timeout
 from callfs.runtime.periodic_job import PeriodicJob
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 
@@ -48,7 +48,7 @@ class ReadinessChecks:
         self._bucket_state: Mapping[str, Any] | None = None
         self._bucket_checked_at = 0.0
         self._monitor: PeriodicJob | None = None
-        self._reading = DeferredLock()
+        self._reading = Mutex()
 
     def start_monitoring(self) -> None:
         """Keep the ``callfs_ready`` metric up to date, even if nobody requests ``/health/ready``."""

@@ -9,9 +9,9 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from twisted.conch.ssh.keys import Key
-from twisted.internet.defer import DeferredLock
 
 from callfs.errors import StartupError
+from callfs.runtime.deferreds import Mutex
 from callfs.runtime.threads import JobRunner
 
 _RSA_BITS = 3072
@@ -82,7 +82,7 @@ class HostKeys:
         self._keys = read_files(files)
         self._stored = stored
         self._jobs = jobs
-        self._loading = DeferredLock()
+        self._loading = Mutex()
 
     async def by_algorithm(self) -> dict[bytes, Key]:
         """Return the private key for each signature algorithm, or raise an error of the metadata store."""

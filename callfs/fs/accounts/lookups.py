@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
-from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.errors import RateLimited
 from callfs.fs.users import Credential, Users
+from callfs.runtime.deferreds import Mutex
 
 MISS_SECONDS = 0.05
 """The minimum time between two unsuccessful lookups for one suspected client, in one process."""
@@ -25,7 +25,7 @@ _MAX_SUSPECTS = 10_000
 @dataclass
 class _Suspect:
     until: float = 0.0
-    queue: DeferredLock = field(default_factory=DeferredLock)
+    queue: Mutex = field(default_factory=Mutex)
 
 
 class KeyLookups:

@@ -15,7 +15,6 @@ from collections.abc import Sequence
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
-from twisted.internet.defer import DeferredLock
 
 from callfs import paths
 from callfs.errors import RateLimited
@@ -48,6 +47,7 @@ from callfs.metadata.rolling_upgrade import require_part_mode
 from callfs.metadata.system_attributes import PUBLIC
 from callfs.model import Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access, check_scope
+from callfs.runtime.deferreds import Mutex
 from callfs.storage.context import microseconds
 
 MAX_OPEN_UPLOADS = 1000
@@ -68,7 +68,7 @@ class MultipartUploads:
     def __init__(self, context: FileContext) -> None:
         self._context = context
         # A client that retries a slow completion must not make this process stage the object several times.
-        self._joins = WeakValueDictionary[str, DeferredLock]()
+        self._joins = WeakValueDictionary[str, Mutex]()
         self._being_created = Counter[str]()
 
     async def begin(
@@ -188,7 +188,7 @@ class MultipartUploads:
         )
         completion = Completion(context, principal, upload.path, spec)
         completion.upload = upload
-        async with self._joins.setdefault(upload.id, DeferredLock()):
+        async with self._joins.setdefault(upload.id, Mutex()):
             written = await publish_joined(completion, parts)
         context.on_garbage_queued()
         return written.inode

@@ -11,13 +11,12 @@ from bisect import bisect_right
 from collections.abc import Collection
 from contextlib import suppress
 
-from twisted.internet.defer import DeferredLock
-
 from callfs.errors import CursorExpired
 from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, read_after
 from callfs.grants import settings_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode
+from callfs.runtime.deferreds import Mutex
 
 _MAX_GAP = 10_000
 """The number of entries that no reader needs, above which a new log is started instead of reading them."""
@@ -36,7 +35,7 @@ class GrantLog:
         self.end = start
         self._changes: dict[str, list[tuple[int, tuple[str, ...]]]] = {}
         """The position of each change and the subjects before it, by directory ID and in order."""
-        self._lock = DeferredLock()
+        self._lock = Mutex()
 
     async def extend(self, metadata: IMetadataStore) -> None:
         """Read up to the end of the feed. Raises the errors of :func:`read_after`."""

@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 import msgspec
 from msgspec.structs import replace
-from twisted.internet.defer import CancelledError, Deferred, DeferredLock
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
@@ -28,7 +28,7 @@ from callfs.metadata.commands import WriteRecords
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored, key_range, prefix_range
 from callfs.model import Level, Principal
 from callfs.permissions import is_in_scope
-from callfs.runtime.deferreds import TaskGroup, returns_deferred
+from callfs.runtime.deferreds import Mutex, TaskGroup, returns_deferred
 from callfs.storage.context import microseconds
 
 SAVE_INTERVAL_SECONDS = 1.0
@@ -179,7 +179,7 @@ class _Run:
         self._context = context
         self._user = user
         self._copy = copy
-        self._lock = DeferredLock()
+        self._lock = Mutex()
 
     async def save(self) -> None:
         """

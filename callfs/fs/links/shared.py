@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
 
 import msgspec
-from twisted.internet.defer import DeferredLock
 from twisted.logger import Logger
 
 from callfs import paths
@@ -37,7 +36,7 @@ from callfs.model import (
     Principal,
 )
 from callfs.permissions import Access
-from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.deferreds import Mutex, returns_deferred
 from callfs.storage.context import microseconds
 from callfs.storage.placement.rules import backend_type
 
@@ -79,8 +78,8 @@ class SharedLinks:
         self._tokens = tokens
         self.lifetime = context.link_lifetime
         # Hash one password at a time, so that the other threads stay free for disk I/O.
-        self._hashing = DeferredLock()
-        self._sorting = DeferredLock()
+        self._hashing = Mutex()
+        self._sorting = Mutex()
 
     @property
     def counts_uses(self) -> bool:

@@ -15,7 +15,6 @@ from typing import Protocol
 
 from msgspec import UNSET
 from msgspec.structs import replace
-from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -25,7 +24,7 @@ from callfs.errors import CallFSError, LinkNotFound, LinkUsed, MetadataUnavailab
 from callfs.fs.context import FileContext
 from callfs.metadata.commands import ClaimLink, SettleClaim
 from callfs.model import Claim, Delivery
-from callfs.runtime.deferreds import release_if_cancelled, returns_deferred
+from callfs.runtime.deferreds import Mutex, release_if_cancelled, returns_deferred
 from callfs.storage.context import microseconds
 
 CLAIM_SECONDS = 30.0
@@ -67,7 +66,7 @@ class LinkUse:
         self._transfer: Transfer | None = None
         self._acked_bytes = 0
         self._is_stalled = False
-        self._lock = DeferredLock()
+        self._lock = Mutex()
         self._ended = False
 
     async def begin(self) -> None:

@@ -15,7 +15,6 @@ from weakref import WeakValueDictionary
 
 import msgspec
 from msgspec.structs import replace
-from twisted.internet.defer import DeferredLock
 
 from callfs import paths
 from callfs.errors import (
@@ -62,6 +61,7 @@ from callfs.metadata.features import Feature
 from callfs.metadata.history.items import UPLOADS, retained_of
 from callfs.metadata.quotas import Totals, quotas_along
 from callfs.model import ROOT_INODE_ID, BlobRef, Inode, LocalPlacement, Principal
+from callfs.runtime.deferreds import Mutex
 from callfs.storage.content.copy_blob import iter_chunks
 from callfs.storage.discard import discard
 
@@ -106,7 +106,7 @@ class SharedUploads:
         self._expiry_seconds = expiry_seconds
         # These locks only avoid wasted work on this node. The commands guarantee correctness.
         self._requests = WeakValueDictionary[str, TakeoverLock]()
-        self._completions = WeakValueDictionary[str, DeferredLock]()
+        self._completions = WeakValueDictionary[str, Mutex]()
         self._appends: set[Append] = set()
 
     @property
@@ -290,11 +290,11 @@ class SharedUploads:
 
     async def _complete(self, principal: Principal, upload_id: str) -> Progress:
         """Publish a complete upload and wait for the result. Publication continues if the caller is cancelled."""
-        lock = self._completions.setdefault(upload_id, DeferredLock())
+        lock = self._completions.setdefault(upload_id, Mutex())
         await lock.acquire()
         return await self._context.background.run(self._publish(principal, upload_id, lock))
 
-    async def _publish(self, principal: Principal, upload_id: str, lock: DeferredLock) -> Progress:
+    async def _publish(self, principal: Principal, upload_id: str, lock: Mutex) -> Progress:
         """Publish an upload, or delete it if it is rejected. Then release the lock."""
         try:
             upload = await self._load(upload_id)

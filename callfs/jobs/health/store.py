@@ -6,7 +6,6 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.backends.sidecars import CHUNK_BYTES, parse_sidecar
@@ -18,6 +17,7 @@ from callfs.metadata.history.policy import own_history, rule_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import FIRM_ID, HISTORY_ID, BlobRef, Instance, LocalPlacement, Placement
 from callfs.paths import ROOT
+from callfs.runtime.deferreds import Mutex
 from callfs.runtime.quantities import count_text, size_text
 from callfs.storage.cluster_state import ALIVE_SECONDS, read_root
 from callfs.storage.context import MICROSECONDS, StorageContext
@@ -166,7 +166,7 @@ class RetentionWatch:
 
     def __init__(self, context: StorageContext) -> None:
         self._context = context
-        self._lock = DeferredLock()
+        self._lock = Mutex()
         self._after = ""
         self._matches: set[str] = set()
         self._has_seen_all = False
