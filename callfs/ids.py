@@ -110,6 +110,11 @@ def with_key_number(blob_id: str, number: int) -> str:
     return _CROCKFORD[number] + blob_id[1:]
 
 
+def page_around(blob_id: str) -> tuple[str, int]:
+    """Return the cursor and size of a page that covers all IDs differing from ``blob_id`` in the last character."""
+    return blob_id[:-1], 32
+
+
 def blob_created_at(blob_id: str) -> int:
     """Return the timestamp encoded in a blob ID, with millisecond precision."""
     number = 0

@@ -82,6 +82,7 @@ COMMANDS_THAT_BUILD_A_NODE = (
     "callfs.cli.backups.verifying",
     "callfs.cli.backups.restore",
     "callfs.cli.fsck.rebuild",
+    "callfs.cli.fsck.rewinds",
     "callfs.cli.fsck.unclaimed",
     "callfs.cli.doctor",
     "callfs.cli.setup.checks",

@@ -93,6 +93,7 @@ from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import ResilientThreadPool, ThreadRunner, WorkerThread
 from callfs.storage.cluster_state import read_cluster
 from callfs.storage.context import MAX_S3_CODED_UPLOADS, QuotaSettings, StorageContext, disk_is_present
+from callfs.storage.discard import is_fenced
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.storage.settings import JanitorSettings
 from callfs.telemetry.metrics import Metrics
@@ -432,6 +433,7 @@ def build(
         backends=backends,
         locks=locks.service,
         quotas=storage.quotas,
+        alarms=storage.alarms,
         keys=keyring,
         settings=settings,
         now=wall_clock,
@@ -755,7 +757,11 @@ def _resources(
         HealthResource(readiness),
         MetricsResource(render),
         InternalBlobResource(
-            None if disk is None else disk.blobs, instance_id, storage.jobs, config.integrity.verify_reads
+            None if disk is None else disk.blobs,
+            instance_id,
+            storage.jobs,
+            config.integrity.verify_reads,
+            partial(is_fenced, storage.metadata),
         ),
     ]
     # The web UI is not an API and WebDAV has its own specification, so the OpenAPI description omits both.

@@ -27,13 +27,13 @@ def build_rewind_watch(
     on_alarm: Callable[[], None],
 ) -> Service:
     """
-    Build this process's service, and make garbage collection wait for its checks.
+    Build this process's service, and make garbage collection and expiry wait for its checks.
 
     :param store: the metadata store, without instrumentation.
     """
     keepers = {}
     if disk is not None:
-        file = WitnessFile(disk.root.path, context.jobs)
+        file = WitnessFile(disk.root.path, context.jobs, disk.root.fingerprints)
         keepers[LOCAL_BACKEND] = Keeper(file, context.has_disk, scrubber.inventory_soon)
     if bucket is not None:
         keepers[S3_BACKEND] = Keeper(bucket.bucket, lambda: succeed(bucket.gate.is_open), scrubber.inventory_soon)
@@ -44,4 +44,5 @@ def build_rewind_watch(
     if processes.is_worker:
         return WorkerReceiptWatch(context, store.receipts, on_loss, hand_over)
     context.metadata.garbage = watch.guarding(context.metadata.garbage)  # type: ignore[method-assign]
+    context.alarms.is_rewound = watch.is_rewound
     return watch

@@ -144,6 +144,8 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     :param readers: who should read the file; see :mod:`callfs.metadata.decisions.namespace.readers`.
     :param save_began: when the upload began, if it can be part of an editor's save. The file then fills the user's
         vacancy at the path. This replaces ``succeeds``, except during a rolling upgrade.
+    :param is_adopted: whether the blobs on disks may be condemned; see :mod:`callfs.offline.salvage.fencing`. It
+        needs no feature, because it is never set with Raft.
     :raises callfs.errors.QuotaExceeded: the file does not fit within a quota.
     :raises callfs.errors.ContentMoved: the blob does not satisfy the policy, or is on a forgotten node.
     :raises callfs.errors.FileAlreadyExists: the path exists. ``details`` describes the existing entry.
@@ -170,6 +172,7 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     usage: Usage | None = None
     readers: Intent | None = None
     save_began: int | None = None
+    is_adopted: bool = False
 
     needs_space = True
 

@@ -11,16 +11,26 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
 from typing import Any, NamedTuple
 
+from callfs.metadata.buckets.directories import PruneDirectory
+from callfs.metadata.buckets.multipart import AbortUpload, BeginUpload, CompleteUpload, PutPart
 from callfs.metadata.commands import (
     Command,
     ConsumeLink,
-    IssueLink,
-    Relocate,
-    RevokeLink,
+    CreateDirectory,
+    CreateFile,
+    LockPath,
+    MarkDraining,
+    Move,
+    PutFile,
+    RefreshLock,
+    Remove,
+    Restore,
     SetEncryption,
     SettleClaim,
+    UnlockPath,
     WriteRecords,
 )
+from callfs.metadata.records import DropRecords, SetRecord
 
 WITNESSED_SECONDS = 60.0
 """The age at which a receipt is no longer needed, because the witnesses cover its command."""
@@ -30,12 +40,22 @@ RELIABLE_SECONDS = 1800.0
 LookUp = Callable[[Sequence[bytes]], Awaitable[tuple[float, Collection[bytes]]]]
 """Takes command IDs, and returns the server's time in seconds and the IDs of the commands that it has applied."""
 
+_IN_FEED = (CreateFile, PutFile, CreateDirectory, Remove, Move, Restore, CompleteUpload, PruneDirectory)
+_TRANSIENT = (LockPath, RefreshLock, UnlockPath, BeginUpload, PutPart, AbortUpload)
+"""The commands whose loss a client notices by itself, or that expire."""
+
 
 def bypasses_feed(command: Command[Any]) -> bool:
-    """Return whether a command changes access, or where content is, without appending to the change feed."""
+    """Return whether a command may make a lasting change without a feed entry. A user's command does by default."""
     if isinstance(command, WriteRecords):
-        return command.lock == "accounts"
-    return isinstance(command, IssueLink | RevokeLink | ConsumeLink | SettleClaim | Relocate | SetEncryption)
+        return command.lock == "accounts" or any(map(_changes_webhook, command.writes))
+    if getattr(command, "principal", None) is not None:
+        return type(command) not in _IN_FEED and type(command) not in _TRANSIENT
+    return isinstance(command, ConsumeLink | SettleClaim | SetEncryption | MarkDraining)
+
+
+def _changes_webhook(write: SetRecord | DropRecords) -> bool:
+    return (write.key if isinstance(write, SetRecord) else write.start).startswith("hook/")
 
 
 class Receipt(NamedTuple):

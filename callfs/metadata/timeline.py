@@ -29,6 +29,7 @@ class Timeline(msgspec.Struct, frozen=True):
         went back and has caught up again.
     :param is_alarming: whether the timeline began with a rewind that the operator has yet to deal with.
     :param adopted: the locations whose unclaimed blobs have been adopted since then.
+    :param counted_at: the time of the counter's latest step.
     """
 
     began_at: int = 0
@@ -36,10 +37,13 @@ class Timeline(msgspec.Struct, frozen=True):
     tokens: tuple[str, ...] = ()
     is_alarming: bool = False
     adopted: tuple[str, ...] = ()
+    counted_at: int = 0
 
-    def advanced(self, token: str) -> Timeline:
+    def advanced(self, token: str, at: int) -> Timeline:
         """Return the timeline after one more step of the counter."""
-        return msgspec.structs.replace(self, counter=self.counter + 1, tokens=(token, *self.tokens)[:_MAX_TOKENS])
+        return msgspec.structs.replace(
+            self, counter=self.counter + 1, tokens=(token, *self.tokens)[:_MAX_TOKENS], counted_at=at
+        )
 
     def lacks(self, counter: int, token: str) -> bool:
         """Return whether the counter has provably not taken a step."""

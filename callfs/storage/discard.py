@@ -7,10 +7,14 @@ from collections.abc import Iterable
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError
+from callfs.ids import page_around
 from callfs.metadata.commands import AbandonBlobs
+from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobPlacement, BlobRef, LocalPlacement
 from callfs.runtime.failure_log import log_failed
 from callfs.storage.context import StorageContext
+
+_END_OF_TIME = 2**53
 
 _log = Logger()
 
@@ -40,6 +44,16 @@ async def discard_all(context: StorageContext, blobs: Iterable[BlobRef]) -> None
     for blob in blobs:
         for stored in blob.stored_blobs():
             await discard(context, stored)
+
+
+async def is_condemned(metadata: IMetadataStore, blob_id: str) -> bool:
+    """Return whether the orphan sweep or an adoption has taken a blob from its writer."""
+    return blob_id in await metadata.condemned_blobs(_END_OF_TIME, *page_around(blob_id))
+
+
+async def is_fenced(metadata: IMetadataStore, blob_id: str) -> bool:
+    """Return whether a blob may have been adopted while its writer was running."""
+    return metadata.may_rewind and await is_condemned(metadata, blob_id)
 
 
 def abandon(context: StorageContext, blob_id: str, placement: BlobPlacement) -> None:

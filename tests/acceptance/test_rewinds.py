@@ -170,7 +170,6 @@ def test_new_nodes_notice_a_point_in_time_restore(start_daemon, primary, diskles
 
         node = start_daemon(on_postgres(backup.dsn()) | diskless | {"instance_discovery": {"instance_id": "new"}})
         wait_for_alarm(node)
-        node.write_config({"server": {"file_op_timeout": "2s", "metadata_op_timeout": "2s"}})
         expected = {f"/{bucket}/copied": b"source", f"/{bucket}/joined": large + b"end", "/large": large}
         (by_id,) = set(adopt(node)) - set(expected)
         assert all(node.client().content(path) == content for path, content in expected.items())
@@ -209,6 +208,64 @@ def test_labels_reveal_nothing_unasked_and_damage_is_not_adopted_as_intact(start
     assert node.client("carol").content(by_id) == b"/unlabeled"
     assert node.client().get(damaged).code == "CONTENT_LOST"
     assert alarms(node) == ["rewind"]
+
+
+def test_fsck_notices_a_rewind_first_and_an_adopted_blob_is_fenced(start_daemon, redis):
+    node = start_daemon(on_redis(redis))
+    redis.command("SAVE")
+    node.client().stored("/lost", b"lost")
+    assert node.terminate() == 0
+    for options in (["--discard-unclaimed"], [], ["--repair", "--force"]):
+        redis.kill()
+        redis.start()
+        result = node.fsck(*options)
+        assert (result.returncode, "gone back in time" in result.stderr) == (1, True)
+    assert "unclaimed_blob: /lost" in result.stdout
+    assert "has lost commits" in callfs("metadata", "export", "-c", str(node.config_path)).stderr
+    assert adopt(node) == ["/lost"]
+    peer, headers = node.start().client(None), {"Authorization": f"Bearer {node.internal_secret}"}
+    assert peer.request("DELETE", f"/v1/internal/blobs/{node.blob_of(b'lost').name}", b"", headers).status == 204
+    assert node.client().content("/lost") == b"lost"
+
+
+def test_a_rewind_does_not_turn_encryption_off(start_daemon, redis, tmp_path):
+    node = start_daemon(on_redis(redis), launcher=WATCHFUL)
+    redis.command("SAVE")
+    enable(tmp_path / "saved.keys", node)
+    node.client().stored("/lost")
+    assert node.terminate() == 0
+    redis.kill()
+    redis.start()
+    wait_for_alarm(node.start())
+    node.restart().client().stored("/secret", b"secret")
+    assert not node.blobs_of(b"secret")
+
+
+@pytest.mark.full
+def test_lifecycle_rules_wait_for_the_end_of_the_alarm(start_daemon, redis):
+    node = start_daemon(s3_settings(on_redis(redis) | {"s3": {"lifecycle_day": 1}}), launcher=WATCHFUL)
+    bucket = new_bucket(s3_client(node))
+    path = node.client().stored(f"/{bucket}/file")
+    redis.command("SAVE")
+    node.client().stored("/lost")
+    assert node.terminate() == 0
+    redis.kill()
+    redis.start()
+    wait_for_alarm(node.start())
+    rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Date": "2020-01-01T00:00:00Z"}}
+    s3 = s3_client(node)
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
+
+    def last_run():
+        lines = node.client("carol").request("GET", "/metrics").body.decode().splitlines()
+        return [line for line in lines if line.startswith("callfs_job_last_finished") and "lifecycle" in line]
+
+    for _ in range(2):
+        before = last_run()
+        eventually(lambda before=before: last_run() != before, what="a run of the job")
+    assert node.client().get(path).status == 200
+    assert node.fsck("--discard-unclaimed").returncode == 0
+    eventually(lambda: node.client().get(path).status == 404, what="the expiry")
 
 
 def follow(replica, primary):

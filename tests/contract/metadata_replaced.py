@@ -33,6 +33,14 @@ class ReplacedContentContract(StoreTests):
         await self.apply(self.make.remove("/removed", recursive=True))
         await self.check_garbage(replaced, deleted)
 
+    async def test_garbage_of_editors_saves(self):
+        replaced = await self.created_blobs("/aside", "/deleted-first")
+        await self.apply(self.make.move("/aside", "/aside~"))
+        await self.created_blobs("/aside")
+        for path in ("/aside~", "/deleted-first"):
+            await self.apply(self.make.remove(path, is_save=True))
+        await self.check_garbage(replaced)
+
     async def purged_blobs(self, reason, keep=1):
         await self.apply(set_history(self.make, "/", keep=keep))
         blobs = await self.created_blobs("/file", "/tree/f")

@@ -13,7 +13,6 @@ from callfs.errors import InsufficientStorage, MetadataUnavailable, PermissionDe
 from callfs.fs.usage.records import STATE_NAME, STATES
 from callfs.ids import new_blob_id
 from callfs.jobs.feed_trimming import FeedTrimmer
-from callfs.jobs.maintenance import garbage
 from callfs.jobs.purge import candidates, collector, disk_purge, store_purge
 from callfs.jobs.purge.early_purge import EarlyPurge
 from callfs.jobs.purge.quota_purge import QuotaPurge
@@ -179,7 +178,7 @@ class TestWithoutHistory(PostgresBinding, EngineCase):
     async def test_replaced_blobs_are_reclaimable_and_go_only_for_a_write_that_then_fits(self):
         self.addCleanup(task.deferLater, reactor, 0)
         self.patch(PeriodicJob, "should_stop", lambda job: False)
-        self.patch(garbage, "BATCH_SIZE", 1)
+        self.patch(collector, "_MIN_COUNTED_ROWS", 1)
         versions = [(await self.put("/f", bytes(FILE))).inode.blob.id for _ in range(4)]
         disk, context = Disk(self.backend), replace(self.filesystem.context, clock=reactor, metrics=Metrics())
         purge = EarlyPurge(
@@ -188,12 +187,16 @@ class TestWithoutHistory(PostgresBinding, EngineCase):
         await disk.leave(MIB)
         await purge._run()
         assert purge.reclaimable_bytes == 3 * FILE
-        self.patch(collector, "_MIN_COUNTED_ROWS", 1)
         self.requests = SpaceRequests(purge.handle, reactor, 60)
         assert await self.requests.should_reserve_in_steps(2 * FILE)
         assert not await PurgeCase.ask(self, Resource.DISK, 4 * FILE)
         assert set(await self.blob_ids()) == set(versions)
         assert await PurgeCase.ask(self, Resource.DISK, 2 * FILE)
+        assert set(await self.blob_ids()) == set(versions[2:])
+        await self.put("/tree/f", bytes(FILE))
+        await self.filesystem.session(ADMIN).remove("/tree", recursive=True)
+        await disk.leave(MIB)
+        assert await PurgeCase.ask(self, Resource.DISK, FILE)
         assert set(await self.blob_ids()) == set(versions[2:])
 
 

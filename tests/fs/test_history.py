@@ -3,6 +3,8 @@
 import base64
 from unittest import mock
 
+from twisted.internet.defer import succeed
+
 from callfs.errors import BadRequest, FileNotFound, LinkNotFound, PermissionDenied
 from callfs.fs import history_items as items
 from callfs.fs.changes.feed import ChangeFeed
@@ -286,6 +288,7 @@ class TestExpiry(HistoryCase):
 
     async def run_once(self, earliest=None):
         janitor = Janitor(
+            alarms=self.filesystem.context.alarms,
             metadata=self.store,
             backends={"localfs": self.backend},
             settings=JanitorSettings(instance_id=NODE),
@@ -308,6 +311,14 @@ class TestExpiry(HistoryCase):
         assert len(await self.blob_ids()) == 45
         await self.run_janitor(0.2)
         assert await self.blob_ids() == []
+
+    async def test_nothing_expires_after_a_rewind(self):
+        await self.put("/f")
+        await self.remove("/f")
+        for is_rewound, blobs in ((True, 1), (False, 0)):
+            self.filesystem.context.alarms.is_rewound = lambda value=is_rewound: succeed(value)
+            await self.run_janitor(8)
+            assert len(await self.blob_ids()) == blobs
 
     async def test_subdirectories_keep_their_own_period(self):
         for path in ("/d/f", "/d/way/f", "/d/way/month/f", "/d/way/month/year/f", "/d/way/short/f"):

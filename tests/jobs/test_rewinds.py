@@ -2,41 +2,53 @@
 
 from __future__ import annotations
 
+import hashlib
 import secrets
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 
+import pytest
+from msgspec.structs import replace
 from twisted.internet.defer import fail, maybeDeferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
-from callfs.errors import InsufficientStorage
+from callfs.errors import Conflict, InsufficientStorage, PeerUnavailable
+from callfs.fs.feed_entries import latest_cursor
+from callfs.fs.usage.bounds import UsageBounds
 from callfs.fs.usage.reader import Accuracy, UsageReader
+from callfs.fs.webhooks.records import HOOKS, PROGRESS, write
 from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.jobs.rewinds.alarm import check_rewind, end_alarm, note_adoption, record_rewind
 from callfs.jobs.rewinds.watch import INTERVAL_SECONDS, Keeper, RewindWatch
-from callfs.jobs.rewinds.witness import WitnessFile
+from callfs.jobs.rewinds.witness import WitnessFile, load_witness, save_witness
 from callfs.metadata import receipts
 from callfs.metadata.accounts import REVISION_NAME, REVISIONS
-from callfs.metadata.commands import DropGarbage, RevokeLink, WriteRecords
+from callfs.metadata.commands import AbandonBlobs, DropGarbage, RevokeLink, WriteRecords
 from callfs.metadata.feed import CHANGES
-from callfs.metadata.records import DropRecords
+from callfs.metadata.quotas import Totals
+from callfs.metadata.records import DropRecords, key_range
+from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.timeline import read_timeline
-from callfs.model import ROOT_INODE_ID
+from callfs.model import ROOT_INODE_ID, S3Placement
 from callfs.offline.reporting import Environment, Reporter
+from callfs.offline.salvage.bucket import BucketBlobs
 from callfs.offline.salvage.survey import FoundBlob
 from callfs.offline.salvage.unclaimed import adopt_unclaimed
 from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.context import StorageContext
+from callfs.storage.discard import is_condemned
 from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
+from tests.contract.history_model import set_history
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.metadata.redis.binding import RedisBinding
 from tests.support.advice import follows_advice
 from tests.support.commands import ADMIN, Commands
 from tests.support.disk_calls import DiskCalls
 from tests.support.engine import settled
+from tests.support.memory_backend import MemoryBackend
 from tests.support.rewinds import MemoryWitness
 
 
@@ -71,6 +83,25 @@ class Rewinds:
 
     async def create(self, path):
         return (await self.store.apply(self.make.create(path))).inode
+
+    def adopt(self, *blobs, bucket=None):
+        found = [FoundBlob(each.id, each.size, 0, each.sha256) for each in blobs]
+        source = SimpleNamespace(survey=lambda after, is_wanted: [] if after else found, fingerprints=dict)
+        environment = Environment(maybeDeferred, self.make.tick, Reporter())
+        return adopt_unclaimed(
+            self.store, environment, {"node-1" if bucket is None else BUCKET: source}, None, bucket
+        )
+
+    async def test_either_the_writer_or_the_adoption_gets_a_blob(self):
+        stalled = self.make.blob()
+        self.patch(self.store, "named_blobs", lambda ids: succeed(frozenset()))  # /old is published after this
+        assert await self.adopt(self.file.blob, stalled) == (1, 0, 0)
+        (adopted,) = await self.store.walk("/recovered")
+        with pytest.raises(Conflict, match="upload it again"):
+            await self.store.apply(self.make.put(adopted.path, principal=ADMIN, blob=stalled))
+        await self.store.apply(AbandonBlobs(at=0, blobs=(stalled, other := self.make.blob()), not_before_at=0))
+        assert [row.blob.id for row in await self.store.garbage(self.make.now, "localfs", "node-1")] == [other.id]
+        assert [await is_condemned(self.store, each.id) for each in (stalled, other)] == [True, False]
 
     async def test_the_feed_proves_a_rewind_after_further_writes(self):
         rewind = self.checkpoint()
@@ -195,7 +226,7 @@ class RedisTests(RedisBinding, Rewinds, TestCase):
     @follows_advice("callfs.jobs.rewinds.watch", "make the witness readable and writable")
     async def test_the_file_is_durable_and_its_failure_is_reported(self):
         directory = Path(self.enterContext(TemporaryDirectory()))
-        watch = self.watch(WitnessFile(directory, SynchronousRunner()))
+        watch = self.watch(WitnessFile(directory, SynchronousRunner(), dict))
         (directory / "witness").write_bytes(b"\xff damaged")
         (directory / "witness.new").mkdir()
         assert await self.alarms(watch) == ["witness_localfs"]
@@ -215,16 +246,96 @@ class RedisTests(RedisBinding, Rewinds, TestCase):
         await watch.stopService()
         assert len({*reads, self.place.data}) == len(reads) + 1 == 3
 
-    async def test_a_blob_that_its_writer_publishes_meanwhile_is_not_adopted(self):
-        late, lost = self.make.create("/late"), self.make.blob()
-        found = [FoundBlob(each.id, each.size, 0, each.sha256) for each in (late.blob, lost)]
-        source = SimpleNamespace(survey=lambda after, is_wanted: [] if after else found, fingerprints=dict)
-        environment = Environment(maybeDeferred, self.make.tick, Reporter())
-        result = await adopt_unclaimed(
-            self.store, environment, {"node-1": source}, None, lambda: self.store.apply(late)
+    async def test_a_stalled_writer_cannot_delete_an_adopted_object(self):
+        bucket = MemoryBackend(now=self.make.tick)
+        blob, changed = (
+            replace(self.make.blob(placement=S3Placement()), sha256=hashlib.sha256(b"abc").digest())
+            for _ in range(2)
         )
-        assert result == (1, 0)
-        assert [each.blob.id for each in await self.store.walk("/recovered")] == [lost.id]
+        await bucket.store(blob.id, b"abc")
+        await bucket.store(changed.id, b"aBc")
+        assert await self.adopt(blob, changed, bucket=bucket) == (1, 1, 0)
+        adopted = (await self.store.get(f"/recovered/{blob.id}")).blob
+        assert {each.id for each in await bucket.list_blobs()} == {adopted.id, changed.id}
+        await bucket.delete(blob.id)
+        assert await (await bucket.open(adopted.id)).read(0, 9) == b"abc"
+        assert adopted.id[:10] == blob.id[:10]
+
+    async def test_an_object_that_the_bucket_refuses_is_skipped_unless_all_are(self):
+        bucket, blob_id = MemoryBackend(now=self.make.tick), self.make.blob().id
+        await bucket.store(blob_id, b"abc")
+        backend = SimpleNamespace(
+            read_label=lambda _: fail(PeerUnavailable("archived")), check=lambda: succeed(None)
+        )
+        source, (found,) = BucketBlobs(bucket, backend, {}, self.store, None), await bucket.list_blobs()
+        assert await source._examine(found) is None
+        assert source.skipped == [f"not adopted (archived): the object {blob_id}"]
+        backend.check = lambda: fail(PeerUnavailable("down"))
+        with pytest.raises(PeerUnavailable):
+            await source._examine(found)
+
+    async def test_nothing_is_adopted_into_a_directory_of_a_user(self):
+        await self.create("/recovered/own")
+        await self.adopt(lost := self.make.blob())
+        assert (await self.store.get(f"/recovered-2/{lost.id}")).blob == lost
+
+    async def test_writes_to_the_old_primary_after_the_alarm_raise_it_again(self):
+        for is_in_feed in (True, False):
+            writer, rewind, noticed_at = self.watch(), self.checkpoint(), self.make.tick()
+            self.make.now += 10**6
+            if is_in_feed:
+                lost = await self.create("/lost")
+            else:
+                writer.note_uncounted_change()
+            await writer.check()
+            rewind()
+            await record_rewind(self.store, noticed_at)
+            await end_alarm(self.store, noticed_at)
+            assert await self.alarms() == ["rewind"]
+            assert (await held_blobs(self.store))(lost.blob.id)
+
+    async def test_policies_and_webhooks_are_witnessed_but_deliveries_are_not(self):
+        writer = self.watch(is_writer=True)
+        hook, progress = (write(0, "x", DropRecords(*key_range(kind.prefix + "x"))) for kind in (HOOKS, PROGRESS))
+        for command, counter in ((set_history(self.make, "/", keep=1), 1), (hook, 2), (progress, 2)):
+            await self.store.apply(command)
+            await writer.check()
+            assert (await read_timeline(self.store)).counter == counter
+
+    async def test_evidence_that_another_node_adds_meanwhile_is_not_overwritten(self):
+        await self.alarms()
+        await self.create("/new")
+
+        async def lose_race(_data):
+            del self.place.write_witness
+            await save_witness(self.place, replace(await load_witness(self.place), saw_rewind=True))
+            return False
+
+        self.place.write_witness = lose_race
+        assert await self.alarms() == ["rewind"]
+
+    async def test_a_new_process_checks_before_anything_expires(self):
+        rewind = self.checkpoint()
+        await self.create("/lost")
+        assert not await self.watch().is_rewound()
+        rewind()
+        assert await self.watch().is_rewound()
+        assert "Not adopted yet: the bucket" in (await check_rewind(self.store, has_bucket=True))[0].text
+
+    async def test_quota_bounds_do_not_rely_on_lost_changes(self):
+        clock, start, rewind = self.context.clock, await latest_cursor(self.store), self.checkpoint()
+        await self.store.apply(self.make.remove("/old"))
+        lost = await latest_cursor(self.store)
+
+        def read(*cursors):
+            bounds = UsageBounds()
+            for cursor in cursors:
+                bounds.remember(clock, cursor, {str(cursor): Totals()}, {})
+            return bounds.read(self.store, clock, [str(lost)])
+
+        assert await read(start, lost) == await read(lost, start) is not None
+        rewind()
+        assert await read(start, lost) is await read(lost, start) is None
 
     async def test_the_alarm_ends_when_all_locations_are_adopted_since_the_last_rewind(self):
         await record_rewind(self.store, 1)

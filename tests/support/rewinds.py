@@ -43,8 +43,12 @@ class MemoryWitness:
 
     data = None
 
+    async def fingerprints(self):
+        return {}
+
     async def read_witness(self):
         return self.data
 
     async def write_witness(self, data):
         self.data = data
+        return True

@@ -20,6 +20,7 @@ from callfs.backends.localfs.identity import (
     format_identity,
     parse_identity,
 )
+from callfs.encryption.keys import Fingerprints
 from callfs.errors import StartupError
 from callfs.ids import new_store_id
 from callfs.runtime.copy_on_write import btrfs_of, set_copy_on_write
@@ -120,6 +121,10 @@ class DataDirectory:
         return self._write(
             Identity(store_id=store_id, root_id=root_id, version=VERSION).with_keys(fingerprints or {})
         )
+
+    def fingerprints(self) -> Fingerprints:
+        """Return the keys that the blobs may be encrypted with."""
+        return {} if (identity := self.identity()) is None else identity.fingerprints
 
     def mark_encrypted(self, fingerprints: Mapping[int, str]) -> None:
         """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -146,6 +147,8 @@ class S3Backend:
         self._identity = S3Identity(self._objects, self._keys, settings)
         self._staged: dict[str, S3StagedBlob] = {}
         self._copy_targets: set[str] = set()
+        self._witness_etag: str | None = None
+        """The ETag of the witness at the last read, or ``None`` if it was missing."""
         self._readers: set[S3BlobReader] = set()
         self.staged_elsewhere: Callable[[], Deferred[Collection[str]]] = lambda: succeed(())
 
@@ -219,18 +222,29 @@ class S3Backend:
         :raises callfs.errors.PeerUnavailable: S3 did not respond, or rejected the request.
         """
         try:
-            return await self._objects.read(self._keys.witness)
+            data, self._witness_etag = await self._objects.read_with_etag(self._keys.witness)
         except S3Fault as error:
             if isinstance(error, S3Refusal) and error.is_missing:
+                self._witness_etag = None
                 return None
             raise PeerUnavailable(advice(error, self._settings)) from error
+        return data
 
-    async def write_witness(self, data: bytes) -> None:
-        """Replace the ``callfs-witness`` object. Raises the errors of :meth:`read_witness`."""
+    async def write_witness(self, data: bytes) -> bool:
+        """Replace the witness, or return false if it has changed since :meth:`read_witness`, whose errors apply."""
+        put = partial(self._objects.put, self._keys.witness, content_of([data]), policy=self.client.check_policy)
         try:
-            await self._objects.put(self._keys.witness, content_of([data]), policy=self.client.check_policy)
+            try:
+                await put(only_new=self._witness_etag is None, etag=self._witness_etag or "")
+            except S3Refusal as refusal:
+                if refusal.code in ("PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey"):
+                    return False
+                if refusal.code != "NotImplemented":
+                    raise
+                await put()  # this server lacks conditional writes
         except S3Fault as error:
             raise PeerUnavailable(advice(error, self._settings)) from error
+        return True
 
     @returns_deferred
     async def check(self) -> None:

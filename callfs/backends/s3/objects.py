@@ -64,6 +64,7 @@ class S3Objects:
         content: Content,
         *,
         only_new: bool = False,
+        etag: str = "",
         encrypted: bool = True,
         label: ObjectLabel = NO_LABEL,
         policy: RetryPolicy | None = None,
@@ -72,6 +73,7 @@ class S3Objects:
         Write an object in one request. S3 verifies its checksum.
 
         :param only_new: whether to fail with ``PreconditionFailed`` if the object exists.
+        :param etag: the ETag that the replaced object must have, or an empty string to accept any.
         :param encrypted: whether to request the configured encryption.
         :param policy: the retry policy. Defaults to the write policy.
         :return: the encryption that S3 reports having applied, or an empty string if it reports none.
@@ -83,6 +85,8 @@ class S3Objects:
         }
         if only_new:
             headers["if-none-match"] = "*"
+        if etag:
+            headers["if-match"] = etag
         request = S3Request(operation="PutObject", method="PUT", key=key, headers=headers, content=content)
 
         def encryption(response: S3Response) -> str:
@@ -93,13 +97,17 @@ class S3Objects:
 
     async def read(self, key: str) -> bytes:
         """Read a small object completely."""
+        return (await self.read_with_etag(key))[0]
+
+    async def read_with_etag(self, key: str) -> tuple[bytes, str]:
+        """Read a small object completely. The ETag of an empty object is not known, and empty."""
         try:
             opened = await self.open(key, 0, _SMALL_BYTES)
         except S3Refusal as error:
             if error.code == "InvalidRange":
-                return b""
+                return b"", ""
             raise
-        return await read_all(opened.body)
+        return await read_all(opened.body), opened.etag
 
     async def open(
         self, key: str, start: int, end: int, etag: str = "", policy: RetryPolicy | None = None

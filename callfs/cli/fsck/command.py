@@ -23,6 +23,7 @@ from callfs.backends.localfs.labels import read_label
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
 from callfs.cli.connect import connect, run_or_exit
 from callfs.cli.fsck.adoption import adopt, adopt_at_first_start
+from callfs.cli.fsck.rewinds import notice_rewind
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import is_recording, json_report, record, record_error, record_item
 from callfs.cli.keys import command_keys, has_key_file_option, key_file_option
@@ -385,7 +386,9 @@ async def _run(reactor: Any, config: Config, options: Options, keys: Keyring) ->
             await check_disk(store, storage.disk.root, config, options)
         if storage.bucket is not None:
             await check_bucket(store, storage.bucket)
-        return await check_all(store, storage, config, options)
+        bucket = None if storage.bucket is None else storage.bucket.bucket
+        is_rewound = await notice_rewind(store, config.backend.localfs_root_path, bucket, options.modifies)
+        return await check_all(store, storage, config, options) and not is_rewound
     finally:
         if storage.bucket is not None:
             await storage.bucket.blobs.close()

@@ -8,11 +8,11 @@ from functools import partial
 from typing import Any
 
 import click
-from twisted.internet.task import deferLater
 from twisted.internet.threads import blockingCallFromThread
 from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.fsck.rebuild import other_disks
+from callfs.cli.fsck.rewinds import notice_rewind
 from callfs.cli.json_report import record
 from callfs.cli.output import count_text
 from callfs.cli.store_job import job_environment, run_with_store
@@ -22,11 +22,8 @@ from callfs.daemon.storage import SharedBucket, build_shared_bucket
 from callfs.encryption.keys import Keyring
 from callfs.errors import PeerUnavailable, S3Unusable
 from callfs.jobs.maintenance.fsck_hold import release_hold
-from callfs.jobs.rewinds.alarm import end_alarm, note_adoption, record_rewind
-from callfs.jobs.rewinds.witness import WitnessFile, WitnessPlace, load_witness, proves_rewind
+from callfs.jobs.rewinds.alarm import blob_locations, end_alarm, note_adoption
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.receipts import Receipts
-from callfs.metadata.server_store import ServerStore
 from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.timeline import read_timeline
 from callfs.offline.generation import read_identity
@@ -35,7 +32,6 @@ from callfs.offline.reporting import CommandFailed
 from callfs.offline.salvage.bucket import BucketBlobs
 from callfs.offline.salvage.survey import BlobSource, NodeDisk, locked_disk
 from callfs.offline.salvage.unclaimed import adopt_unclaimed
-from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.metrics import Metrics
 
 
@@ -57,13 +53,26 @@ def adopt_blobs(config: Config, keys: Keyring, urls: Sequence[str]) -> None:
 def discard_blobs(config: Config, keys: Keyring) -> None:
     """Turn the unclaimed blobs into orphans, then exit."""
 
-    async def job(store: IMetadataStore, _reactor: Any, _pool: ThreadPool) -> None:
+    async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         confirm_directory(keys, config.backend.localfs_root_path)
         await _open_store(config, keys, store)
+        if store.may_rewind:
+            bucket = build_shared_bucket(config, reactor, pool, Metrics(), wall_clock, keys=keys)
+            try:
+                if await notice_rewind(
+                    store, config.backend.localfs_root_path, None if bucket is None else bucket.bucket
+                ):
+                    raise CommandFailed("nothing was discarded. To give up these files too, run the command again")
+            finally:
+                if bucket is not None:
+                    await bucket.blobs.close()
         # The alarm ends first, so that a concurrent rewind cannot go unreported.
         await end_alarm(store, wall_clock())
         if await release_hold(store, wall_clock()):
             click.echo("The unclaimed blobs of all nodes and the bucket now count as orphaned, and may be deleted.")
+            click.echo(
+                "If they exceed 1% of the blobs, the orphan sweep stops; 'callfs status' then says what to do."
+            )
         else:
             click.echo("There are no unclaimed blobs.")
 
@@ -95,7 +104,7 @@ class _Adoption:
         self._environment = job_environment(reactor, pool)
         self._call = partial(blockingCallFromThread, reactor)
         self._sources: dict[str, BlobSource] = {}
-        self._witnesses: list[WitnessPlace] = []
+        self._bucket: SharedBucket | None = None
 
     async def open(self, stack: AsyncExitStack, urls: Sequence[str]) -> None:
         """Open the store, the disks and the bucket, and verify that they belong together."""
@@ -105,7 +114,6 @@ class _Adoption:
         if config.backend.localfs_root_path is not None or bucket is None:
             own = stack.enter_context(locked_disk(config, wall_clock(), keys))
             disks.append(own)
-            self._witnesses.append(WitnessFile(own.root.path, ThreadRunner(self._reactor, self._pool)))
         disks += await stack.enter_async_context(other_disks(config, keys, urls, self._environment, disks))
         await _open_store(config, keys, self._store)
         registered = {(each.id, each.root_id) for each in await self._store.instances()}
@@ -132,45 +140,33 @@ class _Adoption:
         bucket.gate.open_gate()
         fingerprints = await backend.fingerprints()
         self._keys.confirm(fingerprints, "the bucket")
-        self._sources[BUCKET] = BucketBlobs(bucket.blobs, backend.read_label, fingerprints, store, self._call)
-        self._witnesses.append(backend)
+        self._sources[BUCKET] = BucketBlobs(bucket.blobs, backend, fingerprints, store, self._call)
+        self._bucket = bucket
 
     async def run(self) -> None:
         """Adopt the blobs, and end the alarm about a rewind if no location remains."""
         store = self._store
-        if isinstance(store, ServerStore):
-            await self._check_witnesses(store.receipts)
-        timeline = await read_timeline(store)
-        count, problems = await adopt_unclaimed(
-            store, self._environment, self._sources, self._call, self._wait_for_writers
+        bucket = self._bucket
+        await notice_rewind(
+            store, self._config.backend.localfs_root_path, None if bucket is None else bucket.bucket
         )
+        timeline = await read_timeline(store)
+        result = await adopt_unclaimed(
+            store, self._environment, self._sources, self._call, None if bucket is None else bucket.blobs
+        )
+        problems = result.problems
+        if isinstance(objects := self._sources.get(BUCKET), BucketBlobs):
+            problems += len(objects.skipped)
+            for message in objects.skipped:
+                self._environment.report.warn(message)
         self.problems += problems
-        record(files=count)
-        click.echo(f"Adopted {count_text(count, 'file')}. Each is private to the user who wrote it.")
+        record(files=result.files)
+        click.echo(f"Adopted {count_text(result.files, 'file')}. Each is private to the user who wrote it.")
+        locations = await blob_locations(store, self._config.backend.s3_bucket_name is not None)
+        if self._sources.keys() >= set(locations):
+            problems -= result.incomplete  # no further run can find more shards
         if problems:
             return
-        locations = [each.id for each in await store.instances() if each.root_id is not None]
-        if self._config.backend.s3_bucket_name is not None:
-            locations.append(BUCKET)
         if remaining := await note_adoption(store, wall_clock(), timeline, self._sources, locations):
             names = ", ".join(remaining).replace(BUCKET, "the bucket")
             click.echo(f"The alarm about lost commits stays until this command has also examined {names}.")
-
-    async def _check_witnesses(self, receipts: Receipts) -> None:
-        """Notice a rewind since which no daemon has run. No blob would count as unclaimed otherwise."""
-        for place in self._witnesses:
-            witness = await load_witness(place)
-            if witness is not None and await proves_rewind(self._store, receipts, witness):
-                await record_rewind(self._store, wall_clock(), witness)
-                self._environment.report.warn(
-                    "The database has gone back in time. Revoked keys, links and grants may work again."
-                )
-
-    async def _wait_for_writers(self) -> None:
-        """Let the nodes that may be running publish the objects that they had just stored."""
-        may_run = [each for each in await self._store.instances() if each.id not in self._sources]
-        if BUCKET in self._sources and may_run:
-            server = self._config.server
-            seconds = server.file_op_timeout + 2 * server.metadata_op_timeout
-            self._environment.report.warn(f"Waiting {seconds:.0f} s for uploads in progress.")
-            await deferLater(self._reactor, seconds)

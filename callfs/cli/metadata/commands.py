@@ -29,6 +29,7 @@ from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.export_format import Counts, InodeRecord, Record, batch_records
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.timeline import read_timeline
 from callfs.model import ROOT_INODE_ID
 from callfs.offline.catalog import FileFinder, read_records
 from callfs.offline.keys import confirm_store
@@ -95,6 +96,11 @@ def export_command(file: str) -> None:
             TERMINAL.warn(
                 "The export is not encrypted: names, owners and digests are in the clear, and inline files are as "
                 "they are stored. Importing it needs the key file."
+            )
+        if store.may_rewind and (await read_timeline(store)).is_alarming:
+            TERMINAL.warn(
+                "This store has lost commits, and the export does not include that alarm. After an import, repeat "
+                "recent revocations and run 'callfs fsck --adopt-unclaimed'."
             )
         _fail_if_damaged(finder, "The export is complete and can be imported")
 

@@ -76,6 +76,7 @@ class _State:
     :ivar bases: the bounds of the accounts, less ``growth``.
     :ivar growth: the growth from the creation of this state to ``cursor``.
     :ivar pending: the growth from the changes that had no position yet at the last read.
+    :ivar ahead: the later places that ``bases`` rely on. A rewind of the database can take them out of the feed.
     """
 
     def __init__(self, cursor: Cursor, expires_seconds: float) -> None:
@@ -84,6 +85,7 @@ class _State:
         self.bases: dict[str, Bound] = {}
         self.growth = _Growth()
         self.pending = _Growth()
+        self.ahead: set[Cursor] = set()
 
 
 class UsageBounds:
@@ -109,8 +111,11 @@ class UsageBounds:
             self._finished_round = 0
         elif cursor.position < state.cursor.position:
             # The totals lack the entries in between. The other accounts will count those twice.
+            state.ahead.add(state.cursor)
             state.cursor = cursor
             self._finished_round = 0
+        elif cursor != state.cursor:
+            state.ahead.add(cursor)
         for account, charged in totals.items():
             exact = Bound(charged, users[account].total if account in users else charged)
             state.bases[account] = exact.plus(-state.growth.of(account))
@@ -139,12 +144,15 @@ class UsageBounds:
 
     async def _follow(self, metadata: IMetadataStore, state: _State) -> None:
         self._rounds += 1
-        cursor = state.cursor
+        cursor, expected = state.cursor, set(state.ahead)
         rows, pending = await metadata.recent_changes(cursor.position, BATCH_ENTRIES)
         if self._state is not state or state.cursor != cursor:
             return  # exact totals have arrived meanwhile
         entries, state.pending = CHANGES.decode(rows), _Growth()
         is_complete = 0 < len(entries) < BATCH_ENTRIES and cursor_of(entries[0]) == cursor
+        if state.ahead:
+            state.ahead.difference_update(map(cursor_of, entries))
+            is_complete &= expected.isdisjoint(state.ahead)
         numbered = (entry.value for entry in entries[1:])
         if is_complete and state.growth.add(numbered) and state.pending.add(map(_decode, pending)):
             state.cursor = cursor_of(entries[-1])

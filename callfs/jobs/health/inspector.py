@@ -43,6 +43,7 @@ from callfs.storage.cluster_state import probe_cluster
 from callfs.storage.context import MICROSECONDS, StorageContext
 from callfs.storage.findings import Assessment, Finding, Verdict, limitation, verdict_of
 from callfs.storage.placement.assessment import judge
+from callfs.storage.placement.rules import S3_BACKEND
 
 LOCAL_SECONDS = 8.0
 """The timeout of each check that a node runs on itself."""
@@ -302,7 +303,7 @@ class Inspector:
         found += await check_sync_targets(context)
         if stored := await read_stored_backups(context.metadata):
             self._backups[_DISKLESS] = stored
-        found += await check_rewind(context.metadata)
+        found += await check_rewind(context.metadata, S3_BACKEND in context.backends)
         if context.metadata.may_rewind:
             found += await check_levels(context.metadata)
         if context.maintenance.is_contested:

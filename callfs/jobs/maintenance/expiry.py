@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 
+from twisted.internet.defer import succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -31,6 +32,7 @@ class Expiry:
     :param garbage_delay: how long blobs that are not on a local disk outlive their item, in microseconds.
     :param on_purged: called when there may be new garbage or removed trees.
     :param stopping: returns whether to stop.
+    :param is_paused: returns whether items must stay although they are due.
     """
 
     def __init__(
@@ -42,6 +44,7 @@ class Expiry:
         garbage_delay: int,
         on_purged: Callable[[], None],
         stopping: Callable[[], bool],
+        is_paused: Callable[[], Awaitable[bool]] = lambda: succeed(False),
     ) -> None:
         self._metadata = metadata
         self._now = now
@@ -50,6 +53,7 @@ class Expiry:
         self._garbage_delay = garbage_delay
         self._on_purged = on_purged
         self._stopping = stopping
+        self._is_paused = is_paused
         self._step_began_seconds = 0.0
 
     async def run(self) -> None:
@@ -80,6 +84,8 @@ class Expiry:
             self._step_began_seconds = self._clock.seconds()
             page, now = await BY_EXPIRY.read_page(self._metadata, "", after, BATCH_SIZE), self._earliest()
             due = [record.value for record in page if int(record.name[:16], 16) <= now]
+            if due and await self._is_paused():
+                return
             # A firm period overrides the policies of subdirectories.
             trees = [path for path, is_directory in due if is_directory and paths.parent(path) != FIRM_PATH]
             expired = [path for path, _ in due if path not in trees]

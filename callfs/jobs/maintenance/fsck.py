@@ -18,7 +18,7 @@ from twisted.internet.defer import Deferred, FirstError, gatherResults
 from callfs.backends.interfaces import IMPOSSIBLE_SIZE, BlobDamaged, BlobMissing, IBlobBackend, IBlobReader
 from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError, KeyUnavailable
-from callfs.ids import UploadCount
+from callfs.ids import UploadCount, page_around
 from callfs.jobs.maintenance.blob_inventory import Inventory
 from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.jobs.maintenance.orphans import blob_pages, find_orphans, is_old, quarantined_ids
@@ -28,6 +28,7 @@ from callfs.model import INLINE, BlobRef, ErasurePlacement, Inode
 from callfs.runtime.deferreds import MAX_CONCURRENT
 from callfs.storage.content.inline import open_inline_content
 from callfs.storage.context import microseconds
+from callfs.storage.discard import is_condemned
 from callfs.storage.display import display_path
 from callfs.storage.placement.rules import S3_BACKEND, backend_of, is_local
 
@@ -264,7 +265,9 @@ class ConsistencyCheck:
             async for page in blob_pages(backend, LIST_PAGE_SIZE):
                 before_at = self._now() - microseconds(self._grace_seconds)
                 settled = [b.id for b in page if is_old(b, before_at) or is_held(b.id)]
-                for blob_id in await self._find_orphans(settled, backend):
+                for blob_id in await find_orphans(settled, backend, self._metadata):
+                    if not is_held(blob_id) and await is_condemned(self._metadata, blob_id):
+                        continue
                     yield Finding(
                         kind=FindingKind.UNCLAIMED_BLOB if is_held(blob_id) else FindingKind.UNNAMED_BLOB,
                         detail=f"blob {blob_id} is not referenced by any file",
@@ -274,22 +277,13 @@ class ConsistencyCheck:
                 checked.add(blob.id for blob in page)
                 yield Progress(checked.uploads)
 
-    async def _find_orphans(self, blob_ids: Sequence[str], backend: IBlobBackend) -> list[str]:
-        """Return the IDs that are not referenced by an inode, not in the garbage queue, and not condemned."""
-        orphans = await find_orphans(blob_ids, backend, self._metadata)
-        return [blob_id for blob_id in orphans if not await self._is_condemned(blob_id)]
-
-    async def _is_condemned(self, blob_id: str) -> bool:
-        page = await self._metadata.condemned_blobs(self._now() + 1, *_page_around(blob_id))
-        return blob_id in page
-
     async def _still_referenced(self, ids: Sequence[str]) -> list[BlobRef]:
         referenced = [await self._current_reference(blob_id) for blob_id in ids]
         return [each[0] for each in referenced if each is not None]
 
     async def _current_reference(self, blob_id: str) -> tuple[BlobRef, str] | None:
         """Return the blob and the path of the file that references it, or ``None`` if no file does."""
-        for blob, path in await self._metadata.list_blobs(*_page_around(blob_id)):
+        for blob, path in await self._metadata.list_blobs(*page_around(blob_id)):
             # A blob in a removed tree has no path and is about to be deleted.
             if blob.id == blob_id and path:
                 return blob, path
@@ -352,11 +346,6 @@ class ConsistencyCheck:
             return reader.size, await _sha256(reader)
         finally:
             reader.close()
-
-
-def _page_around(blob_id: str) -> tuple[str, int]:
-    """Return the cursor and size of a page that covers all IDs differing from ``blob_id`` in the last character."""
-    return blob_id[:-1], 32
 
 
 async def _sha256(reader: IBlobReader) -> bytes:

@@ -7,7 +7,9 @@ and shards are kept for ``backend.garbage_delay``.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable
+from itertools import accumulate
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
@@ -89,9 +91,16 @@ class GarbageQueue:
         while not self._stopping() and await self.delete_batch((time or self._now)()):
             pass
 
-    async def delete_batch(self, due_at: int) -> bool:
-        """Delete some of the blobs that are due at ``due_at``, and return whether there were any to try."""
+    async def delete_batch(self, due_at: int, wanted_bytes: int | None = None) -> bool:
+        """
+        Delete some of the blobs that are due at ``due_at``, and return whether there were any to try.
+
+        :param wanted_bytes: the size at which the batch ends early.
+        """
         batch = await self._due(due_at)
+        if wanted_bytes is not None:
+            totals = list(accumulate(row.blob.size for row in batch))
+            batch = batch[: bisect_left(totals, wanted_bytes) + 1]
         # Read the lease after the page. A backup that starts later cannot reference anything on the page.
         if not batch or await self.is_paused():
             return False

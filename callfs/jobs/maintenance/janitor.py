@@ -130,6 +130,7 @@ class Janitor(Service):
             microseconds(settings.garbage_delay_seconds),
             self._collect,
             lambda: self._history.should_stop(),
+            lambda: self._alarms.is_rewound(),
         )
         self._history: PeriodicJob = self._job_on_demand("history", self._expiry.run)
         self._lineages = self._rare_job("lineages", self._delete_unused_records, _LINEAGE_INTERVAL_SECONDS)

@@ -84,20 +84,30 @@ class Collector:
 
         :param is_urgent: whether to ignore ``backend.garbage_delay`` on this disk, which can break downloads.
         """
-        while await missing() > 0 and await self._pacer.step(partial(self.collect_some, is_urgent)):
-            pass
+        while (lacking := await missing()) > 0:
+            if not await self._pacer.step(partial(self.collect_some, lacking if is_urgent else 0)):
+                break
         return await missing()  # the janitor may have deleted the last blobs meanwhile
 
-    async def collect_some(self, is_urgent: bool = False) -> bool:
-        """Delete some garbage, entries of removed trees or expired items, and return whether more may remain."""
-        if await self._delete_garbage(is_urgent):
+    async def collect_some(self, urgent_bytes: int = 0) -> bool:
+        """
+        Delete some garbage, entries of removed trees or expired items, and return whether more may remain.
+
+        :param urgent_bytes: the amount of garbage that may go before it is due.
+        """
+        # Delayed garbage is the protection against a rewind, so deleted content goes first.
+        if self._context.metadata.may_rewind and (
+            await self._delete_garbage(0) or await self._purge_removed_trees()
+        ):
+            return True
+        if await self._delete_garbage(urgent_bytes):
             return True
         if not self.has_history:
             return False
         if await self._purge_removed_trees() or await purge_expired(self._context, self._pacer.is_interrupted):
             return True
         self._pacer.check()
-        return await self._delete_garbage(is_urgent)  # the janitor may have queued some meanwhile
+        return await self._delete_garbage(urgent_bytes)  # the janitor may have queued some meanwhile
 
     async def delayed_bytes(self, since_at: int, wanted: int = 0) -> int:
         """
@@ -114,10 +124,10 @@ class Collector:
                 return size
             limit *= 4
 
-    async def _delete_garbage(self, is_urgent: bool) -> bool:
+    async def _delete_garbage(self, urgent_bytes: int) -> bool:
         at = self._context.now()
-        due_at = self._context.garbage_not_before(at) if is_urgent else at
-        return self._garbage is not None and await self._garbage.delete_batch(due_at)
+        due_at = self._context.garbage_not_before(at) if urgent_bytes else at
+        return self._garbage is not None and await self._garbage.delete_batch(due_at, urgent_bytes or None)
 
     async def _purge_removed_trees(self) -> bool:
         context, at = self._context, self._context.now()

@@ -119,6 +119,11 @@ class DiskPurge:
             return Verdict.REFUSED
         return await self._purge(partial(self._missing, low - delayed))
 
+    async def delayed_bytes(self) -> int:
+        """Return the size of the delayed garbage. It is counted at least until the disk has twice its margin."""
+        wanted = await self._missing(2 * await self._disk.low_bytes())
+        return await self._collector.delayed_bytes(self._context.now(), wanted)
+
     async def count(self) -> None:
         """Update the weight of the candidates."""
         self.candidates.refresh()

@@ -120,7 +120,7 @@ class EarlyPurge(PeriodicService):
         if self._context.relies_on_holder:
             raise HandledByAnotherNode
         if self._disk is not None and self._context.metadata.may_rewind:
-            self._delayed_bytes = await self._collector.delayed_bytes(self._context.now())
+            self._delayed_bytes = await self._disk.delayed_bytes()
         if not await self._collector.look_for_history(is_polling=True):
             return
         await self._in_background(self._keep_margins)

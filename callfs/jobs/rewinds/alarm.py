@@ -6,12 +6,16 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
+from callfs.encryption.keys import Fingerprints
 from callfs.jobs.maintenance.fsck_hold import extend_hold
 from callfs.jobs.rewinds.witness import Witness
 from callfs.metadata.accounts import REVISION_NAME, REVISIONS
-from callfs.metadata.commands import WriteRecords
+from callfs.metadata.commands import SetEncryption, WriteRecords
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.storage.encryption import encryption_of
+from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.timeline import Timeline, change_timeline, read_timeline
+from callfs.paths import ROOT
 from callfs.storage.findings import Finding, Verdict, time_text
 
 ALARM = "rewind"
@@ -26,26 +30,49 @@ async def record_rewind(store: IMetadataStore, at: int, witness: Witness | None 
 
     :param witness: the witness that proves the rewind. Its times apply if this node's clock is behind.
     """
-    changed_at, witnessed_timeline = (0, 0) if witness is None else (witness.changed_at, witness.timeline)
-    await extend_hold(store, at, before_at=max(at, changed_at) + 1)
+    began_at = (
+        at if witness is None else max(at, witness.changed_at + 1, witness.counted_at + 1, witness.timeline + 1)
+    )
+    await extend_hold(store, at, before_at=began_at + 1)
     await store.apply(WriteRecords(at=at, lock=ALARM, writes=REVISIONS.put(REVISION_NAME, b"rewind %d" % at)))
     # This comes last, because it supersedes the evidence.
     await change_timeline(
-        store, at, lambda old: Timeline(max(at, old.began_at + 1, witnessed_timeline + 1), is_alarming=True)
+        store, at, lambda old: Timeline(max(began_at, old.began_at + 1, old.counted_at + 1), is_alarming=True)
     )
 
 
-async def check_rewind(store: IMetadataStore) -> list[Finding]:
+async def restore_keys(store: IMetadataStore, at: int, used: Fingerprints) -> int:
+    """If the store has forgotten keys that were used, add them and enable the newest. Return its number, or 0."""
+    recorded = encryption_of((await store.get_chain(ROOT))[0]).fingerprints
+    if not (added := used.keys() - recorded.keys()):
+        return 0
+    keys = {**recorded, **used}
+    for number in sorted({*added, max(keys)}):
+        await store.apply(SetEncryption(at=at, key_number=number, fingerprint=keys[number]))
+    return max(keys)
+
+
+async def blob_locations(store: IMetadataStore, has_bucket: bool) -> list[str]:
+    """Return the locations that can have unclaimed blobs."""
+    disks = [each.id for each in await store.instances() if each.root_id is not None]
+    return [*disks, BUCKET] if has_bucket else disks
+
+
+async def check_rewind(store: IMetadataStore, has_bucket: bool = False) -> list[Finding]:
     """Return the alarm if it is active."""
     if not store.may_rewind or not (timeline := await read_timeline(store)).is_alarming:
         return []
     text = (
         f"the database went back in time, as noticed at {time_text(timeline.began_at)}. Acknowledged changes are "
-        "undone, so revoked keys, links and grants may work again. The blobs of lost files are kept"
+        "undone, so revoked keys, links and grants may work again. The blobs of lost files are kept, and "
+        "expiry and lifecycle rules are paused"
     )
+    if remaining := sorted(set(await blob_locations(store, has_bucket)) - set(timeline.adopted)):
+        text += f". Not adopted yet: {', '.join(remaining).replace(BUCKET, 'the bucket')}"
     step = (
-        "repeat recent revocations, then run callfs fsck --adopt-unclaimed to get the files back, or callfs fsck "
-        "--discard-unclaimed to give them up"
+        "repeat recent revocations, restores, legal holds and changes to lifecycle rules and encryption. Then run "
+        "callfs fsck --adopt-unclaimed to get the files back (stop the nodes that have a disk, and include them "
+        "with --node), or callfs fsck --discard-unclaimed to give them up"
     )
     return [Finding(SUBJECT, text, step, Verdict.UNAVAILABLE, alarm=ALARM)]
 

@@ -13,8 +13,15 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredLock, gatherResults, succeed
 from twisted.logger import Logger
 
-from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, OutcomeUnknown, PeerUnavailable
-from callfs.jobs.rewinds.alarm import SUBJECT, record_rewind
+from callfs.errors import (
+    CallFSError,
+    InsufficientStorage,
+    MetadataUnavailable,
+    OutcomeUnknown,
+    PeerUnavailable,
+    S3Unusable,
+)
+from callfs.jobs.rewinds.alarm import SUBJECT, record_rewind, restore_keys
 from callfs.jobs.rewinds.witness import (
     Witness,
     WitnessPlace,
@@ -26,7 +33,7 @@ from callfs.jobs.rewinds.witness import (
 from callfs.jobs.services import new_job
 from callfs.metadata.features import Feature
 from callfs.metadata.receipts import Receipt, Receipts
-from callfs.metadata.timeline import change_timeline
+from callfs.metadata.timeline import change_timeline, read_timeline
 from callfs.model import Garbage
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import Procedure
@@ -37,6 +44,7 @@ from callfs.storage.placement.rules import S3_BACKEND
 
 INTERVAL_SECONDS = 10.0
 
+_MAX_SAVES = 50
 _RECEIPTS = "receipts"
 ReadGarbage = Callable[..., Deferred[Sequence[Garbage]]]
 
@@ -133,14 +141,27 @@ class RewindWatch(Service):
             keeper = self._keepers.get(backend)
             while True:
                 rows = await read_garbage(now, backend, *args)
-                connections = self._connections()
-                if not rows or keeper is None or keeper.checked_connections == connections:
+                if not rows or keeper is None or keeper.checked_connections == self._connections():
                     return rows
-                await self._check_commands()
-                await self._check_backend(backend)
-                keeper.checked_connections = connections
+                await self._check_new_connections(backend)
 
         return read
+
+    async def is_rewound(self) -> bool:
+        """Return whether a rewind awaits the operator. A server that is not checked yet is checked first."""
+        usable = [name for name, keeper in self._keepers.items() if await keeper.is_usable()]
+        if self._keepers and not usable:
+            return True  # no witness can rule it out yet
+        for name in usable:
+            await self._check_new_connections(name)
+        return bool(self._unrecorded) or (await read_timeline(self._context.metadata)).is_alarming
+
+    async def _check_new_connections(self, name: str) -> None:
+        keeper, connections = self._keepers[name], self._connections()
+        if keeper.checked_connections != connections:
+            await self._check_commands()
+            await self._check_backend(name)
+            keeper.checked_connections = connections
 
     async def check(self) -> None:
         """
@@ -177,7 +198,9 @@ class RewindWatch(Service):
             if self._has_uncounted_change:
                 self._has_uncounted_change, token = False, context.token_bytes(8).hex()
                 try:
-                    await change_timeline(context.metadata, context.now(), lambda old: old.advanced(token))
+                    await change_timeline(
+                        context.metadata, context.now(), lambda old: old.advanced(token, context.now())
+                    )
                 except CallFSError:
                     self._has_uncounted_change = True
 
@@ -186,13 +209,14 @@ class RewindWatch(Service):
         async with keeper.lock:
             try:
                 if await keeper.is_usable():
-                    await self._check_witness(name, keeper)
-            except (OSError, PeerUnavailable) as error:
+                    await _until_saved(partial(self._check_witness, name, keeper))
+            except (OSError, PeerUnavailable, S3Unusable) as error:
                 text = f"it cannot be updated, so a rewind of the database may go unnoticed: {error}"
                 problem = warning(f"witness in {name}", text, "make the witness readable and writable again")
             self._context.alarms.set(f"witness_{name}", problem)
 
-    async def _check_witness(self, name: str, keeper: Keeper) -> None:
+    async def _check_witness(self, name: str, keeper: Keeper) -> bool:
+        """Verify and advance a witness. Return false if another node has replaced it meanwhile."""
         store = self._context.metadata
         old = await load_witness(keeper.place)
         # Read the new state before verifying the old one. A rewind in between could otherwise escape both.
@@ -200,26 +224,34 @@ class RewindWatch(Service):
         is_rewound = old is not None and old != new and await proves_rewind(store, self._receipts, old)
         if is_rewound:
             if not await self._record(name, old):
-                return
+                return True
             new = await current_witness(store)
         self._set_unrecorded(name, False)
         if is_rewound or keeper.timeline not in (None, new.timeline):
             keeper.take_inventory()
+        if keeper.timeline != new.timeline and (await read_timeline(store)).is_alarming:
+            # Nodes would otherwise write plaintext if the command that enabled encryption is lost.
+            await restore_keys(store, self._context.now(), await keeper.place.fingerprints())
         keeper.timeline = new.timeline
         if new != old and store.supports(Feature.FORMAT_5):  # older nodes would report a foreign file
-            await save_witness(keeper.place, new)
+            return await save_witness(keeper.place, new)
+        return True
 
     async def _leave_evidence(self, receipts: Sequence[Receipt] = ()) -> None:
         """Add to the witnesses what only this process knows. It may need a restart to reach the new primary."""
         for keeper in self._keepers.values():
             async with keeper.lock:
                 with suppress(OSError, PeerUnavailable):
-                    if not await keeper.is_usable() or (old := await load_witness(keeper.place)) is None:
-                        continue
-                    saw_rewind = old.saw_rewind or self._has_lost_command
-                    new = msgspec.structs.replace(old, saw_rewind=saw_rewind, receipts=old.receipts.union(receipts))
-                    if new != old:
-                        await save_witness(keeper.place, new)
+                    if await keeper.is_usable():
+                        await _until_saved(partial(self._add_evidence, keeper.place, receipts))
+
+    async def _add_evidence(self, place: WitnessPlace, receipts: Sequence[Receipt]) -> bool:
+        if (old := await load_witness(place)) is None:
+            return True
+        saw_rewind = old.saw_rewind or self._has_lost_command
+        new = msgspec.structs.replace(old, saw_rewind=saw_rewind, receipts=old.receipts.union(receipts))
+        changed_at = max(old.changed_at, self._context.now())
+        return new == old or await save_witness(place, msgspec.structs.replace(new, changed_at=changed_at))
 
     async def _record(self, evidence: str, witness: Witness | None) -> bool:
         """Raise the alarm, and return whether the store has accepted that. It may be full, or a replica."""
@@ -272,6 +304,14 @@ class WorkerReceiptWatch(PeriodicService):
     async def _check(self) -> None:
         if await self._receipts.find_loss():
             self._on_loss()
+
+
+async def _until_saved(update: Callable[[], Awaitable[bool]]) -> None:
+    """Repeat the update of a witness while other nodes are faster, so that their evidence is not overwritten."""
+    for _ in range(_MAX_SAVES):
+        if await update():
+            return
+    raise PeerUnavailable("other nodes keep replacing it")
 
 
 def _job(context: StorageContext, name: str, work: Callable[[], Awaitable[None]]) -> PeriodicJob:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
 import msgspec
 
+from callfs.encryption.keys import Fingerprints
 from callfs.errors import CursorExpired
 from callfs.fs.feed_entries import Cursor, cursor_of, is_trimmed, read_after
 from callfs.metadata.feed import CHANGES
@@ -28,7 +30,8 @@ class Witness(msgspec.Struct, frozen=True, kw_only=True):
     :param counter: the timeline's counter.
     :param token: the token of that counter's last step.
     :param cursor: the end of the feed, or ``None`` if it is empty.
-    :param changed_at: the timestamp of the feed's last entry.
+    :param changed_at: the timestamp of the feed's last entry, or the time at which a node added evidence.
+    :param counted_at: the time of the counter's last step.
     :param saw_rewind: whether a node knows of a rewind that it could not record in the store.
     :param receipts: the later commands of nodes that stopped while the store was unavailable.
     """
@@ -39,6 +42,7 @@ class Witness(msgspec.Struct, frozen=True, kw_only=True):
     token: str
     cursor: Cursor | None
     changed_at: int
+    counted_at: int = 0
     saw_rewind: bool = False
     receipts: frozenset[Receipt] = frozenset()
 
@@ -49,8 +53,11 @@ class WitnessPlace(Protocol):
     async def read_witness(self) -> bytes | None:
         """Return the encoded witness, or ``None`` if there is none."""
 
-    async def write_witness(self, data: bytes) -> None:
-        """Replace the witness atomically and durably."""
+    async def write_witness(self, data: bytes) -> bool:
+        """Replace the witness atomically and durably. Return false if another node has since the last read."""
+
+    def fingerprints(self) -> Awaitable[Fingerprints]:
+        """Return the keys that the blobs in this place may be encrypted with."""
 
 
 @dataclass(frozen=True)
@@ -59,6 +66,7 @@ class WitnessFile:
 
     directory: Path
     jobs: JobRunner
+    read_fingerprints: Callable[[], Fingerprints]
 
     async def read_witness(self) -> bytes | None:
         try:
@@ -66,8 +74,12 @@ class WitnessFile:
         except FileNotFoundError:
             return None
 
-    async def write_witness(self, data: bytes) -> None:
+    async def write_witness(self, data: bytes) -> bool:
         await self.jobs.run(replace_durably, self.directory / FILE_NAME, data)
+        return True
+
+    async def fingerprints(self) -> Fingerprints:
+        return await self.jobs.run(self.read_fingerprints)
 
 
 async def load_witness(place: WitnessPlace) -> Witness | None:
@@ -78,9 +90,9 @@ async def load_witness(place: WitnessPlace) -> Witness | None:
         return None
 
 
-async def save_witness(place: WitnessPlace, witness: Witness) -> None:
-    """Replace a stored witness."""
-    await place.write_witness(msgspec.json.encode(witness) + b"\n")
+async def save_witness(place: WitnessPlace, witness: Witness) -> bool:
+    """Replace the witness that was loaded last, and return whether it was still there."""
+    return await place.write_witness(msgspec.json.encode(witness) + b"\n")
 
 
 async def current_witness(store: IMetadataStore) -> Witness:
@@ -94,17 +106,24 @@ async def current_witness(store: IMetadataStore) -> Witness:
         token=timeline.tokens[0] if timeline.tokens else "",
         cursor=None if newest is None else cursor_of(newest),
         changed_at=0 if newest is None else newest.value.at,
+        counted_at=timeline.counted_at,
     )
 
 
 async def proves_rewind(store: IMetadataStore, receipts: Receipts, witness: Witness) -> bool:
     """Return whether the store has lost a witnessed state, and has not recorded that yet."""
     timeline = await read_timeline(store)
-    if witness.store_id != store.store_id or witness.timeline < timeline.began_at:
+    if witness.store_id != store.store_id:
         return False
-    if witness.saw_rewind or witness.timeline > timeline.began_at or timeline.lacks(witness.counter, witness.token):
+    if witness.timeline < timeline.began_at:
+        # A node may have kept writing to the old primary after another had recorded the rewind.
+        if witness.counted_at >= timeline.began_at:
+            return True
+        if witness.changed_at < timeline.began_at:
+            return False
+    elif witness.timeline > timeline.began_at or timeline.lacks(witness.counter, witness.token):
         return True
-    if await receipts.proves_loss(witness.receipts):
+    if witness.saw_rewind or await receipts.proves_loss(witness.receipts):
         return True
     if witness.cursor is not None:
         try:

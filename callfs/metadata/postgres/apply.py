@@ -30,7 +30,7 @@ from callfs.metadata.postgres.errors import Cancelled, TimedOut, is_write_confli
 from callfs.metadata.postgres.pool import Attempt
 from callfs.metadata.postgres.retry import AttemptRunner, retry_delays
 from callfs.metadata.postgres.transaction import Batch, Work
-from callfs.metadata.receipts import Receipt, Receipts
+from callfs.metadata.receipts import Receipt, Receipts, bypasses_feed
 from callfs.runtime.deferreds import with_timeout
 from callfs.runtime.failpoints import Failpoint
 from callfs.telemetry.metrics import Metrics
@@ -189,7 +189,8 @@ class CommandExecutor:
         raise CancelledError
 
     def _keep_receipt(self, work: Work, connection: object, receipt: Receipt) -> None:
-        self._receipts.add(work.commands[0] if isinstance(work, Batch) else work, connection, receipt)
+        commands = work.commands if isinstance(work, Batch) else (work,)
+        self._receipts.add(max(commands, key=bypasses_feed), connection, receipt)
 
     def _new_attempt(self, pending: _PendingCommand, command_id: bytes) -> CommandAttempt:
         return CommandAttempt(

@@ -25,6 +25,7 @@ import msgspec
 from callfs import paths
 from callfs.errors import CallFSError
 from callfs.metadata.commands import (
+    AbandonBlobs,
     ClearImport,
     Command,
     Condemn,
@@ -145,7 +146,9 @@ Work = Command[Any] | Batch
 
 def initial_locks(command: Work) -> tuple[str, ...]:
     """Return the resources that a command locks. Condemning runs alone, so that no blob gains a reference."""
-    return (paths.ROOT,) if isinstance(command, Condemn) else command.locks()
+    if isinstance(command, Condemn):
+        return (paths.ROOT, *AbandonBlobs(at=0, blobs=(), not_before_at=0).locks())
+    return command.locks()
 
 
 def decide(connection: Connection, command: Work, locks: Sequence[str], rules: int) -> Change:

@@ -9,6 +9,7 @@ Recovery of metadata from whatever is left.
 - ``file_content``: finds the content of each file
 - ``access``: selects the links, accounts and other records
 - ``unclaimed``: adopts the blobs that are newer than a restored backup
+- ``fencing``: protects adopted blobs from writers that are still running
 - ``survey``: lists the blobs of a stopped node, with their labels and digests
 - ``bucket``: does the same for the unreferenced objects in the bucket
 - ``recovered_tree``: merges the blobs of all disks into a file tree

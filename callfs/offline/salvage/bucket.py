@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
 from callfs.backends.interfaces import BlobDamaged, BlobMissing, BlobStat, IBlobBackend
-from callfs.backends.localfs.labels import Label
+from callfs.backends.s3.backend import S3Backend
 from callfs.encryption.keys import Fingerprints
+from callfs.errors import InternalError, PeerUnavailable
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import ByteRange
 from callfs.offline.reporting import CommandFailed
@@ -26,18 +27,20 @@ class BucketBlobs:
 
     :param fingerprints: the keys in the bucket's marker, which must be confirmed.
     :param call: runs a function on the reactor thread, and waits for its result.
+    :ivar skipped: a message for each object that the bucket refuses to return, such as an archived one.
     """
 
     def __init__(
         self,
         blobs: IBlobBackend,
-        read_label: Callable[[str], Awaitable[Label | None]],
+        backend: S3Backend,
         fingerprints: Fingerprints,
         store: IMetadataStore,
         call: Callable[..., Any],
     ) -> None:
+        self.skipped: list[str] = []
         self._blobs = blobs
-        self._read_label = read_label
+        self._backend = backend
         self._fingerprints = fingerprints
         self._store = store
         self._call = call
@@ -60,17 +63,25 @@ class BucketBlobs:
 
     @returns_deferred
     async def _examine(self, blob: BlobStat) -> FoundBlob | None:
+        try:
+            return await self._download(blob)
+        except BlobMissing:
+            return None  # it was garbage, which a running node has deleted since the listing
+        except (PeerUnavailable, InternalError) as error:
+            await self._backend.check()
+            self.skipped.append(f"not adopted ({error}): the object {blob.id}")
+            return None
+
+    async def _download(self, blob: BlobStat) -> FoundBlob:
         hasher = hashlib.sha256()
         try:
             with closing(await self._blobs.open(blob.id)) as reader:
                 async for chunk in iter_chunks(reader):
                     hasher.update(chunk)
             sha256, error = hasher.digest(), ""
-        except BlobMissing:
-            return None  # it was garbage, which a running node has deleted since the listing
         except BlobDamaged:
             sha256, error = bytes(32), "it cannot be decrypted"
-        label = await self._read_label(blob.id)
+        label = await self._backend.read_label(blob.id)
         return FoundBlob(blob.id, max(blob.size, 0), blob.modified_at, sha256, label, error=error)
 
     @returns_deferred

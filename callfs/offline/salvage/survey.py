@@ -102,7 +102,7 @@ class LocalDisk:
             return read(offset, length)
 
     def fingerprints(self) -> Fingerprints:
-        return {} if (identity := self.root.identity()) is None else identity.fingerprints
+        return self.root.fingerprints()
 
     def adopt(self, store_id: str) -> None:
         self.root.adopt(store_id, self.instance.root_id, self.fingerprints())

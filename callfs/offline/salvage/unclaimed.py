@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from itertools import count
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from callfs import paths
+from callfs.backends.interfaces import BlobDamaged, BlobMissing, IBlobBackend
+from callfs.encryption.keys import Fingerprints
 from callfs.errors import (
     BadRequest,
     Conflict,
@@ -19,20 +23,35 @@ from callfs.errors import (
     ParentNotADirectory,
     PermissionDenied,
 )
+from callfs.grants import settings_of
 from callfs.ids import new_blob_id, new_content_id, new_inode_ids
 from callfs.jobs.maintenance.fsck_hold import held_blobs
-from callfs.metadata.commands import CreateDirectory, CreateFile, SetEncryption
+from callfs.jobs.rewinds.alarm import restore_keys
+from callfs.metadata.commands import CreateDirectory, CreateFile
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.layout import location_of
 from callfs.model import ROOT_INODE_ID, ROOT_USER, BlobRef, Principal
 from callfs.offline.generation import name_for
-from callfs.offline.keys import read_encryption
 from callfs.offline.reporting import CommandFailed, Environment
+from callfs.offline.salvage.fencing import Fence
 from callfs.offline.salvage.reassembly import reassemble
 from callfs.offline.salvage.recovered_tree import RECOVERED, RecoveredTree
 from callfs.offline.salvage.survey import MAX_READ_BYTES, BlobSource
 from callfs.runtime.quantities import count_text
+from callfs.sharing import is_private
+
+
+class Adopted(NamedTuple):
+    """
+    The counts of an adoption.
+
+    :param incomplete: the problems that are sets of shards which form no file.
+    """
+
+    files: int
+    problems: int
+    incomplete: int
 
 
 async def adopt_unclaimed(
@@ -40,48 +59,59 @@ async def adopt_unclaimed(
     environment: Environment,
     sources: Mapping[str, BlobSource],
     call: Callable[..., Any],
-    wait_for_writers: Callable[[], Awaitable[None]],
-) -> tuple[int, int]:
+    bucket: IBlobBackend | None = None,
+) -> Adopted:
     """
-    Create a file for each unclaimed blob or set of shards. Return the numbers of files and of problems.
+    Create a file for each unclaimed blob or set of shards.
 
     A file is private to its writer. It gets the path in its label if that is free, and replaces nothing.
     Content that the file at that path already has, as after a rewrite, stays unclaimed.
 
     :param sources: the disks and the bucket, by location.
     :param call: runs a function on the reactor thread, and waits for its result.
-    :param wait_for_writers: returns once running nodes have published the blobs that were committed before.
+    :param bucket: the bucket, if it is a source.
     """
     await _record_keys(store, environment, sources.values())
     is_held, tree, now = await held_blobs(store), RecoveredTree(sources), environment.now()
     await environment.in_thread(
         tree.survey, lambda each: is_held(each) and not call(store.named_blobs, [each]), False
     )
-    if await environment.in_thread(tree.arrange):
-        await wait_for_writers()
+    incomplete = len(tree.problems)
+    await environment.in_thread(tree.arrange)
     adopted, problems = 0, [*tree.warnings, *tree.problems]
     duplicates = 0
-    fallback = f"{RECOVERED}-{name_for(now)}"
+    fallback, fence = f"{RECOVERED}-{name_for(now)}", Fence(store, bucket)
     for record in tree.records(now):
         if not isinstance(record, InodeRecord) or (inode := record.inode).id == ROOT_INODE_ID:
             continue
         if inode.blob is not None and await store.named_blobs([each.id for each in inode.blob.stored_blobs()]):
             continue  # a running node has published it since the survey
         try:
-            if inode.is_directory:
+            path = inode.path
+            if paths.is_within(path, RECOVERED):
+                path = await _private_directory(store, RECOVERED, now) + path.removeprefix(RECOVERED)
+            if inode.blob is None:
                 with suppress(FileAlreadyExists, ParentNotADirectory):
-                    await _create_directory(store, inode.path, inode.owner, now)
+                    await _create_directory(store, path, inode.owner, now)
                 continue
-            try:
-                await _create_file(store, record, path := inode.path, now)
-            except (FileAlreadyExists, ParentNotADirectory):
-                existing = await store.get(inode.path)
+            if not await _is_free(store, path):
+                existing = await store.get(path)
                 if existing and await environment.in_thread(_is_duplicate, inode.blob, existing.blob, sources):
                     duplicates += 1
                     continue
-                await _create_directory(store, fallback, ROOT_USER, now)
-                await _create_file(store, record, path := fallback + inode.path, now)
-        except (Conflict, BadRequest, InvalidPath, PermissionDenied) as error:
+                path = await _private_directory(store, fallback, now) + inode.path
+            if not await fence.adopt(inode, now, partial(_create_file, store, record, path, now)):
+                continue
+        except (BlobMissing, BlobDamaged):
+            problems.append(f"not adopted (its object has changed or is gone; try again): {inode.path}")
+        except (
+            Conflict,
+            FileAlreadyExists,
+            ParentNotADirectory,
+            BadRequest,
+            InvalidPath,
+            PermissionDenied,
+        ) as error:
             problems.append(f"not adopted ({error}): {inode.path}")
         else:
             adopted += 1
@@ -93,7 +123,7 @@ async def adopt_unclaimed(
         )
     for problem in problems:
         environment.report.warn(problem)
-    return adopted, len(problems)
+    return Adopted(adopted, len(problems), incomplete)
 
 
 def _is_duplicate(found: BlobRef, existing: BlobRef | None, disks: Mapping[str, BlobSource]) -> bool:
@@ -123,13 +153,29 @@ def enabled_key_text(number: int) -> str:
 
 async def _record_keys(store: IMetadataStore, environment: Environment, disks: Iterable[BlobSource]) -> None:
     """Add the keys that the disks have used since the backup. No daemon could read the adopted files otherwise."""
-    keys = (recorded := (await read_encryption(store)).fingerprints).copy()
+    keys: Fingerprints = {}
     for disk in disks:
         keys |= await environment.in_thread(disk.fingerprints)
-    if added := keys.keys() - recorded.keys():
-        for number in sorted({*added, max(keys)}):
-            await store.apply(SetEncryption(at=environment.now(), key_number=number, fingerprint=keys[number]))
-        environment.report.warn(enabled_key_text(max(keys)))
+    if number := await restore_keys(store, environment.now(), keys):
+        environment.report.warn(enabled_key_text(number))
+
+
+async def _is_free(store: IMetadataStore, path: str) -> bool:
+    deepest = (await store.get_chain(path))[-1]
+    return deepest.is_directory and deepest.path != path
+
+
+async def _private_directory(store: IMetadataStore, wanted: str, now: int) -> str:
+    """Return a closed directory of root without grants. It gets a numbered name if something else has the path."""
+    path, numbers = wanted, count(2)
+    while True:
+        with suppress(FileAlreadyExists):
+            await _create_directory(store, path, ROOT_USER, now)
+        found = await store.get(path)
+        is_closed = found is not None and is_private(found.mode) and not settings_of(found).grants
+        if found is not None and is_closed and found.is_directory and found.owner == ROOT_USER:
+            return path
+        path = f"{wanted}-{next(numbers)}"
 
 
 async def _create_directory(store: IMetadataStore, path: str, owner: str, now: int) -> None:
@@ -143,9 +189,8 @@ async def _create_directory(store: IMetadataStore, path: str, owner: str, now: i
         )
 
 
-async def _create_file(store: IMetadataStore, record: InodeRecord, path: str, now: int) -> None:
-    inode, blob = record.inode, record.inode.blob
-    assert blob is not None
+async def _create_file(store: IMetadataStore, record: InodeRecord, path: str, now: int, blob: BlobRef) -> None:
+    inode = record.inode
     if blob.shards and await store.get_by_blob(blob.id):
         # A rewrite replaces the shards but keeps the ID of their coding, so the restored file still has it.
         blob = replace(blob, id=new_blob_id(now, secrets.token_bytes))
@@ -163,5 +208,6 @@ async def _create_file(store: IMetadataStore, record: InodeRecord, path: str, no
             content=record.content,
             mode=inode.mode,
             mtime=inode.mtime,
+            is_adopted=store.may_rewind,
         )
     )

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 from klein import Klein
 from msgspec.structs import replace
-from twisted.internet.defer import DeferredList, maybeDeferred
+from twisted.internet.defer import DeferredList, maybeDeferred, succeed
 from twisted.logger import Logger
 
 from callfs.backends.blob_batch import (
@@ -93,6 +93,7 @@ class InternalBlobResource:
     :param instance_id: the ID of this node.
     :param jobs: hashes blobs that have no sidecar yet.
     :param verify_reads: whether to verify blobs for peers that ask for it. If not, the disk is trusted.
+    :param is_fenced: returns whether a blob's writer may no longer delete it, because it may have been adopted.
     """
 
     router = Klein()
@@ -104,7 +105,9 @@ class InternalBlobResource:
         instance_id: str,
         jobs: JobRunner | None = None,
         verify_reads: bool = True,
+        is_fenced: Callable[[str], Awaitable[bool]] = lambda _: succeed(False),
     ) -> None:
+        self._is_fenced = is_fenced
         self._jobs = jobs or SynchronousRunner()
         self._verify_reads = verify_reads
         self._backend = backend
@@ -138,7 +141,12 @@ class InternalBlobResource:
     @route(router, BLOBS, methods=("DELETE",), access=Access.INTERNAL)
     async def delete(self, request: Request) -> Response:
         """Delete a blob. Deleting a missing blob succeeds."""
-        return await self._handle(request, _delete)
+        return await self._handle(request, self._delete)
+
+    async def _delete(self, backend: IBlobBackend, blob_id: str, _request: Request) -> Response:
+        if not await self._is_fenced(blob_id):
+            await backend.delete(blob_id)
+        return Response(status=204)
 
     @route(router, BLOBS + "/label", methods=("POST",), access=Access.INTERNAL)
     async def label(self, request: Request) -> Response:
@@ -269,11 +277,6 @@ async def _label(backend: IBlobBackend, blob_id: str, request: Request) -> Respo
 async def _relabel(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
     change = decode(await request.body.read(_MAX_LABEL_BYTES), NewPath)
     await ILabelingBackend(backend).relabel(blob_id, change.path)
-    return Response(status=204)
-
-
-async def _delete(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
-    await backend.delete(blob_id)
     return Response(status=204)
 
 

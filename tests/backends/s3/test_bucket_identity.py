@@ -33,6 +33,17 @@ class RecognitionTests(FaultyServer, TestCase):
             await self.backend().verify_or_claim(STORE, True, names_nothing)
         assert self.server.keys(self.prefix) == [f"{self.prefix}callfs-store"]
 
+    async def test_a_witness_replaces_only_the_one_that_was_read(self) -> None:
+        await self.begin()
+        first, second = self.backend(), self.backend()
+        for data in (b"created", b"replaced"):
+            assert await first.read_witness() == await second.read_witness()
+            assert [await first.write_witness(data), await second.write_witness(b"late")] == [True, False]
+        self.faulty.on("PUT", reply(501, "NotImplemented"))
+        assert await second.read_witness() == b"replaced"
+        assert await second.write_witness(b"unconditional")
+        assert await first.read_witness() == b"unconditional"
+
     async def test_another_store(self) -> None:
         """A prefix of another store is refused; the message names both stores and says what to do."""
         await self.begin()

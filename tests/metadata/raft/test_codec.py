@@ -47,7 +47,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "1091334191859efc4cf5ad4ecdba3e05447c3000840f32f74fecbfce6f882536"
+WIRE_FORMAT = "106c4ce7fd63867b1cbce584a38c356f3155c057029c5a55411ff8c07f2e5c9d"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

@@ -49,7 +49,7 @@ from callfs.metadata.decisions.tree.replaced import replaced_retention
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.policy import rule_of
-from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType, Level, Preconditions, Principal
+from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType, Level, Preconditions, Principal, S3Placement
 from callfs.sharing import Intent, is_private
 
 
@@ -227,7 +227,7 @@ def _foreign_count_effects(facts: Facts, lookup: PathLookup, owner: str) -> tupl
 
 
 def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -> Decision:
-    _check_not_condemned(command.blob, facts)
+    _check_not_condemned(command.blob, facts, isinstance(command, CreateFile) and command.is_adopted)
     effects, parent_id = new_parents(facts, lookup, command.parent_ids, command.principal.user, command.at)
     inode = Inode(
         id=command.inode_id,
@@ -333,6 +333,7 @@ def _check_name_unlocked(command: _Write | CreateDirectory, lookup: PathLookup, 
     )
 
 
-def _check_not_condemned(blob: BlobRef, facts: Facts) -> None:
-    if facts.any_condemned([each.id for each in blob.stored_blobs()]):
+def _check_not_condemned(blob: BlobRef, facts: Facts, except_disks: bool = False) -> None:
+    ids = [each.id for each in blob.stored_blobs() if not except_disks or isinstance(each.placement, S3Placement)]
+    if facts.any_condemned(ids):
         raise Conflict("the upload stayed unfinished for too long and its data was discarded; upload it again")

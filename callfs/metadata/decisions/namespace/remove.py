@@ -33,6 +33,7 @@ from callfs.metadata.decisions.tree.deliveries import continues_delivery
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import check_may_delete, existing_entry
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.decisions.tree.replaced import replaced_retention
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import Kind
@@ -106,6 +107,8 @@ def _removal_effects(command: Remove, inode: Inode, descendants: int, facts: Fac
     if descendants and facts.rules > 1:
         return (DetachTree(inode),)
     retention = Retention(command.at, command.garbage_not_before_at)
+    if command.is_save is True and not inode.is_directory:  # the new version may arrive before or after this
+        retention = replaced_retention(facts, command.at, command.garbage_not_before_at)
     tree: tuple[Effect, ...] = (RemoveTree(inode.path, retention),) if descendants else ()
     return (*tree, RemoveInode(inode, retention))
 

@@ -52,9 +52,11 @@ def repair_inline(command: RepairInline, facts: Facts) -> Decision:
     return Decision(Purged(1), (ChangeInode(changed), *rewrite, *reindex(inode, changed)))
 
 
-def abandon_blobs(command: AbandonBlobs, _facts: Facts) -> Decision:
+def abandon_blobs(command: AbandonBlobs, facts: Facts) -> Decision:
     """Decide :class:`AbandonBlobs`."""
-    return Decision(None, tuple(AddGarbage(blob, command.not_before_at) for blob in command.blobs))
+    # A condemned blob may have been adopted; see callfs.offline.salvage.fencing.
+    blobs = [blob for blob in command.blobs if not (facts.may_rewind and facts.any_condemned([blob.id]))]
+    return Decision(None, tuple(AddGarbage(blob, command.not_before_at) for blob in blobs))
 
 
 def queue_repair(command: QueueRepair, facts: Facts) -> Decision:

@@ -2,7 +2,8 @@
 When the blobs of replaced content may be deleted.
 
 A database server can lose the command that replaced some content, and the file then needs its old blobs again. On
-such a store, they outlast the garbage delay even on a local disk. Content that a user has deleted does not wait.
+such a store, they outlast the garbage delay even on a local disk. Content that a user has deleted does not wait,
+unless the deletion can be part of an editor's save.
 """
 
 from __future__ import annotations
