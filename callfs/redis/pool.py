@@ -137,7 +137,7 @@ class RedisPool:
             return await connection.send_request(request, deadline - self.clock.seconds())
         except Unanswered:
             if self._close_if_silent(connection):
-                self._replace_idle(connection)
+                self._check_idle()
             raise
         except Refused as refusal:
             if refusal.is_wrong_server:
@@ -153,8 +153,19 @@ class RedisPool:
         connection.transport.abortConnection()
         return True
 
+    def _check_idle(self) -> None:
+        """Close the idle connections that are silent too. Each would otherwise cost a request of its own."""
+
+        def close_if_unanswered(failure: Failure, connection: Connection) -> None:
+            if failure.check(Unanswered) and connection in self._ready:
+                connection.transport.abortConnection()
+
+        for connection in [each for each in self._ready if not each.pending_replies]:
+            pinging = connection.send_request(("PING",), self.op_timeout_seconds / 4)
+            pinging.addErrback(close_if_unanswered, connection)
+
     def _replace_idle(self, failed: Connection) -> None:
-        """Close the idle connections after another has failed. Each would otherwise cost a request of its own."""
+        """Close the idle connections after another has turned out to lead to the wrong server."""
         for connection in self._ready:
             if connection is not failed and not connection.pending_replies:
                 connection.transport.abortConnection()
