@@ -23,7 +23,7 @@ from callfs.jobs.health.acme import AcmeState
 from callfs.jobs.health.backups import check_scheduled_backup
 from callfs.jobs.health.encryption import check_encryption
 from callfs.jobs.health.eviction import ReadPolicy, check_eviction
-from callfs.jobs.health.inspector import LOCAL_SECONDS, Check, SelfReport, run_checks
+from callfs.jobs.health.inspector import LOCAL_SECONDS, Check, SecretRejected, SelfReport, run_checks
 from callfs.jobs.health.last_backup import LastBackup, read_backups, record_directory
 from callfs.jobs.health.machine import check_machine, machine_id
 from callfs.jobs.health.store import check_checksums
@@ -207,6 +207,8 @@ class NodeReports:
         try:
             response = await self._client.request(to, "GET", url, {})
             body = await read_small(response, self._context.clock, timeout_seconds)
+            if response.code == 401:
+                raise SecretRejected(f"it responded with status 401 {error_text(body)}".rstrip())
             if response.code == 404:
                 raise PeerUnavailable("it runs an older version, which cannot report its health")
             if response.code != 200:

@@ -54,6 +54,7 @@ from callfs.errors import (
     PeerUnavailable,
     StartupError,
 )
+from callfs.jobs.duplicate_id import DuplicateIdWatch
 from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.notifications.notifier import startup_problem
 from callfs.jobs.notifications.without_daemon import report_once
@@ -378,6 +379,9 @@ class NodeService(Service):
         if node.disk is not None:
             node.disk.presence.expected = identity
             await node.disk.watch.measure()
+        duplicates = DuplicateIdWatch(
+            node.store, node.filesystem.context.alarms, node.instance_id, self._config.advertise_url
+        )
         heartbeat = Heartbeat(
             metadata=node.store,
             instance_id=node.instance_id,
@@ -393,6 +397,7 @@ class NodeService(Service):
             report=report,
             saves_writes=self._config.raft_metadata and self._config.erasure.repair_delay >= ALIVE_SECONDS,
             may_be_behind=lambda: node.clock_watch.may_be_behind,
+            before_beat=duplicates.check if node.disk is None else None,
             on_return=self._confirm_keys if node.disk is None else None,
         )
         try:

@@ -10,6 +10,7 @@ Each job is a Twisted service that only the main process runs. :func:`callfs.dae
 - ``progress``, ``shared_results``: pass that node's progress to its successor, and its results to the others
 - ``departures``: unregisters diskless nodes that have stopped
 - ``heartbeat``: registers the node so that its peers can find it
+- ``duplicate_id``: notices another diskless node with the same ID
 - ``clock``: judges whether the system clock can be trusted
 - ``redundancy/``: detects damage, and moves content until each file meets its goal
 - ``maintenance/``: garbage collection, expiry, the orphan sweep and the consistency check

@@ -58,6 +58,7 @@ class Heartbeat(Service):
     :param on_displaced: called with a message for the operator if another data directory has taken this node's ID.
     :param on_return: called after a heartbeat that ends a long silence, during which the node may have been
         forgotten. It is called again until it succeeds.
+    :param before_beat: called before a heartbeat replaces the registration.
     """
 
     def __init__(
@@ -79,7 +80,9 @@ class Heartbeat(Service):
         saves_writes: bool = False,
         may_be_behind: Callable[[], bool] = lambda: False,
         on_return: Callable[[], Awaitable[None]] | None = None,
+        before_beat: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        self._before_beat = before_beat
         self._on_return = on_return
         self._present_at = now()
         self._saves_writes = saves_writes
@@ -153,6 +156,8 @@ class Heartbeat(Service):
             raise ServiceUnavailable("the data directory is missing; check that its disk is mounted")
         if self._saves_writes and not self._may_be_behind() and self._may_omit():
             return
+        if self._before_beat is not None:
+            await self._before_beat()
         try:
             await self.register()
         except Conflict as error:

@@ -16,6 +16,9 @@ HEADER = "X-CallFS-Written-Path"
 TIME_HEADER = "X-CallFS-Written-At"
 USER_HEADER = "X-CallFS-Written-By"
 
+PART_PREFIX = "part of an upload to "
+"""Precedes the path in the label of a part. The result is not a valid path, so no version takes it for the file."""
+
 _MAX_HEADER_LENGTH = 4096
 _TIMESTAMP = re.compile(r"[0-9]{1,18}")
 _file: ContextVar[tuple[str | None, int, str]] = ContextVar("callfs_written_file", default=(None, 0, ""))

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import sys
 from contextlib import suppress
 
@@ -65,7 +66,7 @@ def adopt(node, status=0):
     """Adopt the unclaimed blobs, and return the new paths."""
     result = node.fsck("--adopt-unclaimed")
     assert result.returncode == status, result.stdout + result.stderr
-    return [line.removeprefix("adopted: ") for line in result.stdout.splitlines() if line.startswith("adopted: ")]
+    return [line.split()[1] for line in result.stdout.splitlines() if line.startswith("adopted: ")]
 
 
 def fail_over(standby):
@@ -208,6 +209,30 @@ def test_labels_reveal_nothing_unasked_and_damage_is_not_adopted_as_intact(start
     assert node.client("carol").content(by_id) == b"/unlabeled"
     assert node.client().get(damaged).code == "CONTENT_LOST"
     assert alarms(node) == ["rewind"]
+
+
+@pytest.mark.moto
+def test_fsck_says_what_each_object_is(start_daemon, redis, diskless):
+    node = start_daemon(s3_settings(on_redis(redis) | diskless))
+    bucket = new_bucket(s3 := s3_client(node))
+    node.client().stored("/report", b"first")
+    redis.command("SAVE")
+    for content in (b"second", b"third"):
+        assert node.client().put("/report", content).status == 200
+    upload = {"Bucket": bucket, "Key": "big"}
+    s3.upload_part(**upload, UploadId=s3.create_multipart_upload(**upload)["UploadId"], PartNumber=1, Body=b"part")
+    assert node.terminate() == 0
+    redis.kill()
+    redis.start()
+    wait_for_alarm(node.start())
+
+    part = f"part of an upload to /{bucket}/big"
+    assert sorted(re.findall("unclaimed_blob: (.*): blob", node.fsck().stdout)) == ["/report", "/report", part]
+    said, admin = node.fsck("--adopt-unclaimed").stdout, node.client("carol")
+    described = {origin: admin.content(path) for path, origin in re.findall(r"adopted: (\S+) \((.*)\)", said)}
+    assert described == {"earlier version of /report": b"second", part: b"part"}
+    (directory,) = re.findall(r"under (\S+) are the newer versions", said.splitlines()[-1])
+    assert (admin.content("/report"), admin.content(f"{directory}/report")) == (b"first", b"third")
 
 
 def test_fsck_notices_a_rewind_first_and_an_adopted_blob_is_fenced(start_daemon, redis):

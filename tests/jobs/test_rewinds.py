@@ -95,7 +95,7 @@ class Rewinds:
     async def test_either_the_writer_or_the_adoption_gets_a_blob(self):
         stalled = self.make.blob()
         self.patch(self.store, "named_blobs", lambda ids: succeed(frozenset()))  # /old is published after this
-        assert await self.adopt(self.file.blob, stalled) == (1, 0, 0)
+        assert await self.adopt(self.file.blob, stalled) == (1, 0, 0, None)
         (adopted,) = await self.store.walk("/recovered")
         with pytest.raises(Conflict, match="upload it again"):
             await self.store.apply(self.make.put(adopted.path, principal=ADMIN, blob=stalled))
@@ -254,7 +254,7 @@ class RedisTests(RedisBinding, Rewinds, TestCase):
         )
         await bucket.store(blob.id, b"abc")
         await bucket.store(changed.id, b"aBc")
-        assert await self.adopt(blob, changed, bucket=bucket) == (1, 1, 0)
+        assert await self.adopt(blob, changed, bucket=bucket) == (1, 1, 0, None)
         adopted = (await self.store.get(f"/recovered/{blob.id}")).blob
         assert {each.id for each in await bucket.list_blobs()} == {adopted.id, changed.id}
         await bucket.delete(blob.id)

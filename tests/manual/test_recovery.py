@@ -1,5 +1,6 @@
 """The page on recovery. ``test_one_node`` covers the lost disk, and ``test_cluster_recovery`` several machines."""
 
+import re
 import shutil
 import sqlite3
 from contextlib import closing
@@ -24,6 +25,7 @@ def test_damaged_and_lost_database(node, tmp_path):
             overwrite(database, connection.execute("SELECT pageno FROM dbstat WHERE name = 'contents'").fetchone())
 
     node.client().stored("/small")
+    node.client().stored("/report.txt")
     node.run("install -d -o callfs /backup; callfs backup /backup")
     node.client().stored("/later", later := bytes(20_000))
     damage_inline_files()
@@ -38,9 +40,16 @@ def test_damaged_and_lost_database(node, tmp_path):
     node.run(start)
     assert node.client().content("/later") == later
 
+    assert node.client().put("/report.txt", newer := b"n" * 20_000).status == 200
     node.run(f"{stop}; rm /var/lib/callfs/callfs.sqlite3")
     assert "unclaimed_blob: /later" in node.run(block("recovery", "install -d").splitlines()[2])
-    node.run(block("recovery", "--adopt-unclaimed") + start)
+    (directory,) = re.findall(r"files under (\S+)", node.run(block("recovery", "--adopt-unclaimed") + start))
+    node.run(f"callfs login http://127.0.0.1:8443 <<< {node.key}")
+    for mode in ("0640", "0644"):
+        node.run(f"callfs chmod {mode} /report.txt")
+        node.run(block("recovery", "--force --share").replace("/recovered-TIME", directory))
+        assert mode in node.run("callfs ls -l /report.txt")
+        assert node.client().content("/report.txt") == newer
     assert (node.client().content("/small"), node.client().content("/later")) == (b"content", later)
 
 

@@ -126,10 +126,10 @@ ADVICE: Mapping[Cause, str] = {
     ),
     Cause.DENIED: (
         "These credentials are not authorized for this operation ({operation}). Grant the permissions that the "
-        "operator's guide lists under S3 tier: s3:ListBucket, s3:ListBucketMultipartUploads, s3:GetObject, "
-        "s3:PutObject, s3:DeleteObject, s3:AbortMultipartUpload, s3:ListMultipartUploadParts, s3:PutObjectAcl if "
-        "backend.s3_acl is set, and the use of the KMS key if there is one. Some servers, such as Garage, also "
-        "return this error for an unknown access key or a wrong secret key."
+        "operator's guide lists under 'Store content in S3': s3:ListBucket, s3:ListBucketMultipartUploads, "
+        "s3:GetObject, s3:PutObject, s3:DeleteObject, s3:AbortMultipartUpload, s3:ListMultipartUploadParts, "
+        "s3:PutObjectAcl if backend.s3_acl is set, and the use of the KMS key if there is one. Some servers, such "
+        "as Garage, also return this error for an unknown access key or a wrong secret key."
     ),
     Cause.FULL: "The server is out of space, or a quota is exhausted. Free up space, or raise the quota.",
     Cause.REGION: "The bucket is in another region{region}. Set backend.s3_region to it.",

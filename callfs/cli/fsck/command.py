@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import react
 from twisted.python.threadpool import ThreadPool
 
-from callfs.backends.interfaces import IBlobBackend
+from callfs.backends.interfaces import BlobMissing, IBlobBackend
 from callfs.backends.localfs.identity import Verdict, check_identity
 from callfs.backends.localfs.labels import read_label
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
@@ -35,7 +35,7 @@ from callfs.daemon.metadata import tool_store
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import SharedBucket, build_command_disk, build_shared_bucket
 from callfs.encryption.keys import Keyring
-from callfs.errors import BadRequest, CallFSError, KeyUnavailable, PeerUnavailable, S3Unusable, StartupError
+from callfs.errors import BadRequest, CallFSError, PeerUnavailable, S3Unusable, StartupError
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind, Progress, Report
 from callfs.jobs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
 from callfs.metadata.interfaces import IMetadataStore
@@ -433,7 +433,7 @@ async def check_all(store: IMetadataStore, storage: Storage, config: Config, opt
         results.blobs_checked += checked if name == LOCAL_BACKEND else 0
     if options.adopt_root and not options.remove_lost:
         _summarize_replaceable(results)
-    _print_findings(results.findings, storage)
+    await _print_findings(results.findings, storage)
     lost = [finding for finding in results.of(*_LOST) if not finding.is_replaceable]
     if lost and not options.remove_lost:
         click.echo(
@@ -452,7 +452,7 @@ async def list_unclaimed(store: IMetadataStore, storage: Storage, config: Config
     instance_id, results = config.instance_discovery.instance_id, Findings()
     check = ConsistencyCheck(metadata=store, backends=storage.backends(), instance_id=instance_id, now=wall_clock)
     await _consume("Blobs", check.check_orphans(), results)
-    _print_findings(results.of(FindingKind.UNCLAIMED_BLOB), storage)
+    await _print_findings(results.of(FindingKind.UNCLAIMED_BLOB), storage)
 
 
 def _summarize_replaceable(results: Findings) -> None:
@@ -547,13 +547,23 @@ async def _remove_lost(repair: Repair, check: ConsistencyCheck, results: Finding
     return resolved
 
 
-def _print_findings(findings: list[Finding], storage: Storage) -> None:
+async def _labeled_path(blob_id: str, backend: str | None, storage: Storage) -> str | None:
+    """Return the path in a blob's label, or ``None`` if it has no readable label."""
+    with suppress(OSError, BlobMissing, CallFSError):
+        if backend == S3_BACKEND and storage.bucket is not None:
+            in_bucket = await storage.bucket.bucket.read_label(blob_id)
+            return None if in_bucket is None else in_bucket.path
+        if storage.disk is not None:
+            on_disk = read_label(BlobTree(storage.disk.root.path / BLOBS).location(blob_id), storage.keys)
+            return None if on_disk is None else on_disk.path
+    return None
+
+
+async def _print_findings(findings: list[Finding], storage: Storage) -> None:
     for finding in findings:
         path = finding.path
-        if finding.kind is FindingKind.UNCLAIMED_BLOB and storage.disk is not None and finding.blob_id:
-            with suppress(OSError, KeyUnavailable):
-                label = read_label(BlobTree(storage.disk.root.path / BLOBS).location(finding.blob_id), storage.keys)
-                path = None if label is None else label.path
+        if finding.kind is FindingKind.UNCLAIMED_BLOB and finding.blob_id:
+            path = await _labeled_path(finding.blob_id, finding.backend, storage)
         record_item("findings", **asdict(finding) | {"kind": finding.kind.value, "path": path})
         where = "" if path is None else f"{path}: "
         click.echo(f"{finding.kind.value}: {where}{finding.detail}")

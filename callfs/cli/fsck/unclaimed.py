@@ -162,6 +162,11 @@ class _Adoption:
         self.problems += problems
         record(files=result.files)
         click.echo(f"Adopted {count_text(result.files, 'file')}. Each is private to the user who wrote it.")
+        if result.newer_directory is not None:
+            click.echo(
+                f"The files under {result.newer_directory} are the newer versions. The original paths still have "
+                "the earlier content, unless they have been written since the loss."
+            )
         locations = await blob_locations(store, self._config.backend.s3_bucket_name is not None)
         if self._sources.keys() >= set(locations):
             problems -= result.incomplete  # no further run can find more shards

@@ -36,6 +36,7 @@ from callfs.metadata.history.items import ITEM_DEPTH
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.quotas import quotas_along
 from callfs.model import Inode
+from callfs.runtime.written_file import PART_PREFIX
 from callfs.storage.content.joining import join_in_bucket, may_join
 from callfs.storage.content.read import require_blob
 from callfs.storage.context import microseconds
@@ -95,6 +96,9 @@ class PartPublisher(Publisher):
     def find_item(self, hidden: Sequence[Inode], chain: Sequence[Inode], /) -> Inode:
         """Return the upload's directory, given the inodes along the paths of the part and of the object."""
         return find_upload(hidden, self.upload.id, chain, self.upload.path)
+
+    def label_path(self) -> str:
+        return PART_PREFIX + self.upload.path
 
     def final_path(self) -> str:
         return self.upload.path

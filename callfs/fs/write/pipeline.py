@@ -252,7 +252,7 @@ class Write:
         """Store an in-memory body on this node's disk, with one backend job and one command."""
         context, settings = self.context, self.context.settings
         self._hash(data)
-        set_written_path(self._publisher.path)
+        set_written_path(self._publisher.label_path())
         here = LocalPlacement(settings.instance_id)
         blob_id = await context.new_blob_id(here, is_small=True)
         stored = await context.backends[LOCAL_BACKEND].store(blob_id, data)
@@ -264,7 +264,7 @@ class Write:
     def _store_as(self, plan: BlobPlan) -> Awaitable[Written]:
         """Store the content as one or more blobs."""
         context, body = self.context, self._source.body
-        set_written_path(None if isinstance(plan, ShardsPlan) else self._publisher.path)
+        set_written_path(None if isinstance(plan, ShardsPlan) else self._publisher.label_path())
         if isinstance(plan, ShardsPlan):
             return self._stream(ShardWriter(context, plan), plan.goal)
         writer = CopyWriter(context, self._publisher.path, plan)
@@ -327,7 +327,7 @@ class Write:
         return await self._publish(content.blob, content.checksums, goal, may_rewrite=True)
 
     async def _store_adopted(self, plan: CopiesPlan, make_copy: MakeCopy) -> Written | None:
-        set_written_path(self._publisher.path)
+        set_written_path(self._publisher.label_path())
         writer = CopyWriter(self.context, self._publisher.path, plan)
         if (blob := await make_copy(writer.next_locations())) is None:
             return None

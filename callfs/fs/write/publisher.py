@@ -152,6 +152,10 @@ class Publisher:
             await refuse_plaintext(self.context, self.final_path(), self.spec.must_encrypt)
             self.may_be_plaintext = True
 
+    def label_path(self) -> str:
+        """Return the path for the labels of the new blobs."""
+        return self.path
+
     def final_path(self) -> str:
         """Return the path of the file that the content is for."""
         return self.path

@@ -26,6 +26,7 @@ from callfs.jobs.health.store import (
     check_responding,
     describe_history,
     node_subject,
+    rejects_secret,
     unreachable,
 )
 from callfs.jobs.health.stored_backups import read_stored_backups
@@ -101,6 +102,10 @@ class _Shared(msgspec.Struct, frozen=True):
 
     assessment: Assessment
     nodes: dict[str, str]
+
+
+class SecretRejected(PeerUnavailable):
+    """A node has rejected this node's credentials."""
 
 
 class Reports(Protocol):
@@ -342,6 +347,9 @@ class Inspector:
         asked_at = self.now()
         try:
             report = await self._reports.of_peer(node, True, _PEER_SECONDS, seen.in_background)
+        except SecretRejected as error:
+            # Without heartbeats, the response may come from a stranger that has inherited the address.
+            return [check_heartbeat(node, asked_at) or rejects_secret(node, f"not checked: {error.message}")]
         except PeerUnavailable as error:
             return [check_heartbeat(node, asked_at) or unreachable(node, f"not checked: {error.message}")]
         seen.reports[node.id] = report

@@ -135,6 +135,17 @@ def unreachable(node: Instance, text: str) -> Finding:
         f"start it or, if it is permanently gone, run callfs node drain {node.id} --forget; with Raft, run "
         "callfs cluster remove first"
     )
+    if node.root_id is None:
+        step = (
+            "start it, or wait: a stopped node without a disk is forgotten within three minutes; with Raft, run "
+            f"callfs cluster remove and callfs node forget {node.id} instead"
+        )
+    return Finding(node_subject(node), text, step, Verdict.UNKNOWN)
+
+
+def rejects_secret(node: Instance, text: str) -> Finding:
+    """Return the finding for a node that has responded with status 401."""
+    step = "set auth.internal_proxy_secret to the same value on all nodes, and restart those that you change"
     return Finding(node_subject(node), text, step, Verdict.UNKNOWN)
 
 

@@ -92,11 +92,12 @@ async def drain_batch(
     :raises callfs.errors.MetadataUnavailable: the metadata store is unavailable.
     """
     cluster = await probe_cluster(context, skip_suspected=bool(after))
-    receivers = _receivers(context, cluster, instance_id, target)
+    page = await context.metadata.list_blobs(after, limit, instance_id)
+    is_empty_peer = not page and instance_id != context.settings.instance_id
+    receivers = [] if is_empty_peer and target is None else _receivers(context, cluster, instance_id, target)
     if target is not None:
         cluster = replace(cluster, has_shards_in_bucket=not isinstance(target, LocalPlacement))
     drain = _Drain(context, cluster, instance_id, receivers, force)
-    page = await context.metadata.list_blobs(after, limit, instance_id)
     if not page and instance_id not in cluster.nodes:
         raise BadRequest(f"unknown instance {instance_id!r}; 'callfs node list' shows the known ones")
     is_marked = instance_id in cluster.nodes and cluster.nodes[instance_id].is_draining

@@ -169,7 +169,7 @@ class AttemptRunner:
             attempt.abandon()
         self._orphaned_reads.clear()
 
-    def timeout_error(self, cause: str = "it is overloaded") -> CallFSError:
+    def timeout_error(self, cause: str = "it is overloaded, or has just stopped responding") -> CallFSError:
         """
         Report a timeout that changed nothing, and return the error for the caller.
 

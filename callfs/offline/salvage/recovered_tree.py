@@ -39,6 +39,7 @@ from callfs.offline.salvage.reassembly import is_plausible, reassemble
 from callfs.offline.salvage.remains import scratch_database
 from callfs.offline.salvage.survey import BlobSource, FoundBlob
 from callfs.paths import ancestors, canonical, name, parent
+from callfs.runtime.written_file import PART_PREFIX
 from callfs.storage.placement.rules import with_copies
 
 RECOVERED = "/recovered"
@@ -64,6 +65,7 @@ class _Version(msgspec.Struct, frozen=True, array_like=True):
 
     :param digest_prefix: the part of the SHA-256 that the label records.
     :param checksums: the chunk checksums of erasure-coded content.
+    :param origin: a description of the content, for the case that it does not get the path in its label.
     """
 
     blob: BlobRef
@@ -73,6 +75,7 @@ class _Version(msgspec.Struct, frozen=True, array_like=True):
     is_intact: bool = True
     digest_prefix: bytes = b""
     checksums: bytes = b""
+    origin: str = ""
 
 
 _encode = msgspec.msgpack.encode
@@ -146,13 +149,22 @@ class RecoveredTree:
             *older, newest = sorted(self._merge([_decode_version(row[1]) for row in rows]), key=_age)
             self._add_file(path, newest)
             for version in older:
-                self._add_file(None, version)
+                self._add_file(None, msgspec.structs.replace(version, origin=f"earlier version of {path}"))
         # A path that is a directory for other files cannot also be a file.
         conflicts = execute("SELECT * FROM files WHERE path IN (SELECT path FROM directories)").fetchall()
         for path, version in conflicts:
-            execute("UPDATE files SET path = ? WHERE path = ?", (self._fallback(_decode_version(version)), path))
+            moved = msgspec.structs.replace(_decode_version(version), origin=f"file at {path}, now a directory")
+            execute(
+                "UPDATE files SET path = ?, version = ? WHERE path = ?",
+                (self._fallback(moved), _encode(moved), path),
+            )
         count: int = execute("SELECT count(*) FROM files").fetchone()[0]
         return count
+
+    def origin(self, path: str) -> str:
+        """Describe an arranged file that is named after its blob. Return an empty string for any other file."""
+        (data,) = self._database.execute("SELECT version FROM files WHERE path = ?", (path,)).fetchone()
+        return _decode_version(data).origin
 
     def _survey(self, is_wanted: Callable[[str], bool], node: str) -> None:
         after = ""
@@ -253,6 +265,10 @@ class RecoveredTree:
             )
 
     def _add_version(self, path: str, version: _Version) -> None:
+        if not _is_usable(path):
+            version = msgspec.structs.replace(
+                version, origin=path if path.startswith(PART_PREFIX) else "path unknown"
+            )
         self._insert("versions", path if _is_usable(path) else None, _encode(version), version.blob.id)
 
     def _add_unnamed(self, node: str, found: FoundBlob) -> None:

@@ -47,11 +47,13 @@ class Adopted(NamedTuple):
     The counts of an adoption.
 
     :param incomplete: the problems that are sets of shards which form no file.
+    :param newer_directory: the directory of the files whose paths were taken, if there are any.
     """
 
     files: int
     problems: int
     incomplete: int
+    newer_directory: str | None
 
 
 async def adopt_unclaimed(
@@ -79,7 +81,7 @@ async def adopt_unclaimed(
     incomplete = len(tree.problems)
     await environment.in_thread(tree.arrange)
     adopted, problems = 0, [*tree.warnings, *tree.problems]
-    duplicates = 0
+    duplicates, newer_directory = 0, None
     fallback, fence = f"{RECOVERED}-{name_for(now)}", Fence(store, bucket)
     for record in tree.records(now):
         if not isinstance(record, InodeRecord) or (inode := record.inode).id == ROOT_INODE_ID:
@@ -87,7 +89,7 @@ async def adopt_unclaimed(
         if inode.blob is not None and await store.named_blobs([each.id for each in inode.blob.stored_blobs()]):
             continue  # a running node has published it since the survey
         try:
-            path = inode.path
+            path, directory = inode.path, None
             if paths.is_within(path, RECOVERED):
                 path = await _private_directory(store, RECOVERED, now) + path.removeprefix(RECOVERED)
             if inode.blob is None:
@@ -99,7 +101,8 @@ async def adopt_unclaimed(
                 if existing and await environment.in_thread(_is_duplicate, inode.blob, existing.blob, sources):
                     duplicates += 1
                     continue
-                path = await _private_directory(store, fallback, now) + inode.path
+                directory = await _private_directory(store, fallback, now)
+                path = directory + inode.path
             if not await fence.adopt(inode, now, partial(_create_file, store, record, path, now)):
                 continue
         except (BlobMissing, BlobDamaged):
@@ -115,7 +118,9 @@ async def adopt_unclaimed(
             problems.append(f"not adopted ({error}): {inode.path}")
         else:
             adopted += 1
-            environment.report.say(f"adopted: {path}")
+            newer_directory = directory or newer_directory
+            origin = tree.origin(inode.path)
+            environment.report.say(f"adopted: {path} ({origin})" if origin else f"adopted: {path}")
     if duplicates:
         environment.report.say(
             f"Skipped {count_text(duplicates, 'duplicate')} of intact files at the same paths. Their blobs stay "
@@ -123,7 +128,7 @@ async def adopt_unclaimed(
         )
     for problem in problems:
         environment.report.warn(problem)
-    return Adopted(adopted, len(problems), incomplete)
+    return Adopted(adopted, len(problems), incomplete, newer_directory)
 
 
 def _is_duplicate(found: BlobRef, existing: BlobRef | None, disks: Mapping[str, BlobSource]) -> bool:

@@ -6,11 +6,14 @@ import pytest
 
 from callfs.errors import Conflict, MetadataUnavailable
 from callfs.jobs.clock import ClockWatch
+from callfs.jobs.duplicate_id import DuplicateIdWatch
 from callfs.jobs.heartbeat import Heartbeat
 from callfs.metadata.commands import RegisterInstance
 from callfs.metadata.storage.topology import NodeReport
 from callfs.model import Instance
 from callfs.runtime.clock import NodeClock
+from callfs.storage.alarms import Alarms
+from tests.support.advice import follows_advice
 from tests.support.engine import NODE, EngineCase, settled
 
 ROOT_ID = "a" * 32
@@ -44,6 +47,26 @@ class TestPresence(EngineCase):
     async def root_is_there(self) -> bool:
         """What the node finds of its root folder."""
         return self.has_root
+
+    @follows_advice("callfs.jobs.duplicate_id", "stop one of them")
+    async def test_two_diskless_nodes_with_one_id(self) -> None:
+        alarms = Alarms()
+        heartbeat = self.presence(None, before_beat=DuplicateIdWatch(self.store, alarms, NODE, ENDPOINT).check)
+
+        async def alarms_after(*other_beats: bool) -> list[str]:
+            for beats in other_beats:
+                await self.advance(10)
+                if beats:
+                    await self.store.apply(
+                        RegisterInstance(at=self.now(), instance_id=NODE, root_id=None, api_endpoint="other")
+                    )
+                await heartbeat._beat()
+            return [each.text for each in alarms.findings()]
+
+        for _restart in range(2):
+            assert await alarms_after(False, False, True, True) == []
+        assert await alarms_after(True, False) == [f"the nodes at {ENDPOINT} and other both run as {NODE}"]
+        assert await alarms_after(False) == []
 
     async def seen_at(self) -> int:
         """When the node was last seen."""
