@@ -103,6 +103,7 @@ def _compared(many: Counter[str], one: Counter[str]) -> str:
 
 def _background_requests(cluster: StatelessCluster) -> tuple[list[RoundTrip], list[BucketRequest]]:
     """Record a period without clients, in which the garbage of some replaced files becomes due."""
+    time.sleep(_PERIOD_SECONDS)  # a new node assesses the cluster itself until the holder's assessment covers it
     cluster.write_files()
     cluster.write_files()
     with cluster.sql.recording() as round_trips, cluster.bucket.recording() as requests:
