@@ -328,6 +328,17 @@ class TestQuota(PurgeCase):
         await running
         assert await self.items() == 9
 
+    async def test_a_rewind_stops_the_purge(self):
+        async def is_rewound():
+            return True
+
+        (running,) = await self.start_and_hold()
+        self.context.alarms.is_rewound = is_rewound
+        self.store.steps.release("applied Purge")
+        await running
+        await self.start()
+        assert await self.items() == 9
+
     async def test_a_lost_lease_stops_the_purge(self):
         (running,) = await self.start_and_hold()
         state = await STATES.read(self.store, STATE_NAME)

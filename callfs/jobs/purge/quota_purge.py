@@ -3,7 +3,7 @@ Purges the oldest ordinary history of users whose files and history together exc
 
 Private history that is over a day old must fit into the quota. Fresh history and shared history need only fit into
 the allowance; see :mod:`callfs.fs.history_allowance`. Unfinished uploads must fit into the quota by themselves, and
-after a day together with everything else.
+after a day together with everything else. Nothing is purged during the alarm about a rewind.
 """
 
 from __future__ import annotations
@@ -187,7 +187,7 @@ class QuotaPurge:
         candidates = self._candidates[target]
         candidates.refresh()
         try:
-            while not self._should_stop() and await self._has_lease():
+            while not self._should_stop() and await self._has_lease() and not await context.alarms.is_rewound():
                 began_seconds = context.clock.seconds()
                 if not (excesses := await self._excesses(target)):
                     return
