@@ -150,7 +150,7 @@ class BucketSweep(Sweep):
             orphans += await find_orphans(unheld[start : start + PAGE_SIZE], self._backend, self._metadata)
         return orphans
 
-    async def _remember(self, found: Pass, verdict: Verdict) -> list[str]:
+    async def _remember(self, found: Pass, verdict: Verdict) -> None:
         alarm = next((each for each in self._alarms.findings() if each.alarm == self._alarm_name), None)
         seen = await self._candidates.load()
         current = found.candidates if verdict is Verdict.OK else []
@@ -160,5 +160,8 @@ class BucketSweep(Sweep):
         outcome = _Outcome(found.orphaned_blob_count, alarm)
         await self._progress.save(_Progress(settled_at, outcome=outcome))
         self._publish(outcome)
+
+    async def _confirmed(self, found: Pass) -> list[str]:
+        seen = await self._candidates.load()
         # A grace period before this pass began, so that it never confirms its own findings.
-        return [each for each in current if each in seen and seen[each] <= found.before_at]
+        return [each for each in found.candidates if each in seen and seen[each] <= found.before_at]

@@ -256,22 +256,28 @@ class Sweep:
             return
         self._metrics.sweep_passed(found.orphaned_blob_count, self._backend.name)
         verdict = check_orphan_ratio(found.examined, found.orphaned_upload_count)
-        self._metrics.sweep_alarm(verdict is Verdict.ALARM, self._backend.name)
+        confirmed = await self._confirmed(found) if verdict is Verdict.OK and found.candidates else []
+        # Quarantined blobs still count toward the ratio, so a wrong store cannot lose a few more blobs on every
+        # pass.
+        overall = check_orphan_ratio(found.examined + condemned, found.orphaned_upload_count + condemned)
+        is_held_back = bool(confirmed) and overall is not Verdict.OK
+        is_alarming = verdict is Verdict.ALARM or is_held_back
+        self._metrics.sweep_alarm(is_alarming, self._backend.name)
         text = f"it is suspended, because {found.orphaned_upload_count} of {found.examined} blobs are unreferenced"
+        if is_held_back:
+            text += f", in addition to {condemned} that were quarantined recently"
         step = (
             "run callfs fsck for details, and connect the right store if this one is wrong or outdated. Only if it "
             "is right, stop the daemon and run callfs fsck --repair --force; in S3, move the listed orphans away. "
             "Then restart the daemon; with over a million objects, first let callfs redundancy scrub finish"
         )
         finding = warning(self._subject, text, step)
-        self._alarms.set(self._alarm_name, finding if verdict is Verdict.ALARM else None)
-        confirmed = await self._remember(found, verdict)
+        self._alarms.set(self._alarm_name, finding if is_alarming else None)
+        await self._remember(found, verdict)
         if verdict is not Verdict.OK:
             self._report_suspended(verdict, found)
             return
-        # Quarantined blobs still count toward the ratio, so a wrong store cannot lose a few more blobs on every
-        # pass.
-        if check_orphan_ratio(found.examined + condemned, found.orphaned_upload_count + condemned) is Verdict.OK:
+        if not is_held_back:
             await self._condemn(confirmed)
         await self._purge()
 
@@ -295,12 +301,15 @@ class Sweep:
         return found
 
     async def _recently_condemned(self) -> int:
-        """Return the number of condemned blobs, counting the shards of one upload once."""
+        """Return the number of condemned orphans, counting the shards of one upload once."""
+        is_held = await held_blobs(self._metadata)
         after, count = "", UploadCount()
         while page := await self._metadata.condemned_blobs(self._now() + 1, after, PAGE_SIZE):
             if self._stopping():
                 raise Stopped
-            count.add(page)
+            # An adoption condemns blobs too. Those on disks are referenced, and the original objects are held.
+            referenced = await self._metadata.named_blobs(page)
+            count.add([each for each in page if each not in referenced and not is_held(each)])
             after = page[-1]
         return count.uploads
 
@@ -318,12 +327,16 @@ class Sweep:
             judged=found.examined,
         )
 
-    async def _remember(self, found: Pass, verdict: Verdict) -> list[str]:
-        """Keep the orphans for the next pass, and return those that were first seen at least a grace period ago."""
+    async def _remember(self, found: Pass, verdict: Verdict) -> None:
+        """Keep the orphans for the next pass."""
         seconds, current = self._clock.seconds(), found.candidates if verdict is Verdict.OK else []
         self._seen = {blob_id: self._seen.get(blob_id, seconds) for blob_id in current}
+
+    async def _confirmed(self, found: Pass) -> list[str]:
+        """Return the orphans that were first seen at least a grace period ago."""
+        seconds = self._clock.seconds()
         latest = seconds - self._settings.sweep_grace_seconds
-        return [blob_id for blob_id, since in self._seen.items() if since <= latest]
+        return [blob_id for blob_id in found.candidates if self._seen.get(blob_id, seconds) <= latest]
 
     async def _condemn(self, confirmed: list[str]) -> None:
         for start in range(0, len(confirmed), PAGE_SIZE):

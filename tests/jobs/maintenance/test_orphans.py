@@ -7,6 +7,7 @@ import shutil
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 from twisted.internet import reactor
 from twisted.internet.defer import gatherResults
 
@@ -24,10 +25,11 @@ from callfs.jobs.maintenance.orphans import (
     condemn_and_quarantine,
     is_old,
 )
-from callfs.metadata.commands import WriteRecords
+from callfs.metadata.commands import Condemn, WriteRecords
 from callfs.metadata.records import SetRecord
 from callfs.storage.settings import JanitorSettings
 from tests.support.advice import follows_advice
+from tests.support.commands import Commands
 from tests.support.engine import ALICE, DAY_SECONDS, HOUR_SECONDS, NODE, START_AT, EngineCase, Feed, started, upload
 
 
@@ -374,6 +376,19 @@ class TestWrongStore(SweepCase):
         await self.passes(2, 2, 2)
         assert self.aside() == first
         assert second <= set(await self.blob_ids())
+        assert self.metrics.alarm is True
+        await self.passes(24 * 15, 2)
+        assert (self.aside(), self.metrics.alarm) == (second, False)
+
+    async def test_adopted_blobs_do_not_stop_the_sweep(self) -> None:
+        make = Commands()
+        for number in range(5):
+            create = replace(make.create(f"/adopted-{number}"), is_adopted=True)
+            await self.store.apply(Condemn(at=self.now(), blob_ids=(create.blob.id,)))
+            await self.store.apply(create)
+        lost = await self.abandoned()
+        await self.passes(2, 2)
+        assert (self.aside(), self.metrics.alarm) == (lost, False)
 
     async def snapshot(self, name: str) -> str:
         """A copy of the store as it is."""
