@@ -90,6 +90,7 @@ COMMANDS_THAT_BUILD_A_NODE = (
 )
 
 KNOW_THE_UPGRADE_LEVEL = {
+    "older nodes would take the result of valid commands for corruption": ("offline.salvage.fencing",),
     "a read would return an empty or incomplete answer instead of 503": (
         "auth.attempts",
         "fs.accounts.writer",

@@ -235,6 +235,30 @@ def test_fsck_says_what_each_object_is(start_daemon, redis, diskless):
     assert (admin.content("/report"), admin.content(f"{directory}/report")) == (b"first", b"third")
 
 
+def test_a_store_can_be_checked_moved_and_restored_after_an_adoption(start_daemon, redis, tmp_path):
+    node = start_daemon(on_redis(redis))
+    redis.command("SAVE")
+    node.client().stored("/lost", b"lost")
+    assert node.terminate() == 0
+    redis.kill()
+    redis.start()
+    assert adopt(node) == ["/lost"]
+
+    def succeeds(*arguments):
+        result = callfs(*map(str, arguments), "-c", str(node.config_path))
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
+
+    succeeds("fsck")
+    (tmp_path / "export").write_text(succeeds("metadata", "export"))
+    redis.command("FLUSHALL")
+    succeeds("metadata", "import", tmp_path / "export")
+    succeeds("backup", tmp_path / "backups")
+    redis.command("FLUSHALL")
+    succeeds("restore", tmp_path / "backups")
+    assert node.start().client().content("/lost") == b"lost"
+
+
 def test_fsck_notices_a_rewind_first_and_an_adopted_blob_is_fenced(start_daemon, redis):
     node = start_daemon(on_redis(redis))
     redis.command("SAVE")

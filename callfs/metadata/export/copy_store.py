@@ -16,6 +16,7 @@ from callfs.metadata.commands import BeginImport, ClearImport, FinishImport, Imp
 from callfs.metadata.export_format import (
     ENCRYPTED_VERSION,
     VERSION,
+    CondemnedRecord,
     Counts,
     ExportWriter,
     Header,
@@ -32,6 +33,7 @@ Progress = Callable[[int], None]
 """A callback that receives the number of records processed since its previous call."""
 
 _IMPORT_ID_BYTES = 16
+_NEEDS_UPGRADE = "the export needs features that some nodes of this cluster don't support; upgrade all nodes first"
 
 
 class ImportMismatch(Exception):
@@ -111,9 +113,7 @@ class Import:
             false.
         """
         if not self._store.supports(required_feature):
-            raise ImportMismatch(
-                "the export needs features that some nodes of this cluster don't support; upgrade all nodes first"
-            )
+            raise ImportMismatch(_NEEDS_UPGRADE)
         await self._store.apply(BeginImport(at=self._now(), import_id=self._id, again=again))
         while again:
             cleared = await self._store.apply(ClearImport(at=self._now(), import_id=self._id))
@@ -133,14 +133,20 @@ class Import:
         :raises ImportMismatch: the store's records differ from the export or are inconsistent.
         """
         found = Tally()
+        condemned: list[str] = []
 
         def consume(records: Sequence[Record]) -> None:
             found.add(records)
+            if not self._store.supports(Feature.FORMAT_5):
+                condemned.extend(each.blob_id for each in records if isinstance(each, CondemnedRecord))
             progress(len(records))
 
         await self._store.export(consume)
         if found != expected:
             raise ImportMismatch("the records read back from the store don't match the export")
+        for blob_id in condemned:
+            if await self._store.get_by_blob(blob_id):  # older nodes take an adopted blob for corruption
+                raise ImportMismatch(_NEEDS_UPGRADE)
         findings = await self._store.verify()
         if findings:
             raise ImportMismatch(f"the export is inconsistent: {findings[0]}")

@@ -173,10 +173,6 @@ def invariants(id_literal: Callable[[str], str], as_text: Callable[[str], str]) 
             "SELECT b.blob_id FROM blobs b JOIN garbage g ON g.blob_id = b.blob_id",
         ),
         (
-            "the blob {} is referenced and condemned",
-            "SELECT b.blob_id FROM blobs b JOIN condemned c ON c.blob_id = b.blob_id",
-        ),
-        (
             "the link {} belongs to no file",
             f"""SELECT {as_text("l.token_hash")} FROM links l LEFT JOIN inodes i ON i.id = l.inode_id
             AND (l.terms IS NOT NULL OR NOT i.is_directory) WHERE i.id IS NULL""",

@@ -4,7 +4,8 @@ Protects adopted content from the writer that stored it.
 Nodes keep running through a rewind, so an unclaimed blob may belong to an upload that is only stalled. Its writer
 may publish or delete it at any later time. The adoption therefore condemns the blob first, which prevents its
 publication. A disk's node deletes no condemned blob for a writer. The bucket has no such guard, so the file gets a
-copy under an ID that the writer does not know.
+copy under an ID that the writer does not know. The original is quarantined, because a later state of the
+database may reference it.
 """
 
 from __future__ import annotations
@@ -21,11 +22,17 @@ from callfs.backends.interfaces import BlobDamaged, IBlobBackend, ISidecarBacken
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.ids import blob_created_at, key_number, new_blob_id, with_key_number
 from callfs.metadata.commands import Condemn
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Inode, S3Placement
 from callfs.runtime.written_file import set_written_path
 from callfs.storage.content.copy_blob import iter_chunks
+
+
+def fences_disks(store: IMetadataStore) -> bool:
+    """Return whether adopted blobs on disks are condemned. Version 0.4.0 takes such a blob for corruption."""
+    return store.may_rewind and store.supports(Feature.FORMAT_5)
 
 
 @dataclass(frozen=True)
@@ -41,7 +48,11 @@ class Fence:
         if not self.store.may_rewind or damaged_ids(file):  # no writer outlives the restore of another store
             await create(file.blob)
             return True
-        pieces = file.blob.stored_blobs()
+        pieces = [
+            each
+            for each in file.blob.stored_blobs()
+            if isinstance(each.placement, S3Placement) or fences_disks(self.store)
+        ]
         condemned = await self.store.apply(Condemn(at=at, blob_ids=tuple(each.id for each in pieces)))
         if len(condemned.ids) < len(pieces):
             return False
@@ -52,7 +63,7 @@ class Fence:
         await create(_with_ids(file.blob, new_ids))
         for old_id in new_ids:
             assert self.bucket is not None
-            await self.bucket.delete(old_id)
+            await self.bucket.set_aside(old_id)
         return True
 
     async def _copy(self, file: Inode, piece: BlobRef) -> str:

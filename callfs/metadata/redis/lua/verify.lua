@@ -52,9 +52,6 @@ local function check_file(path, id, inode)
     if redis.call('HEXISTS', GARBAGE_BLOBS, copy.id) == 1 then
       found('the blob %s is referenced and queued as garbage', copy.id)
     end
-    if redis.call('ZSCORE', CONDEMNED, copy.id) then
-      found('the blob %s is referenced and condemned', copy.id)
-    end
   end
 end
 
