@@ -21,6 +21,7 @@ _PREFIXES = (
     "limits.",
     "webhooks.",
     "notifications.",
+    "s3.external_url",
     "s3.region",
     "s3.default_cors_origins",
     "s3.signature_v2",

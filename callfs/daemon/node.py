@@ -560,7 +560,7 @@ def build(
     status_watch, rewind_watch = StatusWatch(storage, inspector), None
     if isinstance(raw_store, ServerStore):
         rewind_watch = build_rewind_watch(
-            storage, raw_store, disk, bucket, scrubber, processes, status_watch.assess_soon
+            storage, raw_store, disk, bucket, scrubber, janitor, processes, status_watch.assess_soon
         )
         jobs.add("the rewind watch", rewind_watch)
     jobs.add("the janitor", janitor)

@@ -9,6 +9,7 @@ from twisted.internet.defer import succeed
 
 from callfs.daemon.process_model import ProcessModel
 from callfs.daemon.storage import LocalDisk, SharedBucket
+from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.redundancy.scrubber import Scrubber
 from callfs.jobs.rewinds.watch import Keeper, RewindWatch, WorkerReceiptWatch
 from callfs.jobs.rewinds.witness import WitnessFile
@@ -23,6 +24,7 @@ def build_rewind_watch(
     disk: LocalDisk | None,
     bucket: SharedBucket | None,
     scrubber: Scrubber,
+    janitor: Janitor,
     processes: ProcessModel,
     on_alarm: Callable[[], None],
 ) -> Service:
@@ -31,12 +33,17 @@ def build_rewind_watch(
 
     :param store: the metadata store, without instrumentation.
     """
+
+    def check_content() -> None:
+        janitor.on_backend_available()  # the store may reference quarantined blobs again
+        scrubber.inventory_soon()
+
     keepers = {}
     if disk is not None:
         file = WitnessFile(disk.root.path, context.jobs, disk.root.fingerprints)
-        keepers[LOCAL_BACKEND] = Keeper(file, context.has_disk, scrubber.inventory_soon)
+        keepers[LOCAL_BACKEND] = Keeper(file, context.has_disk, check_content)
     if bucket is not None:
-        keepers[S3_BACKEND] = Keeper(bucket.bucket, lambda: succeed(bucket.gate.is_open), scrubber.inventory_soon)
+        keepers[S3_BACKEND] = Keeper(bucket.bucket, lambda: succeed(bucket.gate.is_open), check_content)
     watch = RewindWatch(context, store.receipts, lambda: store.connections_opened, keepers, on_alarm)
     store.receipts.on_feed_bypassed = processes.notifier("uncounted_change", watch.note_uncounted_change)
     on_loss = processes.notifier("lost_command", watch.note_lost_command)

@@ -16,8 +16,9 @@ from callfs.jobs.leases import LeaseWatch
 from callfs.jobs.redundancy.safe_stop import release_reservation
 from callfs.jobs.redundancy.scrub_schedule import forget_schedule
 from callfs.jobs.services import new_job
-from callfs.metadata.commands import ForgetInstance
-from callfs.metadata.records import Stored
+from callfs.metadata.commands import ForgetInstance, WriteRecords
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import DropRecords, RecordKind, Stored, key_range
 from callfs.model import Instance
 from callfs.runtime.deferreds import gather_all, returns_deferred
 from callfs.runtime.periodic_job import PeriodicService
@@ -27,8 +28,19 @@ from callfs.storage.context import StorageContext
 SILENCE_SECONDS = 120.0
 INTERVAL_SECONDS = 10.0
 _PROBE_SECONDS = 5.0
+_MAX_REMEMBERED = 200
+
+_DEPARTED = RecordKind("job/departed", int)
+"""When each of the latest nodes was unregistered. Commands that remove a node still accept these."""
 
 _log = Logger()
+
+
+async def has_departed(metadata: IMetadataStore, instance_id: str) -> bool:
+    """Return whether a node was recently unregistered without a command, and has not returned."""
+    if any(node.id == instance_id for node in await metadata.instances()):
+        return False
+    return any(record.name == instance_id for record in await _DEPARTED.read_page(metadata))
 
 
 class Departures(PeriodicService):
@@ -106,3 +118,10 @@ class Departures(PeriodicService):
         _log.info("the diskless node {node} has stopped and was forgotten", event="node_departed", node=node.id)
         await release_reservation(context, node.id)
         await forget_schedule(context, node.id)
+        await self._remember(node)
+
+    async def _remember(self, node: Instance) -> None:
+        metadata, now = self._context.metadata, self._context.now()
+        oldest = sorted(await _DEPARTED.read_page(metadata), key=lambda record: record.value)[:-_MAX_REMEMBERED]
+        writes = (*(DropRecords(*key_range(record.key)) for record in oldest), *_DEPARTED.put(node.id, now))
+        await metadata.apply(WriteRecords(at=now, lock="departed", writes=writes))

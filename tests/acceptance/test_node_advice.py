@@ -27,9 +27,14 @@ def test_a_peer_with_a_wrong_secret_and_a_crashed_peer(start_daemon, redis, disk
     peer.restart()
     assert advice() == ""
 
-    peer.kill()
-    assert "forgotten within three minutes" in advice()
     config = ("-c", str(node.config_path))
+    assert peer.terminate() == 0  # it unregisters, but scripts still remove it
+    removed = callfs("node", "drain", "peer", "--forget", *config)
+    assert removed.returncode == 0, removed.stderr
+    assert "unknown node" in callfs("node", "forget", "typo", *config).stderr
+
+    peer.start().kill()
+    assert "forgotten within three minutes" in advice()
     drained = callfs("node", "drain", "peer", *config)
     assert (drained.returncode, "Nothing is left on peer" in drained.stdout) == (0, True), drained.stderr
     assert callfs("node", "forget", "peer", "--force", *config).returncode == 0

@@ -302,6 +302,8 @@ def test_replace_stateless_nodes(stateless, namespace, deployment):
     pods = replace_under_load(namespace, deployment)
     assert len(pods) == 3
     assert_healthy_cluster(pods)
+    done = pods[0].exec("callfs", "fsck", "--adopt-unclaimed")
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_upload_finishes_during_termination(standalone, namespace, deployment):

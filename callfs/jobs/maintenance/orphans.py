@@ -261,7 +261,7 @@ class Sweep:
         # pass.
         overall = check_orphan_ratio(found.examined + condemned, found.orphaned_upload_count + condemned)
         is_held_back = bool(confirmed) and overall is not Verdict.OK
-        is_alarming = verdict is Verdict.ALARM or is_held_back
+        is_alarming = verdict is Verdict.ALARM or (is_held_back and overall is Verdict.ALARM)
         self._metrics.sweep_alarm(is_alarming, self._backend.name)
         text = f"it is suspended, because {found.orphaned_upload_count} of {found.examined} blobs are unreferenced"
         if is_held_back:
@@ -271,13 +271,17 @@ class Sweep:
             "is right, stop the daemon and run callfs fsck --repair --force; in S3, move the listed orphans away. "
             "Then restart the daemon; with over a million objects, first let callfs redundancy scrub finish"
         )
+        if is_held_back:
+            step += ". After an adoption or a forced repair, this ends by itself within 14 days"
         finding = warning(self._subject, text, step)
         self._alarms.set(self._alarm_name, finding if is_alarming else None)
         await self._remember(found, verdict)
         if verdict is not Verdict.OK:
             self._report_suspended(verdict, found)
             return
-        if not is_held_back:
+        if is_held_back:
+            self._report_suspended(overall, found)
+        else:
             await self._condemn(confirmed)
         await self._purge()
 

@@ -17,9 +17,11 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
+from twisted.logger import Logger
 
 from callfs.backends.interfaces import BlobDamaged, IBlobBackend, ISidecarBackend
 from callfs.backends.sidecars import CHUNK_BYTES
+from callfs.errors import CallFSError
 from callfs.ids import blob_created_at, key_number, new_blob_id, with_key_number
 from callfs.metadata.commands import Condemn
 from callfs.metadata.features import Feature
@@ -28,6 +30,8 @@ from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Inode, S3Placement
 from callfs.runtime.written_file import set_written_path
 from callfs.storage.content.copy_blob import iter_chunks
+
+_log = Logger()
 
 
 def fences_disks(store: IMetadataStore) -> bool:
@@ -62,9 +66,17 @@ class Fence:
                 new_ids[piece.id] = await Deferred.fromCoroutine(self._copy(file, piece))
         await create(_with_ids(file.blob, new_ids))
         for old_id in new_ids:
-            assert self.bucket is not None
-            await self.bucket.set_aside(old_id)
+            await self._quarantine(old_id)
         return True
+
+    async def _quarantine(self, blob_id: str) -> None:
+        """Quarantine an original. Some buckets cannot move a large object, which then stays under the hold."""
+        assert self.bucket is not None
+        try:
+            await self.bucket.set_aside(blob_id)
+        except CallFSError as error:
+            text = "the object {blob_id} was adopted, but its original remains unclaimed: {reason}"
+            _log.warn(text, blob_id=blob_id, reason=error.message)
 
     async def _copy(self, file: Inode, piece: BlobRef) -> str:
         """Copy an object, verify the copy, and return its ID."""

@@ -12,6 +12,7 @@ from klein import Klein
 from callfs.errors import BadRequest, NotFound, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.jobs.backup_lease import BACKUP_LEASES, release_lease, renew_lease
+from callfs.jobs.departures import has_departed
 from callfs.jobs.redundancy import drain, scans
 from callfs.jobs.redundancy.description import describe_disk
 from callfs.metadata.decisions.instances import draining_in
@@ -138,6 +139,9 @@ class NodeResource:
         """
         target = _target(body)
         await self._check_known(body.instance_id)
+        if await has_departed(self._metadata, body.instance_id) and not await self._has_blobs(body.instance_id):
+            nothing = {"moved": 0, "bytes": 0, "skipped": 0, "failed": [], "after": None, "closing": False}
+            return json_response(request, nothing)
         progress = await drain.drain_batch(
             self._filesystem.context, body.instance_id, target, body.after, body.limit, body.force
         )
@@ -196,6 +200,9 @@ class NodeResource:
             self._retry_repairs()
         return json_response(request, asdict(found))
 
+    async def _has_blobs(self, instance_id: str) -> bool:
+        return bool(await self._metadata.list_blobs("", 1, instance_id))
+
     async def _check_known(self, instance_id: str) -> None:
         """
         Reject an unknown node ID, which would otherwise look like a node that stores nothing.
@@ -204,7 +211,9 @@ class NodeResource:
         forgotten while an upload commits content on it.
         """
         known = sorted(instance.id for instance in await self._metadata.instances())
-        if instance_id not in known and not await self._metadata.list_blobs("", 1, instance_id):
+        if instance_id in known or await has_departed(self._metadata, instance_id):
+            return
+        if not await self._has_blobs(instance_id):
             raise NotFound(f"unknown node {instance_id[:64]!r}; known nodes: {', '.join(known) or 'none'}")
 
 

@@ -76,7 +76,7 @@ class Node(Struct):
     :param zone: null if it has no disk.
     :param free_bytes: the space for uploads at its last heartbeat, if known.
     :param used_bytes: the used space on its disk at that time, if known.
-    :param reclaimable_bytes: the space that an early purge of the history would free.
+    :param reclaimable_bytes: the space that an early purge of the history and of replaced content would free.
     :param url: the URL at which its peers reach it.
     :param last_seen_at: the time of its last heartbeat.
     :param version: null if it is down or too old to report it.

@@ -424,7 +424,8 @@ class DeadConnectionsTests(PeerCase):
         await a.knows(b, through=proxy.address)
         proxy.swallows = True
         await until(lambda: "idle" in a.observer.refused or "idle" in b.observer.refused, "notice")
-        assert a.transport.connected() == ()
+        # Either side can notice first.
+        await until(lambda: a.transport.connected() == b.transport.connected() == (), "both sides to give up")
         proxy.swallows = False
         await until(lambda: a.transport.connected() == ("b",), "a new connection")
 

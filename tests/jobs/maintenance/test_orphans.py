@@ -376,6 +376,10 @@ class TestWrongStore(SweepCase):
         await self.passes(2, 2, 2)
         assert self.aside() == first
         assert second <= set(await self.blob_ids())
+        assert self.metrics.alarm is False, "crashes can explain so few"
+        make = Commands()
+        await self.store.apply(Condemn(at=self.now(), blob_ids=tuple(make.create("/f").blob.id for _ in range(5))))
+        await self.passes(2)
         assert self.metrics.alarm is True
         await self.passes(24 * 15, 2)
         assert (self.aside(), self.metrics.alarm) == (second, False)
