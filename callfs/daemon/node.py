@@ -761,7 +761,7 @@ def _resources(
             instance_id,
             storage.jobs,
             config.integrity.verify_reads,
-            partial(is_fenced, storage.metadata),
+            partial(is_fenced, storage.metadata, storage.now()),
         ),
     ]
     # The web UI is not an API and WebDAV has its own specification, so the OpenAPI description omits both.

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from twisted.logger import Logger
 
+from callfs.backends.interfaces import BlobMissing, IBlobBackend
 from callfs.errors import CallFSError
 from callfs.ids import page_around
 from callfs.metadata.commands import AbandonBlobs
@@ -51,9 +52,20 @@ async def is_condemned(metadata: IMetadataStore, blob_id: str) -> bool:
     return blob_id in await metadata.condemned_blobs(_END_OF_TIME, *page_around(blob_id))
 
 
-async def is_fenced(metadata: IMetadataStore, blob_id: str) -> bool:
-    """Return whether a blob may have been adopted while its writer was running."""
-    return metadata.may_rewind and await is_condemned(metadata, blob_id)
+async def is_fenced(metadata: IMetadataStore, started_at: int, disk: IBlobBackend, blob_id: str) -> bool:
+    """
+    Return whether a blob on this node's disk may have been adopted while its writer was running.
+
+    An adoption locks the disk, so it cannot have taken a blob that was stored since the node started. Such a blob
+    can be discarded during an outage of the store too.
+    """
+    if not metadata.may_rewind:
+        return False
+    try:
+        stored_at = (await disk.stat(blob_id)).modified_at
+    except BlobMissing:
+        return False
+    return stored_at <= started_at and await is_condemned(metadata, blob_id)
 
 
 def abandon(context: StorageContext, blob_id: str, placement: BlobPlacement) -> None:

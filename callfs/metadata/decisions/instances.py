@@ -100,9 +100,11 @@ def forget_instance(command: ForgetInstance, facts: Facts) -> Decision:
         report = () if topology is NO_TOPOLOGY else (_drop_report(node),)
         return Decision(Purged(usage.garbage), (RemoveInstance(node), *clear_drain_flag, *report))
     zones = {other: zone for other, zone in topology.zones.items() if other != node}
+    # A rollout of diskless nodes must not displace those on which an upload could still publish content.
+    forgotten = topology.forgotten if isinstance(command.silent_since, int) else (*topology.forgotten, node)
     changed = with_topology(
         clear_drain_flag[0].inode if clear_drain_flag else root,
-        Topology(zones, (*topology.forgotten, node)[-_MAX_FORGOTTEN:]),
+        Topology(zones, forgotten[-_MAX_FORGOTTEN:]),
     )
     changed = msgspec.structs.replace(changed, generation=root.generation + 1)
     return Decision(Purged(usage.garbage), (RemoveInstance(node), ChangeInode(changed), _drop_report(node)))

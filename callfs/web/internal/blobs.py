@@ -105,7 +105,7 @@ class InternalBlobResource:
         instance_id: str,
         jobs: JobRunner | None = None,
         verify_reads: bool = True,
-        is_fenced: Callable[[str], Awaitable[bool]] = lambda _: succeed(False),
+        is_fenced: Callable[[IBlobBackend, str], Awaitable[bool]] = lambda *_: succeed(False),
     ) -> None:
         self._is_fenced = is_fenced
         self._jobs = jobs or SynchronousRunner()
@@ -144,7 +144,7 @@ class InternalBlobResource:
         return await self._handle(request, self._delete)
 
     async def _delete(self, backend: IBlobBackend, blob_id: str, _request: Request) -> Response:
-        if not await self._is_fenced(blob_id):
+        if not await self._is_fenced(backend, blob_id):
             await backend.delete(blob_id)
         return Response(status=204)
 
