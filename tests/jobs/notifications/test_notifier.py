@@ -315,7 +315,7 @@ def test_without_the_store_each_node_reports_its_own_machine(world):
 
 
 def test_a_node_that_is_off_holds_back_only_its_own_topics(world):
-    off = unreachable(SimpleNamespace(id="b", api_endpoint="http://b"), "last seen 99 s ago")
+    off = unreachable(SimpleNamespace(id="b", root_id="disk", api_endpoint="http://b"), "last seen 99 s ago")
     world.start()
     assert world.after(60, FULL, replace(FULL, node="b")) + world.after(60, FULL, off) == [NEEDED, NEEDED]
     assert world.after(3600, off) == [PARTLY]
