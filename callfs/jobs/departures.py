@@ -123,5 +123,5 @@ class Departures(PeriodicService):
     async def _remember(self, node: Instance) -> None:
         metadata, now = self._context.metadata, self._context.now()
         oldest = sorted(await _DEPARTED.read_page(metadata), key=lambda record: record.value)[:-_MAX_REMEMBERED]
-        writes = (*(DropRecords(*key_range(record.key)) for record in oldest), *_DEPARTED.put(node.id, now))
-        await metadata.apply(WriteRecords(at=now, lock="departed", writes=writes))
+        drops = [DropRecords(*key_range(record.key)) for record in oldest]
+        await metadata.apply(WriteRecords(at=now, lock="departed", writes=(*drops, *_DEPARTED.put(node.id, now))))

@@ -367,6 +367,7 @@ class TestWrongStore(SweepCase):
         assert self.aside() == lost
         assert set(await self.blob_ids()) == self.kept
 
+    @follows_advice("callfs.jobs.maintenance.orphans", "ends by itself within 14 days")
     async def test_little_by_little(self) -> None:
         """A wrong store can't take 1 % with every pass: what was set aside counts."""
         first = await self.abandoned(3)
