@@ -17,7 +17,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 
 from callfs.backends.interfaces import BlobDamaged, IBlobBackend, ISidecarBackend
 from callfs.backends.sidecars import CHUNK_BYTES
@@ -31,8 +30,6 @@ from callfs.model import BlobRef, Inode, S3Placement
 from callfs.runtime.written_file import set_written_path
 from callfs.storage.content.copy_blob import iter_chunks
 
-_log = Logger()
-
 
 def fences_disks(store: IMetadataStore) -> bool:
     """Return whether adopted blobs on disks are condemned. Version 0.4.0 takes such a blob for corruption."""
@@ -45,6 +42,7 @@ class Fence:
 
     store: IMetadataStore
     bucket: IBlobBackend | None
+    report_problem: Callable[[str], None]
 
     async def adopt(self, file: Inode, at: int, create: Callable[[BlobRef], Awaitable[None]]) -> bool:
         """Call ``create`` with a file's fenced content. Return false instead if its writer was faster."""
@@ -66,17 +64,16 @@ class Fence:
                 new_ids[piece.id] = await Deferred.fromCoroutine(self._copy(file, piece))
         await create(_with_ids(file.blob, new_ids))
         for old_id in new_ids:
-            await self._quarantine(old_id)
+            await self._quarantine(file, old_id)
         return True
 
-    async def _quarantine(self, blob_id: str) -> None:
+    async def _quarantine(self, file: Inode, blob_id: str) -> None:
         """Quarantine an original. Some buckets cannot move a large object, which then stays under the hold."""
         assert self.bucket is not None
         try:
             await self.bucket.set_aside(blob_id)
         except CallFSError as error:
-            text = "the object {blob_id} was adopted, but its original remains unclaimed: {reason}"
-            _log.warn(text, blob_id=blob_id, reason=error.message)
+            self.report_problem(f"adopted, but its original object stays unclaimed ({error.message}): {file.path}")
 
     async def _copy(self, file: Inode, piece: BlobRef) -> str:
         """Copy an object, verify the copy, and return its ID."""

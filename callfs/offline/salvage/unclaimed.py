@@ -87,7 +87,7 @@ async def adopt_unclaimed(
     await environment.in_thread(tree.arrange)
     adopted, problems = 0, [*tree.warnings, *tree.problems]
     duplicates, newer_directory = 0, None
-    fallback, fence = f"{RECOVERED}-{name_for(now)}", Fence(store, bucket)
+    fallback, fence = f"{RECOVERED}-{name_for(now)}", Fence(store, bucket, problems.append)
     for record in tree.records(now):
         if not isinstance(record, InodeRecord) or (inode := record.inode).id == ROOT_INODE_ID:
             continue
