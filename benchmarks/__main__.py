@@ -34,6 +34,7 @@ from benchmarks import (
     released_sftp,
     repair,
     s3_api,
+    s3_cluster,
     s3_objects,
     saves,
     scale_out_nodes,
@@ -48,6 +49,7 @@ from benchmarks import (
     tls,
     transfers,
     tree_copies,
+    uploads,
     usage,
     web_ui,
     webdav,
@@ -58,6 +60,12 @@ from benchmarks.figures import FULL, QUICK, Figure, Scale, format_table
 _NEEDED_BYTES_PER_LARGE_FILE = 12
 _PACKAGES = {"nginx": "nginx-light libnginx-mod-http-dav-ext", "wrk": "wrk", "h2load": "nghttp2-client"}
 """The Debian packages of the programs that many benchmarks need."""
+_CONDA_PACKAGES = {
+    "s3-objects": {"minio": "minio-server", "s5cmd": "s5cmd"},
+    "s3-cluster": {"garage": "garage", "s5cmd": "s5cmd"},
+    "uploads": {"minio": "minio-server"},
+}
+"""The programs of single benchmarks that Debian lacks, and their packages in conda-forge."""
 
 _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "large": large.measure,
@@ -90,6 +98,8 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "backup-offsite": offline.measure_offsite,
     "backup-unchanged": offline.measure_unchanged,
     "s3-objects": s3_objects.measure,
+    "s3-cluster": s3_cluster.measure,
+    "uploads": uploads.measure,
     "s3-api-small": s3_api.measure_small,
     "s3-api-large": s3_api.measure_large,
     "s3-api-listing": s3_api.measure_listings,
@@ -130,6 +140,10 @@ def main(arguments: Sequence[str]) -> None:
         raise SystemExit(
             f"the benchmarks need programs that are not installed: apt-get install -y {' '.join(missing)}"
         )
+    for benchmark in options.only:
+        for program, package in _CONDA_PACKAGES.get(benchmark, {}).items():
+            if shutil.which(program) is None:
+                raise SystemExit(f"{benchmark} needs {program} on the PATH; conda-forge has it as {package}")
     if "http3" in options.only:
         http3.require_client()
     if set(_GROUPS["sftp"]) & set(options.only):

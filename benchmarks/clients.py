@@ -42,6 +42,20 @@ def send_request(server: Server, method: str, target: str, body: bytes = b"", he
     return content
 
 
+def send_requests(server: Server, requests: Iterator[bytes]) -> None:
+    """
+    Send complete requests one after another on one connection.
+
+    :raises UnexpectedResponse: a status is not 2xx.
+    """
+    with server.connect() as connection:
+        response = _Connection(connection)
+        for request in requests:
+            connection.sendall(request)
+            while not response.receive():
+                pass
+
+
 def download(server: Server, target: str, size: int) -> float:
     """Download a file and return the throughput in bytes per second."""
     buffer = mmap.mmap(-1, _BUFFER_BYTES)  # the kernel copies into unaligned memory much more slowly on some CPUs

@@ -26,6 +26,7 @@ from benchmarks.large import make_source
 from benchmarks.raft_cluster import raft_cluster
 from benchmarks.s3_api import small_put_cost
 from benchmarks.servers import daemon, server_of
+from benchmarks.subjects import CALLFS
 from benchmarks.wrk import LoadGenerator, cpu_seconds
 from tests.support.s3_api import s3_settings
 
@@ -85,12 +86,12 @@ def _compare(
     """
     pairs: dict[str, list[dict[str, list[float]]]] = defaultdict(list)
     for number in range(scale.rounds):
-        versions = [("new", {}), ("old", {"PYTHONPATH": str(released)})]
+        order = [("new", {}), ("old", {"PYTHONPATH": str(released)})]
         if number % 2:
-            versions.reverse()  # neither version always goes first
+            order.reverse()  # neither version always goes first
         with contextlib.ExitStack() as stack:
             nodes = {}
-            for version, environment in versions:
+            for version, environment in order:
                 stack.callback(shutil.rmtree, directory / version)
                 nodes[version] = start_measured(kind, directory / version, environment, stack, **settings())
             for name, (load, _) in loads.items():
@@ -136,6 +137,11 @@ def start_measured(
     directory.mkdir()
     settings["metadata_store"] = stack.enter_context(store_factory(kind, directory)).new()
     return LoadGenerator(stack.enter_context(daemon(directory / "node", settings, environment))[0])
+
+
+def versions(directory: Path) -> dict[str, dict[str, str]]:
+    """Return the environment variables that select this version and the last release, by the version's name."""
+    return {CALLFS: {}, RELEASE: {"PYTHONPATH": str(released_code(directory, RELEASE_COMMIT))}}
 
 
 def released_code(directory: Path, commit: str) -> Path:

@@ -37,6 +37,8 @@ from tests.support.daemon import Daemon
 from tests.support.s3_api import s3_address, s3_settings
 from tests.support.waiting import eventually
 
+UNSIGNED = "x-amz-content-sha256: UNSIGNED-PAYLOAD\r\n"
+
 _SMALL = b"x" * 1024
 _FILES = 1000
 _PART_BYTES = 8 * MIB
@@ -76,7 +78,7 @@ def _parts(source: Path) -> Iterator[bytes]:
         yield from iter(partial(file.read, _PART_BYTES), b"")
 
 
-class _Subject(NamedTuple):
+class Api(NamedTuple):
     """An API under test, the URL of its bucket, and the process whose CPU time counts."""
 
     server: Server
@@ -85,28 +87,30 @@ class _Subject(NamedTuple):
 
     @property
     def is_s3(self) -> bool:
+        """Whether requests are signed."""
         return isinstance(self.server, S3Server)
 
 
 @contextlib.contextmanager
-def _subjects(directory: Path) -> Iterator[tuple[Daemon, dict[str, _Subject]]]:
+def _subjects(directory: Path) -> Iterator[tuple[Daemon, dict[str, Api]]]:
     with contextlib.ExitStack() as stack:
         node, rest = stack.enter_context(daemon(directory / "daemon", s3_settings()))
         subjects = {
-            "S3": _Subject(S3Server(s3_address(node)[1], node.keys[USER]), "/bucket", node.pid),
-            "REST": _Subject(rest, "/v1/files/bucket", node.pid),
+            "S3": Api(S3Server(s3_address(node)[1], node.keys[USER]), "/bucket", node.pid),
+            "REST": Api(rest, "/v1/files/bucket", node.pid),
         }
         if shutil.which("minio"):
             version = subprocess.run(["minio", "--version"], check=True, capture_output=True, text=True).stdout
             pid, server = stack.enter_context(minio(directory / "minio"))
-            subjects[f"MinIO {version.split()[2]}"] = _Subject(S3Server(server.port, MINIO_KEY), "/bucket", pid)
+            subjects[f"MinIO {version.split()[2]}"] = Api(S3Server(server.port, MINIO_KEY), "/bucket", pid)
         for subject in subjects.values():
             if subject.is_s3:
-                eventually(partial(_creates_bucket, subject), what="the bucket")
+                eventually(partial(creates_bucket, subject), what="the bucket")
         yield node, subjects
 
 
-def _creates_bucket(subject: _Subject) -> bool:
+def creates_bucket(subject: Api) -> bool:
+    """Try to create the bucket. A server that is starting may refuse."""
     with contextlib.suppress(UnexpectedResponse):
         send_request(subject.server, "PUT", subject.bucket)
         return True
@@ -121,13 +125,13 @@ def _figures(name: str, unit: str, rounds: int, measures: dict[str, Callable[[],
         yield compare(f"{name}, vs. {other.split()[0]}", (ours, theirs), unit, other)
 
 
-def _cost(subject: _Subject, requests: list[bytes], seconds: float) -> float:
+def _cost(subject: Api, requests: list[bytes], seconds: float) -> float:
     before, sent = cpu_seconds(subject.pid), itertools.count()
     request_rate(subject.server, (requests[number % len(requests)] for number in sent), seconds)
     return 1e6 * (cpu_seconds(subject.pid) - before) / next(sent)
 
 
-def _put_cost(subject: _Subject, seconds: float) -> float:
+def _put_cost(subject: Api, seconds: float) -> float:
     headers = f"Content-Length: {len(_SMALL)}\r\n{_digests([_SMALL]) if subject.is_s3 else ''}"
     prefix, count = f"{subject.bucket}/written/{time.time_ns()}", int(_MAX_PUT_RATE * seconds)
     requests = [subject.server.head("PUT", f"{prefix}/{number}", headers) + _SMALL for number in range(count)]
@@ -136,21 +140,21 @@ def _put_cost(subject: _Subject, seconds: float) -> float:
 
 def small_put_cost(node: Daemon, seconds: float) -> float:
     """Return the microseconds of CPU time that a node takes for a PutObject of 1 KiB."""
-    subject = _Subject(S3Server(s3_address(node)[1], node.keys[USER]), "/bucket", node.pid)
-    eventually(partial(_creates_bucket, subject), what="the bucket")
+    subject = Api(S3Server(s3_address(node)[1], node.keys[USER]), "/bucket", node.pid)
+    eventually(partial(creates_bucket, subject), what="the bucket")
     return _put_cost(subject, seconds)
 
 
 def measure_small(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure the CPU time of 1 KiB requests over 32 connections."""
 
-    def get(subject: _Subject) -> float:
+    def get(subject: Api) -> float:
         own = "x-amz-checksum-mode: ENABLED\r\namz-sdk-invocation-id: {}\r\n" if subject.is_s3 else ""
         targets = [f"{subject.bucket}/read/{number}" for number in range(_FILES)]
         requests = [subject.server.head("GET", each, own.format(n)) for n, each in enumerate(targets)]
         return _cost(subject, requests, scale.load_seconds)
 
-    def put(subject: _Subject) -> float:
+    def put(subject: Api) -> float:
         return _put_cost(subject, scale.load_seconds)
 
     with _subjects(directory) as (_, subjects):
@@ -167,19 +171,19 @@ def measure_large(directory: Path, scale: Scale) -> Iterator[Figure]:
     source = make_source(directory / "source", scale.large_bytes)
     whole, of_parts = _digests(_parts(source)), [_digests([part]) for part in _parts(source)]
 
-    def put(subject: _Subject, in_parts: bool = False) -> float:
+    def put(subject: Api, in_parts: bool = False) -> float:
         target = f"{subject.bucket}/large"
         with contextlib.suppress(UnexpectedResponse):
             send_request(subject.server, "DELETE", target)
         os.sync()
         if in_parts and subject.is_s3:
-            return _upload_in_parts(subject.server, target, source, of_parts) / GIB
+            return upload_in_parts(subject.server, target, source, of_parts) / GIB
         return upload(subject.server, target, source, whole if subject.is_s3 else "") / GIB
 
-    def get(subject: _Subject) -> float:
+    def get(subject: Api) -> float:
         return download(subject.server, f"{subject.bucket}/large", scale.large_bytes) / GIB
 
-    rows: dict[str, Callable[[_Subject], float]] = {
+    rows: dict[str, Callable[[Api], float]] = {
         "multipart upload": partial(put, in_parts=True),
         "large PUT": put,
         "large GET": get,
@@ -195,23 +199,29 @@ def measure_large(directory: Path, scale: Scale) -> Iterator[Figure]:
     yield Figure("memory during these transfers", growth, detail, unit="MiB")
 
 
-def _upload_in_parts(server: Server, target: str, source: Path, digests: list[str]) -> float:
-    """Return the bytes per second from the start of an upload to the end of its completion."""
+def upload_in_parts(server: Server, target: str, source: Path, digests: list[str] | None = None) -> float:
+    """
+    Return the bytes per second from the start of an upload to the end of its completion.
+
+    :param digests: the headers with the digests of each part. Without them, the payloads are unsigned.
+    """
 
     def send_part(number: int) -> str:
         url, start = f"{target}?partNumber={number}&uploadId={upload_id}", (number - 1) * _PART_BYTES
+        headers = digests[number - 1] if digests else UNSIGNED
         with server.connect() as connection, source.open("rb") as file:
-            connection.sendall(server.head("PUT", url, f"Content-Length: {_PART_BYTES}\r\n{digests[number - 1]}"))
+            connection.sendall(server.head("PUT", url, f"Content-Length: {_PART_BYTES}\r\n{headers}"))
             connection.sendfile(file, start, _PART_BYTES)
             etag = _field(r"(?i)\r\netag: (\S+)", connection.recv(65536))
-        checksum = f"<ChecksumCRC32>{digests[number - 1].split()[-1]}</ChecksumCRC32>"
+        checksum = f"<ChecksumCRC32>{headers.split()[-1]}</ChecksumCRC32>" if digests else ""
         return f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag>{checksum}</Part>"
 
     started = time.perf_counter()
-    created = send_request(server, "POST", f"{target}?uploads=", b"", "x-amz-checksum-algorithm: CRC32\r\n")
+    algorithm = "x-amz-checksum-algorithm: CRC32\r\n" if digests else ""
+    created = send_request(server, "POST", f"{target}?uploads=", b"", algorithm)
     upload_id = _field("<UploadId>(.*)</UploadId>", created)
     with ThreadPoolExecutor(_PARALLEL_PARTS) as threads:
-        parts = "".join(threads.map(send_part, range(1, len(digests) + 1)))
+        parts = "".join(threads.map(send_part, range(1, source.stat().st_size // _PART_BYTES + 1)))
     body = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode()
     completed = send_request(server, "POST", f"{target}?uploadId={upload_id}", body, _digests([body], False))
     _field("<ETag>(.*)</ETag>", completed)
