@@ -20,6 +20,7 @@ from callfs.storage.content.on_demand import OnDemandReader, opens_on_demand
 from callfs.storage.content.one_copy import intact_inline
 from callfs.storage.content.one_copy import open_copy as open_copy
 from callfs.storage.content.read import AllCopiesMissing, Unreadable, open_blob, report_unreadable, require_blob
+from callfs.storage.content.stored_crc import crc_of
 from callfs.storage.placement.rules import backend_type
 
 MAX_LOOKUP_ATTEMPTS = 8
@@ -104,12 +105,14 @@ async def open_with_retry(context: FileContext, find: Callable[[], Awaitable[Sto
     found = await find()
     for _ in range(MAX_LOOKUP_ATTEMPTS):
         inode, blob = found.inode, require_blob(found.inode)
-        if found.content is not None and (content := intact_inline(context, found.content, blob)) is not None:
+        marked = damaged_ids(inode)
+        crc = None if marked else crc_of(inode)  # the scrubber may have found damage that the CRC misses
+        if found.content is not None and (content := intact_inline(context, found.content, blob, crc)) is not None:
             return OpenFile(inode, ContentReader(content))
         if opens_on_demand(context, blob):
             return OpenFile(inode, OnDemandReader(blob.size, partial(_open_range, context, inode)))
         try:
-            return OpenFile(inode, await open_blob(context, inode.path, blob, damaged_ids(inode)))
+            return OpenFile(inode, await open_blob(context, inode.path, blob, marked, crc=crc))
         except Unreadable as unreadable:
             failure = unreadable
         found = await find()

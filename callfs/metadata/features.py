@@ -49,6 +49,11 @@ def accepts_node_tokens(store: _Store) -> bool:
     return store.supports(Feature.FORMAT_5)
 
 
+def stores_crcs(store: _Store) -> bool:
+    """Return whether all nodes know the CRCs of small files and of parts."""
+    return store.supports(Feature.FORMAT_5)
+
+
 def require(store: _Store, feature: Feature, action: str) -> None:
     """
     Check that a feature is available.

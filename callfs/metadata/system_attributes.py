@@ -46,6 +46,8 @@ RESUMABLE = ":resumable"
 INHERITED_STORAGE = ":inherited"
 """The storage policy that a retained item had from its former ancestors, apart from the root."""
 
+CRC = ":crc"
+"""The checksum for reads of a small file; see :mod:`callfs.storage.content.stored_crc`."""
 ETAG = ":etag"
 CHECKSUM = ":checksum"
 PARTS = ":parts"
@@ -82,7 +84,7 @@ _OF_INODE = frozenset(
 )
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""
 OF_FORMAT_4 = frozenset({LINEAGE, KEPT_SINCE, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE, ENCRYPTION})
-OF_FORMAT_5 = frozenset({SHARING_ATTRIBUTE, WITHDRAWN, UNFINISHED, RESUMABLE})
+OF_FORMAT_5 = frozenset({SHARING_ATTRIBUTE, WITHDRAWN, UNFINISHED, RESUMABLE, CRC})
 
 
 def has_any(headers: Mapping[str, str] | None) -> bool:

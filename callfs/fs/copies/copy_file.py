@@ -28,6 +28,7 @@ from callfs.permissions import is_copy_private
 from callfs.sharing import Intent, closed, intent_of_copy, is_private
 from callfs.storage.content.joining import verify_or_discard
 from callfs.storage.content.read import require_blob
+from callfs.storage.content.stored_crc import crc_of
 from callfs.storage.discard import discard
 from callfs.storage.marks import log_corrupt
 from callfs.storage.placement.rules import backend_type
@@ -162,7 +163,7 @@ async def copy_natively(
         publisher.spec = replace(publisher.spec, headers=(publisher.spec.headers or {}) | digests.attributes())
         return copy
 
-    if (written := await Write(publisher).adopt(make_copy)) is not None:
+    if (written := await Write(publisher).adopt(make_copy, crc_of(source))) is not None:
         context.metrics.file_operation("read", backend_type(source))
     return written
 

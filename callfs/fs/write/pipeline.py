@@ -24,7 +24,8 @@ from contextlib import closing
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError
 
-from callfs.backends.interfaces import ContentReader, Hasher, IBlobReader, prepare_read
+from callfs.backends.interfaces import BlobDamaged, BlobMissing, ContentReader, Hasher, IBlobReader, prepare_read
+from callfs.backends.sidecars import CHUNK_BYTES, crc32
 from callfs.errors import (
     BadRequest,
     ChecksumMismatch,
@@ -43,7 +44,9 @@ from callfs.fs.write.publisher import Admission, Publisher, StoredContent
 from callfs.fs.write.spec import CHECKSUMS_HEADER, ExpectedDigest, Source
 from callfs.ids import key_number
 from callfs.metadata.commands import Written
+from callfs.metadata.features import stores_crcs
 from callfs.metadata.storage.stored import Goal, form_of, recorded
+from callfs.metadata.system_attributes import CRC
 from callfs.model import (
     IN_BUCKET,
     INLINE,
@@ -69,6 +72,7 @@ from callfs.storage.content.new_content import (
 )
 from callfs.storage.content.publishing import CommandOutcomeUnknown
 from callfs.storage.content.read import Unreadable, open_blob, require_blob
+from callfs.storage.content.stored_crc import encode_crc, needs_crc
 from callfs.storage.content.writers import CopyWriter, ShardWriter
 from callfs.storage.discard import discard_all
 from callfs.storage.placement.rules import LOCAL_BACKEND, backend_type, lacks_replica
@@ -96,6 +100,9 @@ class Write:
     _rewrites = 0
     _writer: CopyWriter | ShardWriter | None = None
     _streamed_bytes = 0
+    _content_crc = 0
+    """The CRC-32 of the content, if that is a single chunk."""
+    _adopted_crc: str | None = None
 
     def __init__(self, publisher: Publisher) -> None:
         self.context = publisher.context
@@ -139,12 +146,14 @@ class Write:
                 return written if spec.mtime is None else await publisher.ensure_mtime(written)
         return await publisher.ensure_mtime(await self._admit_and_store(is_inline, failed))
 
-    async def adopt(self, make_copy: MakeCopy) -> Written | None:
+    async def adopt(self, make_copy: MakeCopy, crc: str | None = None) -> Written | None:
         """
         Write content that a backend can link or copy without streaming it. The specification must have its size.
 
+        :param crc: the stored CRC of the content. Without it, small content is read once to compute it.
         :return: ``None`` if nothing was written, and the content must be streamed instead.
         """
+        self._adopted_crc = crc
         plan = await self.check()
         if not isinstance(plan, CopiesPlan) or self._start_hashing():
             return None
@@ -286,13 +295,15 @@ class Write:
     async def _stream(self, writer: CopyWriter | ShardWriter, goal: Goal) -> Written:
         """Stream the body into a staged blob in each location."""
         context = self.context
-        self._writer, self._streamed_bytes = writer, 0
+        self._writer, self._streamed_bytes, self._content_crc = writer, 0, 0
         context.metrics.upload_started()
         try:
             await writer.stage(self._publisher.size, self._start_hashing())
             async for chunk in self._source.chunks():
                 self._streamed_bytes += len(chunk)
                 self._publisher.check_limit(self._streamed_bytes)
+                if self._streamed_bytes <= CHUNK_BYTES:
+                    self._content_crc = crc32(chunk, self._content_crc)
                 await writer.write(chunk)
             self._check_size(self._streamed_bytes)
         except Exception:
@@ -334,7 +345,12 @@ class Write:
         try:
             self._verify(blob, blob.size)
             self._check_size(blob.size)
+            if self._adopted_crc is None and needs_crc(blob.size):
+                self._content_crc = await _read_crc(self.context, blob)
             await self._publisher.check_sender()
+        except (BlobMissing, PeerUnavailable):
+            await discard_all(self.context, [blob])
+            return None
         except Exception:
             await discard_all(self.context, [blob])
             raise
@@ -380,6 +396,8 @@ class Write:
     def _hash(self, data: bytes) -> None:
         """Check the size of a complete body, and compute its digests."""
         self._check_size(len(data))
+        if needs_crc(len(data)):
+            self._content_crc = crc32(data, 0)
         if self._publisher.spec.digests or self._publisher.spec.stores_checksums:
             for hasher in self._start_hashing():
                 hasher.update(data)
@@ -426,7 +444,7 @@ class Write:
         """
         context = self.context
         try:
-            stored = StoredContent(blob, content, goal, is_guess, self._derived_headers())
+            stored = StoredContent(blob, content, goal, is_guess, self._derived_headers(blob))
             written = await self._publisher.publish(stored, needs_lock)
         except CommandOutcomeUnknown as unknown:
             raise unknown.error from unknown.__cause__
@@ -444,11 +462,13 @@ class Write:
         _report_published(context, blob, written)
         return written
 
-    def _derived_headers(self) -> dict[str, str] | None:
+    def _derived_headers(self, blob: BlobRef) -> dict[str, str] | None:
         headers = None if self._source.final_headers is None else self._source.final_headers()
         if self._publisher.spec.stores_checksums:
             checksums = (f"{name.upper()}:{self._hashers[name].digest().hex()}" for name in _CHECKSUM_ALGORITHMS)
             headers = (headers or {}) | {CHECKSUMS_HEADER: " ".join(checksums)}
+        if needs_crc(blob.size) and stores_crcs(self.context.metadata):
+            headers = (headers or {}) | {CRC: self._adopted_crc or encode_crc(self._content_crc, blob)}
         return headers
 
 
@@ -457,6 +477,16 @@ async def open_unpublished(context: FileContext, path: str, content: NewContent)
     if content.blob.shards:
         return await open_coded(context, path, content.blob, content.checksums)
     return await open_blob(context, path, content.blob, is_whole=True)
+
+
+async def _read_crc(context: FileContext, blob: BlobRef) -> int:
+    """Return the CRC-32 of a small, unpublished blob, or raise ``BlobDamaged``."""
+    backend = await context.backend_at(blob.placement)
+    with closing(await backend.open(blob.id)) as reader:
+        content = await reader.read(0, blob.size)
+    if hashlib.sha256(content).digest() != blob.sha256:  # its CRC would make the damage look intact
+        raise BlobDamaged
+    return crc32(content, 0)
 
 
 def _report_published(context: FileContext, blob: BlobRef, written: Written) -> None:

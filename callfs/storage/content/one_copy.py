@@ -29,6 +29,7 @@ from callfs.model import BlobRef, ByteRange, ErasurePlacement, InlinePlacement, 
 from callfs.runtime.deferreds import is_settled, release_if_cancelled, returns_deferred, with_timeout
 from callfs.storage.content.inline import decrypt_inline
 from callfs.storage.content.inline_repair import recover
+from callfs.storage.content.stored_crc import matches_crc
 from callfs.storage.content.verified import CopyReader, local_checksums, read_whole, stored_checksums
 from callfs.storage.context import StorageContext
 from callfs.storage.marks import log_corrupt, report_damaged, report_read_failure
@@ -40,7 +41,12 @@ T = TypeVar("T")
 
 
 def open_copy(
-    context: StorageContext, path: str, copy: BlobRef, timeout_seconds: float, span: ByteRange | None = None
+    context: StorageContext,
+    path: str,
+    copy: BlobRef,
+    timeout_seconds: float,
+    span: ByteRange | None = None,
+    crc: str | None = None,
 ) -> Deferred[IBlobReader]:
     """
     Open one copy of a blob. Any damage that is found, now or by the reader, is logged and reported.
@@ -48,6 +54,7 @@ def open_copy(
     :param path: the file's path, for logging.
     :param timeout_seconds: how long to wait for the backend or node that holds the copy.
     :param span: the range that will be read first, if it is only a part of the blob.
+    :param crc: the file's stored CRC. Without it, a single chunk is verified by its SHA-256.
     :return: a reader of erasure-coded content, a ``ContentReader`` if the content is inline or a single chunk, and
         a :class:`CopyReader` otherwise.
     :raises callfs.backends.interfaces.BlobMissing: the copy does not exist.
@@ -56,9 +63,9 @@ def open_copy(
     """
     own = context.own_backend(copy.placement) if copy.size <= CHUNK_BYTES and _is_stored(copy) else None
     started = None if own is None else own.open(copy.id)
-    if started is not None and is_settled(started) and _is_intact(context, started.result, copy):
+    if started is not None and is_settled(started) and _is_intact(context, started.result, copy, crc):
         return started  # the hot path of small files, where a coroutine would cost more than the verification
-    opening = _open(context, path, copy, started, span)
+    opening = _open(context, path, copy, started, span, crc)
     if is_settled(opening):
         return opening
     claim = release_if_cancelled(opening, lambda reader: reader.close())
@@ -69,13 +76,18 @@ def open_copy(
 
 @returns_deferred
 async def _open(
-    context: StorageContext, path: str, copy: BlobRef, started: Deferred[IBlobReader] | None, span: ByteRange | None
+    context: StorageContext,
+    path: str,
+    copy: BlobRef,
+    started: Deferred[IBlobReader] | None,
+    span: ByteRange | None,
+    crc: str | None,
 ) -> IBlobReader:
     """Open and verify a copy. ``started`` is the backend's open call, if it has already been made."""
     if isinstance(copy.placement, ErasurePlacement):
         return await open_coded(context, path, copy)
     if isinstance(copy.placement, InlinePlacement):
-        return await _open_inline(context, path, copy)
+        return await _open_inline(context, path, copy, crc)
     backend = context.own_backend(copy.placement) or await context.backend_at(copy.placement)
     on_damaged = partial(report_corrupt, context, path, copy)
     try:
@@ -94,7 +106,7 @@ async def _open(
     except DiskReadFailed:
         report_read_failure(context, copy.id)
         raise
-    if not _is_intact(context, whole, copy):
+    if not _is_intact(context, whole, copy, crc):
         report_corrupt(context, path, copy)
         raise BlobDamaged
     return whole
@@ -109,10 +121,10 @@ async def _reporting(on_damaged: Callable[[], None], work: Awaitable[T]) -> T:
         raise
 
 
-async def _open_inline(context: StorageContext, path: str, blob: BlobRef) -> IBlobReader:
+async def _open_inline(context: StorageContext, path: str, blob: BlobRef, crc: str | None) -> IBlobReader:
     if (own := await context.metadata.get_content(blob.id)) is not None:
         content = await decrypt_inline(context.keys, blob.id, own)
-        if content is not None and is_intact_content(context, content, blob):
+        if content is not None and is_intact_content(context, content, blob, crc):
             return ContentReader(content)
         log_corrupt(context.metrics, path, blob)
     if (content := await decrypt_inline(context.keys, blob.id, await recover(context, blob))) is None:
@@ -124,24 +136,24 @@ def _is_stored(copy: BlobRef) -> bool:
     return isinstance(copy.placement, (LocalPlacement, S3Placement))
 
 
-def _is_intact(context: StorageContext, opened: object, copy: BlobRef) -> bool:
-    return isinstance(opened, ContentReader) and is_intact_content(context, opened.content, copy)
+def _is_intact(context: StorageContext, opened: object, copy: BlobRef, crc: str | None) -> bool:
+    return isinstance(opened, ContentReader) and is_intact_content(context, opened.content, copy, crc)
 
 
-def intact_inline(context: StorageContext, stored: bytes, blob: BlobRef) -> bytes | None:
+def intact_inline(context: StorageContext, stored: bytes, blob: BlobRef, crc: str | None) -> bytes | None:
     """Return inline content that was read with its inode, or ``None`` if it needs :func:`open_copy`."""
     try:
         content = from_stored(context.keys, blob.id, stored)
     except KeyUnavailable:
         return None
     is_authenticated = content is not stored
-    return content if is_authenticated or is_intact_content(context, stored, blob) else None
+    return content if is_authenticated or is_intact_content(context, stored, blob, crc) else None
 
 
-def is_intact_content(context: StorageContext, content: bytes, blob: BlobRef) -> bool:
-    """Return whether ``content`` matches a blob's digest, or only its size if verification is off."""
+def is_intact_content(context: StorageContext, content: bytes, blob: BlobRef, crc: str | None) -> bool:
+    """Return whether ``content`` matches a blob's CRC or digest, or only its size if verification is off."""
     if context.settings.verify_reads:
-        return hashlib.sha256(content).digest() == blob.sha256
+        return matches_crc(content, blob, crc) or hashlib.sha256(content).digest() == blob.sha256
     return len(content) == blob.size
 
 

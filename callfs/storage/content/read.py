@@ -49,6 +49,7 @@ async def open_blob(
     marked: Collection[str] = (),
     is_whole: bool = False,
     span: ByteRange | None = None,
+    crc: str | None = None,
 ) -> IBlobReader:
     """
     Open the first available copy of a blob.
@@ -57,6 +58,7 @@ async def open_blob(
     :param marked: the IDs of the copies that are marked as damaged. They are tried last.
     :param is_whole: whether the caller will read everything in order, so that the SHA-256 can verify it.
     :param span: the range that will be read first, if it is known.
+    :param crc: the file's stored CRC. Without it, a single chunk is verified by its SHA-256.
     :return: a reader that verifies the content, and fails over to the other copies.
     :raises AllCopiesMissing: every copy is known to be missing, or damaged as a whole.
     :raises Unreadable: no copy could be opened within ``file_op_timeout``.
@@ -64,8 +66,8 @@ async def open_blob(
     timeout_seconds = context.settings.file_op_timeout_seconds
     try:
         if not blob.replicas and not _is_chunked(blob):
-            return await open_copy(context, path, blob, timeout_seconds)
-        opening = _open_any_copy(context, path, blob, marked, is_whole, span)
+            return await open_copy(context, path, blob, timeout_seconds, crc=crc)
+        opening = _open_any_copy(context, path, blob, marked, is_whole, span, crc)
         if not is_settled(opening):
             opening = with_timeout(opening, timeout_seconds, context.clock, Unreadable)
         return await opening
@@ -91,6 +93,7 @@ async def _open_any_copy(
     marked: Collection[str],
     is_whole: bool,
     span: ByteRange | None,
+    crc: str | None,
 ) -> IBlobReader:
     copies = await _ranked_copies(context, blob, marked)
     if _is_chunked(blob):
@@ -99,7 +102,7 @@ async def _open_any_copy(
         return failover
     timeout_seconds = context.settings.file_op_timeout_seconds
     _, reader = await first_success(
-        context, blob, copies, lambda copy: open_copy(context, path, copy, timeout_seconds)
+        context, blob, copies, lambda copy: open_copy(context, path, copy, timeout_seconds, crc=crc)
     )
     return reader
 
