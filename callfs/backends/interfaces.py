@@ -14,6 +14,7 @@ import msgspec
 from twisted.internet.defer import Deferred, fail, succeed
 from zope.interface import Attribute, Interface, implementer
 
+from callfs.backends.shared_digest import SharedDigest
 from callfs.backends.sidecars import Checksums
 from callfs.errors import PeerUnavailable
 from callfs.model import ByteRange
@@ -220,7 +221,10 @@ class IBlobBackend(Interface):
     name: str = Attribute("The name used in requests, metrics and ``X-CallFS-Backend``, such as ``s3``.")
 
     def stage(
-        blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
+        blob_id: str,
+        declared_size: int | None = None,
+        hashers: Sequence[Hasher] = (),
+        sha256: SharedDigest | None = None,
     ) -> Deferred[IStagedBlob]:
         """
         Start writing a new blob.
@@ -228,10 +232,12 @@ class IBlobBackend(Interface):
         :param declared_size: the expected size in bytes, if known. The call fails immediately if it does not fit.
         :param hashers: hash objects that are updated with the content, off the reactor thread. Read them after the
             commit.
+        :param sha256: the caller's digest, which this node then does not compute again. Another node that stores
+            the blob still computes its own, and the commit fails if they differ.
         :raises callfs.errors.InsufficientStorage: there is not enough free space.
         """
 
-    def store(blob_id: str, data: bytes) -> Deferred[CommittedBlob]:
+    def store(blob_id: str, data: bytes, sha256: SharedDigest | None = None) -> Deferred[CommittedBlob]:
         """
         Store a small blob in one step. This is equivalent to staging it, writing once and committing.
 

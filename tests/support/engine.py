@@ -27,6 +27,7 @@ from callfs.backends.interfaces import (
     ISidecarBackend,
     IStagedBlob,
 )
+from callfs.backends.shared_digest import SharedDigest
 from callfs.errors import PeerUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.filesystem import Filesystem
@@ -223,20 +224,24 @@ class SteppedBackend:
 
     @returns_deferred
     async def stage(
-        self, blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
+        self,
+        blob_id: str,
+        declared_size: int | None = None,
+        hashers: Sequence[Hasher] = (),
+        sha256: SharedDigest | None = None,
     ) -> IStagedBlob:
         """See :meth:`IBlobBackend.stage`."""
         await self.steps.pass_by("stage")
-        stage = SteppedStage(await self.inner.stage(blob_id, declared_size, hashers), self)
+        stage = SteppedStage(await self.inner.stage(blob_id, declared_size, hashers, sha256), self)
         self.stages.add(stage)
         return stage
 
     @returns_deferred
-    async def store(self, blob_id: str, data: bytes) -> CommittedBlob:
+    async def store(self, blob_id: str, data: bytes, sha256: SharedDigest | None = None) -> CommittedBlob:
         """See :meth:`IBlobBackend.store`; with the steps that it saves."""
         for step in ("stage", "write", "commit"):
             await self.steps.pass_by(step)
-        return await self.inner.store(blob_id, data)
+        return await self.inner.store(blob_id, data, sha256)
 
     @returns_deferred
     async def open(self, blob_id: str) -> IBlobReader:

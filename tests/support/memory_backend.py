@@ -19,6 +19,7 @@ from callfs.backends.interfaces import (
     IStagedBlob,
 )
 from callfs.backends.localfs.disk import no_space_error
+from callfs.backends.shared_digest import SharedDigest
 from callfs.backends.sidecars import BlobHasher
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.runtime.deferreds import returns_deferred
@@ -119,7 +120,11 @@ class MemoryBackend:
 
     @returns_deferred
     async def stage(
-        self, blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
+        self,
+        blob_id: str,
+        declared_size: int | None = None,
+        hashers: Sequence[Hasher] = (),
+        sha256: SharedDigest | None = None,
     ) -> IStagedBlob:
         if blob_id in self._staged or blob_id in self._blobs:
             raise ValueError(f"not an id for a new blob: {blob_id!r}")
@@ -127,7 +132,7 @@ class MemoryBackend:
         self._staged[blob_id] = staged = _MemoryStagedBlob(self, blob_id, hashers)
         return staged
 
-    def store(self, blob_id: str, data: bytes) -> Deferred[CommittedBlob]:
+    def store(self, blob_id: str, data: bytes, sha256: SharedDigest | None = None) -> Deferred[CommittedBlob]:
         """See :meth:`IBlobBackend.store`."""
         return store_in_steps(self, blob_id, data)
 

@@ -18,6 +18,7 @@ from callfs.backends.interfaces import (
     IPeers,
     IStagedBlob,
 )
+from callfs.backends.shared_digest import SharedDigest
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.errors import PeerUnavailable
 from callfs.fs.filesystem import Filesystem
@@ -134,13 +135,17 @@ class RemoteBlobs:
 
     @returns_deferred
     async def stage(
-        self, blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
+        self,
+        blob_id: str,
+        declared_size: int | None = None,
+        hashers: Sequence[Hasher] = (),
+        sha256: SharedDigest | None = None,
     ) -> IStagedBlob:
         """See :meth:`IBlobBackend.stage`."""
         staged = await self._disk.stage(blob_id, declared_size, hashers)
         return _RemoteStage(staged, self._network, self._instance_id)
 
-    def store(self, blob_id: str, data: bytes) -> Deferred[CommittedBlob]:
+    def store(self, blob_id: str, data: bytes, sha256: SharedDigest | None = None) -> Deferred[CommittedBlob]:
         """See :meth:`IBlobBackend.store`."""
         return store_in_steps(self, blob_id, data)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Sequence
 from typing import Any, cast
 
@@ -23,6 +22,7 @@ from callfs.backends.interfaces import (
     IStagedBlob,
 )
 from callfs.backends.labels import ShardLabel
+from callfs.backends.shared_digest import SharedDigest, new_sha256
 from callfs.encryption.keys import Key, Keyring
 from callfs.encryption.messages import HEADER_BYTES, context_of, encrypt, encryptor, plaintext_size
 from callfs.ids import key_number
@@ -59,31 +59,37 @@ class _EncryptedBackend:
         return getattr(self._backend, name)
 
     def stage(
-        self, blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
+        self,
+        blob_id: str,
+        declared_size: int | None = None,
+        hashers: Sequence[Hasher] = (),
+        sha256: SharedDigest | None = None,
     ) -> Deferred[IStagedBlob]:
         if key_number(blob_id):
-            return self._stage(blob_id, declared_size, hashers)
-        staging: Deferred[IStagedBlob] = self._backend.stage(blob_id, declared_size, hashers)
+            return self._stage(blob_id, declared_size, hashers, sha256)
+        staging: Deferred[IStagedBlob] = self._backend.stage(blob_id, declared_size, hashers, sha256)
         return staging
 
     @returns_deferred
-    async def _stage(self, blob_id: str, size: int | None, hashers: Sequence[Hasher]) -> IStagedBlob:
+    async def _stage(
+        self, blob_id: str, size: int | None, hashers: Sequence[Hasher], sha256: SharedDigest | None
+    ) -> IStagedBlob:
         message = encryptor(await self._keys.require(key_number(blob_id)), context_of("blob", blob_id))
         staged = await self._backend.stage(blob_id, None if size is None else encrypted_size(size))
-        return EncryptedStagedBlob(staged, message, hashers, self._jobs, self._commits, self._active)
+        return EncryptedStagedBlob(staged, message, hashers, self._jobs, self._commits, self._active, sha256)
 
-    def store(self, blob_id: str, data: bytes) -> Deferred[CommittedBlob]:
+    def store(self, blob_id: str, data: bytes, sha256: SharedDigest | None = None) -> Deferred[CommittedBlob]:
         if key_number(blob_id):
-            return self._commits.run(self._store(blob_id, data))
-        storing: Deferred[CommittedBlob] = self._backend.store(blob_id, data)
+            return self._commits.run(self._store(blob_id, data, sha256))
+        storing: Deferred[CommittedBlob] = self._backend.store(blob_id, data, sha256)
         return storing
 
-    async def _store(self, blob_id: str, data: bytes) -> CommittedBlob:
+    async def _store(self, blob_id: str, data: bytes, shared: SharedDigest | None) -> CommittedBlob:
         key = await self._keys.require(key_number(blob_id))
         if len(data) <= _MAX_UNTHREADED_BYTES:
-            message, sha256 = _encrypt_and_hash(key, blob_id, data)
+            message, sha256 = _encrypt_and_hash(key, blob_id, data, shared)
         else:
-            message, sha256 = await self._jobs.run(_encrypt_and_hash, key, blob_id, data)
+            message, sha256 = await self._jobs.run(_encrypt_and_hash, key, blob_id, data, shared)
         await self._backend.store(blob_id, message)
         return CommittedBlob(len(data), sha256)
 
@@ -153,8 +159,10 @@ class _EncryptedBackend:
         await self._backend.close()
 
 
-def _encrypt_and_hash(key: Key, blob_id: str, data: bytes) -> tuple[bytes, bytes]:
-    return encrypt(key, context_of("blob", blob_id), data), hashlib.sha256(data).digest()
+def _encrypt_and_hash(key: Key, blob_id: str, data: bytes, shared: SharedDigest | None) -> tuple[bytes, bytes]:
+    sha256 = new_sha256(shared)
+    sha256.update(data)
+    return encrypt(key, context_of("blob", blob_id), data), sha256.digest()
 
 
 def _plaintext_stat(stat: BlobStat) -> BlobStat:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Sequence
 
 from cryptography.cobblestone import Cobblestone256Encryptor
@@ -10,6 +9,7 @@ from twisted.internet.defer import Deferred, succeed
 from zope.interface import implementer
 
 from callfs.backends.interfaces import CommittedBlob, Hasher, IStagedBlob
+from callfs.backends.shared_digest import SharedDigest, new_sha256
 from callfs.runtime.deferreds import BackgroundTasks, returns_deferred, shielded
 from callfs.runtime.threads import JobRunner
 
@@ -38,10 +38,11 @@ class EncryptedStagedBlob:
         jobs: JobRunner,
         commits: BackgroundTasks,
         active: set[EncryptedStagedBlob],
+        sha256: SharedDigest | None = None,
     ) -> None:
         self._staged = staged
         self._encryptor = encryptor
-        self._sha256 = hashlib.sha256()
+        self._sha256 = new_sha256(sha256)
         self._hashers = (self._sha256, *hashers)
         self._jobs = jobs
         self._commits = commits

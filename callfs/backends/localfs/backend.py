@@ -42,6 +42,7 @@ from callfs.backends.localfs.staged_file import Disk, StagedFile
 from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import READ_FLAGS, Allocator, CachedOpener
 from callfs.backends.localfs.upload import FLUSH_BYTES, LocalStagedBlob
+from callfs.backends.shared_digest import SharedDigest
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError
@@ -110,12 +111,16 @@ class LocalBackend:
         self.staged_elsewhere: Callable[[], Deferred[Collection[str]]] = lambda: succeed(())
 
     def stage(
-        self, blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
+        self,
+        blob_id: str,
+        declared_size: int | None = None,
+        hashers: Sequence[Hasher] = (),
+        sha256: SharedDigest | None = None,
     ) -> Deferred[IStagedBlob]:
         """See :meth:`IBlobBackend.stage`. The file of a small blob is not created until the commit."""
         if not is_blob_id(blob_id) or blob_id in self._staged:
             return fail(ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}"))
-        file = StagedFile(self._disk, blob_id, declared_size, hashers)
+        file = StagedFile(self._disk, blob_id, declared_size, hashers, sha256)
         staged = LocalStagedBlob(
             blob_id, file, self._jobs, self._commits, lambda: self._unregister(blob_id), self._flush_bytes
         )
@@ -124,11 +129,11 @@ class LocalBackend:
             return succeed(staged)
         return release_if_cancelled(self._prepare(staged), lambda late: late.abort())
 
-    def store(self, blob_id: str, data: bytes) -> Deferred[CommittedBlob]:
+    def store(self, blob_id: str, data: bytes, sha256: SharedDigest | None = None) -> Deferred[CommittedBlob]:
         """See :meth:`IBlobBackend.store`."""
         if not is_blob_id(blob_id) or blob_id in self._staged:
             return fail(ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}"))
-        file = StagedFile(self._disk, blob_id, len(data), ())
+        file = StagedFile(self._disk, blob_id, len(data), (), sha256)
         return self._commits.commit(file, [data]).addErrback(self._store_failed, file, data)
 
     @returns_deferred

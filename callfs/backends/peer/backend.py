@@ -33,6 +33,7 @@ from callfs.backends.peer.requests import VERIFIED_HEADER, VERIFY_HEADER, BlobEx
 from callfs.backends.peer.responses import header
 from callfs.backends.peer.small_blobs import SmallBlobs, SmallReads
 from callfs.backends.peer.upload import PeerStagedBlob, upload_whole
+from callfs.backends.shared_digest import SharedDigest, digest_of
 from callfs.errors import InsufficientStorage
 from callfs.ids import key_number
 from callfs.runtime.deferreds import returns_deferred
@@ -68,7 +69,11 @@ class PeerBackend:
 
     @returns_deferred
     async def stage(
-        self, blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
+        self,
+        blob_id: str,
+        declared_size: int | None = None,
+        hashers: Sequence[Hasher] = (),
+        sha256: SharedDigest | None = None,
     ) -> IStagedBlob:
         """
         See :meth:`IBlobBackend.stage`.
@@ -79,14 +84,20 @@ class PeerBackend:
         if _ID.fullmatch(blob_id) is None or blob_id in self._staged:
             raise ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}")
         staged = PeerStagedBlob(
-            self._peer, _path(blob_id), declared_size, hashers, self._jobs, lambda: self._unregister(blob_id)
+            self._peer,
+            _path(blob_id),
+            declared_size,
+            hashers,
+            self._jobs,
+            lambda: self._unregister(blob_id),
+            sha256,
         )
         self._staged[blob_id] = staged
         await staged.connect()
         return staged
 
     @returns_deferred
-    async def store(self, blob_id: str, data: bytes) -> CommittedBlob:
+    async def store(self, blob_id: str, data: bytes, sha256: SharedDigest | None = None) -> CommittedBlob:
         """
         See :meth:`IBlobBackend.store`.
 
@@ -95,9 +106,12 @@ class PeerBackend:
         """
         if _ID.fullmatch(blob_id) is None or blob_id in self._staged:
             raise ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}")
-        return await self._small.store(
-            blob_id, data, lambda: upload_whole(self._peer, _path(blob_id), data, self._jobs)
+        sha256 = sha256 or await digest_of(data, self._jobs)
+        sent = CommittedBlob(len(data), sha256())
+        await self._small.store(
+            blob_id, data, sent.sha256, lambda: upload_whole(self._peer, _path(blob_id), data, sent)
         )
+        return sent
 
     @returns_deferred
     async def open(self, blob_id: str) -> IBlobReader:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
@@ -18,7 +17,6 @@ from callfs.backends.blob_batch import (
     MAX_BATCHED_READ_BYTES,
     BatchedBlob,
 )
-from callfs.backends.interfaces import CommittedBlob
 from callfs.backends.peer.requests import PeerSession
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.errors import RequestFailed
@@ -42,8 +40,8 @@ class SmallBlobs:
         self._waiting: list[tuple[BatchedBlob, Deferred[str | None]]] = []
 
     async def store(
-        self, blob_id: str, data: bytes, store_alone: Callable[[], Awaitable[CommittedBlob]]
-    ) -> CommittedBlob:
+        self, blob_id: str, data: bytes, sha256: bytes, store_alone: Callable[[], Awaitable[None]]
+    ) -> None:
         """
         Store a blob, as part of a batch if there are others.
 
@@ -51,19 +49,18 @@ class SmallBlobs:
             to store.
         """
         if not self._peer.accepts_batches or len(data) > MAX_BATCHED_BYTES:
-            return await store_alone()
+            await store_alone()
+            return
         if not self._waiting:
             self._peer.context.clock.callLater(0, Context().run, self._flush)  # for no single client request
         reported: Deferred[str | None] = Deferred()
         self._waiting.append((BatchedBlob(blob_id, data, current_file()), reported))
         if (digest := await reported) is None:
-            return await store_alone()
-        sha256 = hashlib.sha256(data)
-        if digest != sha256.hexdigest():
+            await store_alone()
+        elif digest != sha256.hex():
             raise self._peer.report_bad_response(
                 "the content that it stored differs from the content that was sent"
             )
-        return CommittedBlob(size=len(data), sha256=sha256.digest())
 
     def _flush(self) -> None:
         waiting, self._waiting = [each for each in self._waiting if not each[1].called], []  # omit cancelled ones

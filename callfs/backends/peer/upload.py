@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
@@ -14,6 +13,7 @@ from zope.interface import implementer
 from callfs.backends.interfaces import BlobMissing, CommittedBlob, Hasher, IStagedBlob
 from callfs.backends.peer.requests import BlobExists, PeerSession
 from callfs.backends.peer.responses import read_small
+from callfs.backends.shared_digest import MAX_UNTHREADED_BYTES, SharedDigest, new_sha256
 from callfs.errors import PeerUnavailable
 from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
 from callfs.runtime.http.errors import RequestFailed
@@ -26,8 +26,6 @@ DECLARED_SIZE_HEADER = "X-CallFS-Declared-Size"
 _CHUNK_BYTES = 256 * 1024
 """The amount of data that a peer must accept within one timeout."""
 
-_INLINE_BYTES = 32 * 1024
-"""Up to this size, hashing inline is faster than waking a thread."""
 
 _SYNC_BYTES_PER_SECOND = 16 * 1024 * 1024
 """The assumed disk speed of a peer. It extends the commit timeout, because the peer must sync the blob first."""
@@ -62,13 +60,14 @@ class PeerStagedBlob:
         hashers: Sequence[Hasher],
         jobs: ThreadRunner,
         on_done: Callable[[], None],
+        sha256: SharedDigest | None = None,
     ) -> None:
         self._peer = peer
         self._path = path
         self._jobs = jobs
         self._on_done = on_done
-        self._sha256 = hashlib.sha256()
-        self._hashers = (self._sha256, *hashers)
+        self._sha256 = new_sha256(sha256)
+        self._hashers = (self._sha256, *hashers) if sha256 is None else hashers
         self._size = 0
         self._body = RequestBody()
         self._failure: Exception | None = None
@@ -147,7 +146,7 @@ class PeerStagedBlob:
 
     def _hash(self, data: bytes) -> Deferred[None] | None:
         """Update the hashers. Return ``None`` if that is already done, or else a Deferred that fires when it is."""
-        if len(data) * len(self._hashers) > _INLINE_BYTES:
+        if len(data) * len(self._hashers) > MAX_UNTHREADED_BYTES:
             return shielded(self._jobs.run(self._update, data))
         self._update(data)
         return None
@@ -221,18 +220,15 @@ class PeerStagedBlob:
             self._on_done()
 
 
-async def upload_whole(peer: PeerSession, path: str, data: bytes, jobs: ThreadRunner) -> CommittedBlob:
+async def upload_whole(peer: PeerSession, path: str, data: bytes, sent: CommittedBlob) -> None:
     """Upload a blob that is in memory. See :meth:`callfs.backends.peer.backend.PeerBackend.store`."""
-    sha256 = hashlib.sha256(data) if len(data) <= _INLINE_BYTES else await jobs.run(hashlib.sha256, data)
     try:
         report = await peer.put("stage", path, data)
     except BlobExists as error:
         raise ValueError(f"a blob with this ID already exists: {error}") from error
     except BlobMissing as error:
         raise peer.report_bad_response("it responded to a blob upload with 'not found'") from error
-    committed = CommittedBlob(size=len(data), sha256=sha256.digest())
-    await _check_report(peer, path, report, committed)
-    return committed
+    await _check_report(peer, path, report, sent)
 
 
 async def _check_report(peer: PeerSession, path: str, report: bytes, committed: CommittedBlob) -> None:

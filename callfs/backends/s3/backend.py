@@ -41,6 +41,7 @@ from callfs.backends.s3.settings import S3Keys, S3Settings
 from callfs.backends.s3.sidecar_objects import S3Sidecars
 from callfs.backends.s3.upload import S3StagedBlob
 from callfs.backends.s3.xml import ListedObject
+from callfs.backends.shared_digest import SharedDigest
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.encryption.keys import Fingerprints, Keyring
@@ -287,7 +288,11 @@ class S3Backend:
         return found[:limit]
 
     def stage(
-        self, blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
+        self,
+        blob_id: str,
+        declared_size: int | None = None,
+        hashers: Sequence[Hasher] = (),
+        sha256: SharedDigest | None = None,
     ) -> Deferred[IStagedBlob]:
         """
         See :meth:`IBlobBackend.stage`. No request is sent until the first part is full or the blob is committed.
@@ -302,6 +307,7 @@ class S3Backend:
             self._keys.blob(blob_id),
             declared_size,
             hashers,
+            sha256=sha256,
             label=self._new_label(blob_id),
             objects=self._objects,
             multipart=self._multipart,
@@ -318,8 +324,8 @@ class S3Backend:
         """The IDs of the blobs that this process is writing."""
         return [*self._staged, *self._copy_targets]
 
-    def store(self, blob_id: str, data: bytes) -> Deferred[CommittedBlob]:
-        return store_in_steps(self, blob_id, data)
+    def store(self, blob_id: str, data: bytes, sha256: SharedDigest | None = None) -> Deferred[CommittedBlob]:
+        return store_in_steps(self, blob_id, data, sha256)
 
     def open(self, blob_id: str) -> Deferred[IBlobReader]:
         """See :meth:`IBlobBackend.open`. This also starts downloading the beginning of the blob."""

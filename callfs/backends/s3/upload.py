@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
@@ -17,6 +16,7 @@ from callfs.backends.s3.objects import S3Objects
 from callfs.backends.s3.part_uploader import HashQueue, PartUploader
 from callfs.backends.s3.parts import MAX_PARTS, PartBuffer, large_budget_bytes, memory_bytes, part_bytes
 from callfs.backends.s3.request import content_of
+from callfs.backends.shared_digest import SharedDigest, new_sha256
 from callfs.backends.sidecars import ChunkHasher
 from callfs.errors import PayloadTooLarge
 from callfs.runtime.deferreds import Signal, returns_deferred, shielded
@@ -50,12 +50,13 @@ class S3StagedBlob:
         store_sidecar: Callable[[bytes | None], Awaitable[None]],
         on_done: Callable[[], None],
         is_ciphertext: bool = False,
+        sha256: SharedDigest | None = None,
     ) -> None:
         self._key = key
         self._label = label
         self._declared_size = declared_size
         self.large_budget_bytes = large_budget_bytes(declared_size)
-        self._sha256 = hashlib.sha256()
+        self._sha256 = new_sha256(sha256)
         self._chunk_hasher = ChunkHasher()
         self._extra_hashers = () if is_ciphertext else (self._chunk_hasher, *hashers)
         self._store_sidecar = store_sidecar

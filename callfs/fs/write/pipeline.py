@@ -248,7 +248,7 @@ class Write:
         blob = BlobRef(await context.new_blob_id(INLINE), len(data), hashlib.sha256(data).digest(), INLINE)
         self._verify(blob, len(data))
         stored = await encrypt_inline(context.keys, blob.id, data) if key_number(blob.id) else data
-        return await self._publish(blob, stored, needs_lock=False)
+        return await self._publish(blob, stored)
 
     async def _store_inline_or_again(self, data: bytes) -> Written:
         try:
@@ -268,7 +268,7 @@ class Write:
         blob = BlobRef(blob_id, stored.size, stored.sha256, here)
         await self._verify_or_discard(blob, len(data))
         goal = Goal(replica=settings.replica_backend)
-        return await self._publish(blob, goal=goal, is_guess=True, needs_lock=not settings.has_one_writer)
+        return await self._publish(blob, goal=goal, is_guess=True)
 
     def _store_as(self, plan: BlobPlan) -> Awaitable[Written]:
         """Store the content as one or more blobs."""
@@ -286,9 +286,8 @@ class Write:
         self._hash(data)
         blob = await writer.store(data)
         await self._verify_or_discard(blob, len(data))
-        needs_lock = not (self.context.settings.has_one_writer and blob.replicas)
         try:
-            return await self._publish(blob, goal=goal, needs_lock=needs_lock)
+            return await self._publish(blob, goal=goal)
         except ContentMoved:
             return await self._store_again(data)
 
@@ -433,7 +432,6 @@ class Write:
         goal: Goal | None = None,
         *,
         is_guess: bool = False,
-        needs_lock: bool = True,
         may_rewrite: bool = False,
     ) -> Written:
         """
@@ -443,6 +441,7 @@ class Write:
         :param may_rewrite: whether to store the content again instead of raising ``ContentMoved``.
         """
         context = self.context
+        needs_lock = not (context.settings.has_one_writer or blob.placement == INLINE)
         try:
             stored = StoredContent(blob, content, goal, is_guess, self._derived_headers(blob))
             written = await self._publisher.publish(stored, needs_lock)

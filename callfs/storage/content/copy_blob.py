@@ -20,6 +20,7 @@ from callfs.backends.interfaces import (
     IPartialUpload,
     IStagedBlob,
 )
+from callfs.backends.shared_digest import SharedDigest
 from callfs.errors import ContentLost, InsufficientShards, PeerUnavailable
 from callfs.model import BlobRef, ByteRange, ErasurePlacement, LocalPlacement, Placement
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout
@@ -173,11 +174,13 @@ def begin_blob(
     declared_size: int | None,
     hashers: Sequence[Hasher] = (),
     shard_targets: ShardTargets | None = None,
+    sha256: SharedDigest | None = None,
 ) -> Deferred[IStagedBlob]:
     """
     Stage a blob in a location. If the caller is cancelled in the meantime, the staged blob is aborted.
 
     :param shard_targets: the locations for the shards of erasure-coded content.
+    :param sha256: the digest of a whole copy, if the caller computes it.
     :raises callfs.errors.PeerUnavailable: the target node is not reachable within ``file_op_timeout``.
     :raises callfs.errors.InsufficientStorage: the target has too little free space.
     """
@@ -187,10 +190,11 @@ def begin_blob(
         return release_if_cancelled(staging, lambda late: late.abort())
     own = context.own_backend(placement)
     if own is not None:
-        return release_if_cancelled(own.stage(blob_id, declared_size, hashers), lambda late: late.abort())
+        return release_if_cancelled(own.stage(blob_id, declared_size, hashers, sha256), lambda late: late.abort())
     return with_timeout(
         release_if_cancelled(
-            _begin_remote_blob(context, blob_id, placement, declared_size, hashers), lambda late: late.abort()
+            _begin_remote_blob(context, blob_id, placement, declared_size, hashers, sha256),
+            lambda late: late.abort(),
         ),
         context.settings.file_op_timeout_seconds,
         context.clock,
@@ -205,8 +209,9 @@ async def _begin_remote_blob(
     placement: Placement,
     declared_size: int | None,
     hashers: Sequence[Hasher],
+    sha256: SharedDigest | None,
 ) -> IStagedBlob:
-    return await (await context.backend_at(placement)).stage(blob_id, declared_size, hashers)
+    return await (await context.backend_at(placement)).stage(blob_id, declared_size, hashers, sha256)
 
 
 async def _store(disk: IBlobBackend, blob_id: str, target: Placement, content: bytes) -> NewContent:

@@ -7,6 +7,7 @@ by copying from the committed data. The write fails only if it cannot reach the 
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
@@ -15,6 +16,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import Hasher, IBlobReader, IStagedBlob, IStagedFile, IVerifyingReader
+from callfs.backends.shared_digest import MAX_UNTHREADED_BYTES, SharedDigest, digest_of
 from callfs.errors import InsufficientStorage, InternalError, PeerUnavailable
 from callfs.ids import new_blob_id
 from callfs.metadata.storage.layout import BUCKET, location_of, placement_at
@@ -44,12 +46,16 @@ class CopyWriter:
 
     Use it in one of three ways: :meth:`store`; :meth:`complete`; or :meth:`stage`, :meth:`write` and
     :meth:`commit`, followed by :meth:`abort` on any error. Only staging and writing may be cancelled.
+
+    The backend of a single copy hashes the content. Several copies share the writer's hashes instead, because any
+    backend could drop out.
     """
 
     def __init__(self, context: StorageContext, path: str, plan: CopiesPlan) -> None:
         self._context = context
         self._path = path
         self._plan = plan
+        self._is_single = plan.copies + plan.needs_bucket == 1
         self._failures: dict[str, Failure] = {}
         self._staged: dict[str, tuple[str, IStagedBlob]] = {}
         self._hashers: Sequence[Hasher] = ()
@@ -118,15 +124,16 @@ class CopyWriter:
 
     async def store(self, data: bytes) -> BlobRef:
         """Store content that is in memory, with one request per copy."""
-        return await self._add_copies([], lambda location, _: self._store_at(location, data))
+        sha256 = None if self._is_single else await digest_of(data, self._context.jobs)
+        return await self._add_copies([], lambda location, _: self._store_at(location, data, sha256))
 
     @returns_deferred
-    async def _store_at(self, location: str, data: bytes) -> BlobRef:
+    async def _store_at(self, location: str, data: bytes, sha256: SharedDigest | None) -> BlobRef:
         context, placement = self._context, placement_at(location)
         blob_id = await context.new_blob_id(placement, is_small=True)
         backend = context.own_backend(placement) or await context.backend_at(placement)
         try:
-            stored = await backend.store(blob_id, data)
+            stored = await backend.store(blob_id, data, sha256)
         except (PeerUnavailable, CancelledError):
             if context.own_backend(placement) is None:
                 abandon(context, blob_id, placement)
@@ -175,15 +182,18 @@ class CopyWriter:
         :param hashers: hashers to feed the content to, once. Read them after the commit.
         """
         context = self._context
-        is_single = self._plan.copies + self._plan.needs_bucket == 1
-        # A backend that hashes on the side could drop out, unless it is the only one.
-        self._hashers, delegated = ((), hashers) if is_single else (hashers, ())
+        delegated, shared = hashers, None
+        if not self._is_single:
+            sha256 = hashlib.sha256()
+            self._hashers = (sha256, *hashers)
+            delegated, shared = (), sha256.digest
         self._check_possible(())
         is_small = declared_size is not None and declared_size <= _SMALL_BYTES
         while locations := self.next_locations(self._staged):
             ids = {each: await context.new_blob_id(placement_at(each), is_small) for each in locations}
             work = {
-                each: begin_blob(context, ids[each], placement_at(each), declared_size, delegated) for each in ids
+                each: begin_blob(context, ids[each], placement_at(each), declared_size, delegated, sha256=shared)
+                for each in ids
             }
             for location, staged in (await self._gather(work, self._staged)).items():
                 self._staged[location] = ids[location], staged
@@ -211,8 +221,12 @@ class CopyWriter:
 
     @returns_deferred
     async def _write_all(self, data: bytes) -> None:
+        hashing = None
+        if len(data) * len(self._hashers) > MAX_UNTHREADED_BYTES:
+            hashing = self._context.jobs.run(self._hash, data)
+        else:
+            self._hash(data)
         work = {location: staged.write(data) for location, (_, staged) in self._staged.items()}
-        hashing = self._context.jobs.run(self._hash, data) if self._hashers else None
         written = await self._gather(work, (), keep=1)
         if hashing is not None:
             await hashing
