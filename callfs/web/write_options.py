@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from callfs.errors import BadRequest, FileNotFound, PayloadTooLarge, PermissionDenied
 from callfs.fs.session import Session
-from callfs.fs.write.spec import Coding, ExpectedDigest, Source, WriteSpec
+from callfs.fs.write.spec import MAX_COLLECTED_BYTES, Coding, ExpectedDigest, Source, WriteSpec
 from callfs.model import MAX_SHARDS, Preconditions
 from callfs.sharing import Intent
 from callfs.web.bodies import reject_form
@@ -101,8 +101,6 @@ ALL = (
     CONDITIONS + IF_PRIVATE + CHECKS + RANGE + TYPE + STORED + TAGS + MODE + READERS + MTIME + OC_MTIME + PLACEMENT
 )
 
-MAX_BUFFERED_BODY_BYTES = 64 * 1024
-"""Maximum size of a body that is passed on as bytes, without streaming, if it arrived with its headers."""
 
 _METADATA_PREFIX = "x-callfs-meta-"
 _PLACEMENT_NAMES = {
@@ -381,5 +379,7 @@ def source_of(request: Request, max_bytes: int) -> Source:
     body = request.body
     if body.declared_length is not None and body.declared_length > max_bytes:
         raise PayloadTooLarge(f"the body exceeds the limit of {max_bytes} bytes")
-    buffered = body.read_if_buffered(MAX_BUFFERED_BODY_BYTES)
-    return Source(aiter(body) if buffered is None else buffered, max_bytes, body.declared_length)
+    buffered = body.read_if_buffered(MAX_COLLECTED_BYTES)
+    if buffered is not None:
+        return Source(buffered, max_bytes, body.declared_length, may_collect=True)
+    return Source(aiter(body), max_bytes, body.declared_length, may_collect="expect" not in request.headers)

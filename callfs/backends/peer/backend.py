@@ -12,7 +12,6 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.web.iweb import IResponse
 from zope.interface import implementer
 
-from callfs.backends.blob_batch import BATCH_READS_HEADER
 from callfs.backends.interfaces import (
     IMPOSSIBLE_SIZE,
     BlobDamaged,
@@ -117,7 +116,7 @@ class PeerBackend:
     async def open(self, blob_id: str) -> IBlobReader:
         path = _checked_path(blob_id)
         response = await self._request("open", "GET", blob_id)
-        self._small_reads.announce(header(response, BATCH_READS_HEADER))
+        self._small_reads.announce(response)
         return self._reader(path, response)
 
     def read_batched(self, blob_id: str, size: int) -> Deferred[bytes | None]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
@@ -9,21 +10,27 @@ from typing import NamedTuple
 
 import msgspec
 from twisted.internet.defer import Deferred, succeed
+from twisted.web.iweb import IResponse
 
 from callfs.backends.blob_batch import (
+    BASIC_READ_BYTES,
     BATCH_PATH,
+    BATCH_READ_LIMIT_HEADER,
+    BATCH_READS_HEADER,
     MAX_BATCH_BLOBS,
     MAX_BATCHED_BYTES,
     MAX_BATCHED_READ_BYTES,
     BatchedBlob,
 )
 from callfs.backends.peer.requests import PeerSession
+from callfs.backends.peer.responses import header
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.short_requests import MAX_RESPONSE_BYTES
 from callfs.runtime.written_file import current_file
 from callfs.telemetry import tracing
 
+_LIMIT = re.compile(r"[0-9]{1,18}")
 _decode_digests = msgspec.json.Decoder(list[str | None]).decode
 
 _MAX_CONTENT_BYTES = MAX_RESPONSE_BYTES - 16 * 1024
@@ -96,12 +103,15 @@ class SmallReads:
         self._peer = peer
         self._waiting: list[_Read] = []
 
-    def announce(self, value: str | None) -> None:
-        """Record the header with which the peer announces batched reads. The earliest versions never send it."""
+    def announce(self, response: IResponse) -> None:
+        """Record the limit for batched reads that a download announces. The earliest versions accept none."""
+        value, limit = header(response, BATCH_READS_HEADER), header(response, BATCH_READ_LIMIT_HEADER)
         if value is None:
             self._max_bytes = -1
+        elif limit is not None and _LIMIT.fullmatch(limit):
+            self._max_bytes = min(int(limit), MAX_BATCHED_READ_BYTES)
         else:
-            self._max_bytes = MAX_BATCHED_READ_BYTES if value == str(MAX_BATCHED_READ_BYTES) else MAX_BATCHED_BYTES
+            self._max_bytes = BASIC_READ_BYTES if value == str(BASIC_READ_BYTES) else MAX_BATCHED_BYTES
 
     def read(self, blob_id: str, size: int) -> Deferred[bytes | None]:
         """

@@ -11,12 +11,14 @@ Steps 1 and 5 belong to a :class:`callfs.fs.write.publisher.Publisher`.
 
 A write cannot be interrupted once its content is complete. Content that is certain not to be published is deleted.
 
-Content that is already in memory skips steps 1 and 2 if its placement is easy to guess, which saves a query.
+Content that is already in memory skips steps 1 and 2 if its placement is easy to guess, which saves a query. A
+small body that is still arriving takes all steps, but is collected instead of streamed.
 """
 
 from __future__ import annotations
 
 import hashlib
+import io
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import closing
@@ -41,7 +43,7 @@ from callfs.errors import (
 from callfs.fs.context import FileContext
 from callfs.fs.types import OpenFile
 from callfs.fs.write.publisher import Admission, Publisher, StoredContent
-from callfs.fs.write.spec import CHECKSUMS_HEADER, ExpectedDigest, Source
+from callfs.fs.write.spec import CHECKSUMS_HEADER, MAX_COLLECTED_BYTES, ExpectedDigest, Source
 from callfs.ids import key_number
 from callfs.metadata.commands import Written
 from callfs.metadata.features import stores_crcs
@@ -218,6 +220,19 @@ class Write:
             yield chunk
         await self._publisher.check_sender()
 
+    async def _collect(self, chunks: AsyncIterator[bytes], max_bytes: int) -> bytes:
+        """Return the whole body, or a prefix of it that is longer than ``max_bytes``."""
+        collected = io.BytesIO()
+        self.context.metrics.upload_started()
+        try:
+            async for chunk in chunks:
+                collected.write(chunk)
+                if collected.tell() > max_bytes:
+                    break
+        finally:
+            self.context.metrics.upload_ended()
+        return collected.getvalue()
+
     async def _buffer_and_store(
         self, chain: Sequence[Inode], free_space: Callable[[], Awaitable[bool]] | None = None
     ) -> Written:
@@ -226,19 +241,12 @@ class Write:
 
         :param free_space: if the store lacks space, a function that frees some and returns whether it has.
         """
-        context, chunks, prefix = self.context, self._source.chunks(), bytearray()
-        context.metrics.upload_started()
-        try:
-            async for chunk in chunks:
-                prefix += chunk
-                if len(prefix) > context.settings.inline_max_size:
-                    break
-        finally:
-            context.metrics.upload_ended()
+        context, chunks = self.context, self._source.chunks()
+        prefix = await self._collect(chunks, context.settings.inline_max_size)
         if len(prefix) <= context.settings.inline_max_size and (free_space is None or await free_space()):
-            return await context.background.run(self._store_inline_or_again(bytes(prefix)))
+            return await context.background.run(self._store_inline_or_again(prefix))
         plan = await plan_blob(context, self._publisher.path, chain, self._placement_request())
-        self._source = replace(self._source, body=_prepend(bytes(prefix), chunks))
+        self._source = replace(self._source, body=_prepend(prefix, chunks))
         return await self._store_as(plan)
 
     async def _store_inline(self, data: bytes) -> Written:
@@ -279,7 +287,14 @@ class Write:
         writer = CopyWriter(context, self._publisher.path, plan)
         if isinstance(body, bytes):
             return context.background.run(self._store_buffered(writer, plan.goal, body))
+        size = self._publisher.size
+        if self._source.may_collect and size is not None and size <= MAX_COLLECTED_BYTES:
+            return self._collect_and_store(writer, plan.goal, size)
         return self._stream(writer, plan.goal)
+
+    async def _collect_and_store(self, writer: CopyWriter, goal: Goal, size: int) -> Written:
+        data = await self._collect(self._source.chunks(), size)  # a longer prefix fails the check of the size
+        return await self.context.background.run(self._store_buffered(writer, goal, data))
 
     async def _store_buffered(self, writer: CopyWriter, goal: Goal, data: bytes) -> Written:
         """Store an in-memory body with one request per copy."""

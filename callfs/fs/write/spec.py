@@ -15,6 +15,9 @@ from callfs.storage.content.new_content import Coding as Coding
 CHECKSUMS_HEADER = "oc-checksum"
 """The stored header that holds ``SHA1:hex MD5:hex``. Every write replaces it, so it never outlives the content."""
 
+MAX_COLLECTED_BYTES = 256 * 1024
+"""Bodies up to this size are collected in memory, so that each copy is stored in one step."""
+
 
 @dataclass(frozen=True)
 class ExpectedDigest:
@@ -82,12 +85,15 @@ class Source(msgspec.Struct, frozen=True):
     :param max_size: the size above which the write fails with ``PayloadTooLarge``.
     :param size: the size in bytes, if it is known in advance.
     :param final_headers: a function that returns further headers to store, once the body has been read.
+    :param may_collect: whether a small body may be read before its copies are staged. This is false for a client
+        that waits to hear of a full disk or a missing node before it sends the body.
     """
 
     body: bytes | AsyncIterator[bytes]
     max_size: int
     size: int | None = None
     final_headers: Callable[[], dict[str, str]] | None = None
+    may_collect: bool = False
 
     def chunks(self) -> AsyncIterator[bytes]:
         """Return an iterator over the body in non-empty chunks."""

@@ -44,12 +44,14 @@ class _Connection(Protocol):
 
     :param idle: the server's idle connections. This one adds itself when it can be reused.
     :ivar received: the part of the current response that has arrived.
+    :ivar _needed_bytes: the length that it must reach before it is parsed again.
     """
 
     transport: Any
 
     def __init__(self, clock: IReactorTime, idle: list[_Connection], idle_seconds: float) -> None:
-        self.received = b""
+        self.received = bytearray()
+        self._needed_bytes = 0
         self._clock = clock
         self._idle = idle
         self._idle_seconds = idle_seconds
@@ -58,7 +60,6 @@ class _Connection(Protocol):
 
     def send(self, request: bytes, timeout_seconds: float) -> Deferred[ShortResponse]:
         """Send a request. Cancelling the Deferred aborts the connection."""
-        self.received = b""
         response = self._response = Deferred(lambda _: self._abort(CancelledError()))
         self._set_timer(timeout_seconds)
         self.transport.write(request)
@@ -69,13 +70,17 @@ class _Connection(Protocol):
             self._abort(RequestFailed("connection", "the response is too long"))
             return
         self.received += data
+        if len(self.received) < self._needed_bytes:
+            return
         try:
             response = _parse(self.received)
         except RequestFailed as error:
             self._abort(error)
             return
-        if response is None:
+        if isinstance(response, int):
+            self._needed_bytes = response
             return
+        self.received, self._needed_bytes = bytearray(), 0
         waiter, self._response = self._response, None
         # An error may have been sent before the whole request was read.
         is_reusable = response.status < 300 and "close" not in response.headers.get("connection", "").lower()
@@ -112,17 +117,17 @@ class _Connection(Protocol):
             waiter.errback(error)
 
 
-def _parse(data: bytes) -> ShortResponse | None:
+def _parse(data: bytearray) -> ShortResponse | int:
     """
-    Return the response in ``data``, or ``None`` if it is incomplete.
+    Return the response in ``data`` or, if it is incomplete, a lower bound of its length.
 
     :raises RequestFailed: the data is not exactly one response.
     """
-    status = 100
+    status, start = 100, 0
     while status < 200:  # skips interim responses
-        head, separator, data = data.partition(b"\r\n\r\n")
-        if not separator:
-            return None
+        if (end := data.find(b"\r\n\r\n", start)) < 0:
+            return len(data) + 1
+        head, start = data[start:end], end + 4
         first, *lines = head.decode("latin-1").split("\r\n")
         if (match := _STATUS_LINE.fullmatch(first)) is None:
             raise _invalid()
@@ -132,15 +137,17 @@ def _parse(data: bytes) -> ShortResponse | None:
         name, _, value = line.partition(":")
         headers[name.lower()] = value.strip()
     if "transfer-encoding" in headers:
-        body = _join_chunks(data)
-        return None if body is None else ShortResponse(status, headers, body)
+        body = _join_chunks(bytes(data[start:]))
+        return len(data) + 1 if body is None else ShortResponse(status, headers, body)
     length = headers.get("content-length")
     if length is None:
         # Only a proxy's error page ends with the connection. Its status is all that matters.
-        return ShortResponse(status, {**headers, "connection": "close"}, data)
-    if _LENGTH.fullmatch(length) is None or len(data) > int(length):
+        return ShortResponse(status, {**headers, "connection": "close"}, bytes(data[start:]))
+    if _LENGTH.fullmatch(length) is None or len(data) > start + int(length):
         raise _invalid()
-    return ShortResponse(status, headers, data) if len(data) == int(length) else None
+    if len(data) < start + int(length):
+        return start + int(length)
+    return ShortResponse(status, headers, bytes(memoryview(data)[start:]))
 
 
 def _join_chunks(data: bytes) -> bytes | None:

@@ -15,12 +15,15 @@ from twisted.internet.defer import DeferredList, maybeDeferred, succeed
 from twisted.logger import Logger
 
 from callfs.backends.blob_batch import (
+    BASIC_READ_BYTES,
     BATCH_PATH,
+    BATCH_READ_LIMIT_HEADER,
     BATCH_READS_HEADER,
     BATCHES_HEADER,
     MAX_BATCH_BLOBS,
     MAX_BATCHED_BYTES,
     MAX_BATCHED_READ_BYTES,
+    MAX_TOTAL_READ_BYTES,
     BatchedBlob,
 )
 from callfs.backends.interfaces import (
@@ -45,6 +48,7 @@ from callfs.errors import (
     FileNotFound,
     ServiceUnavailable,
 )
+from callfs.fs.write.spec import MAX_COLLECTED_BYTES
 from callfs.ids import is_blob_id, key_number
 from callfs.model import DEFAULT_CONTENT_TYPE, BlobRef, ByteRange, LocalPlacement
 from callfs.runtime.deferreds import gather_all, returns_deferred, shielded
@@ -73,9 +77,12 @@ _SIZE = re.compile(r"[0-9]{1,18}")
 _BATCHED_READ = re.compile(rf"({_ID.pattern}):({_SIZE.pattern})")
 _EXPECTED = re.compile(r"([0-9]{1,18}) ([0-9a-f]{64})")
 _COMPARE_CHUNK_BYTES = 256 * 1024
-_MAX_WHOLE_BYTES = 256 * 1024
 _MAX_LABEL_BYTES = 64 * 1024
 _MAX_BATCH_BYTES = 4 * MAX_BATCH_BLOBS * MAX_BATCHED_BYTES
+_BATCH_READ_HEADERS = {
+    BATCH_READS_HEADER: str(BASIC_READ_BYTES),
+    BATCH_READ_LIMIT_HEADER: str(MAX_BATCHED_READ_BYTES),
+}
 _decode_batch = msgspec.msgpack.Decoder(list[BatchedBlob]).decode
 _log = Logger()
 
@@ -182,7 +189,7 @@ class InternalBlobResource:
             modified_at = None
             with suppress(BlobMissing):  # just deleted; an open reader can still read to the end
                 modified_at = (await backend.stat(blob_id)).modified_at
-            headers = _headers(reader.size, modified_at) | {BATCH_READS_HEADER: str(MAX_BATCHED_READ_BYTES)}
+            headers = _headers(reader.size, modified_at) | _BATCH_READ_HEADERS
             if (expected := request.header(VERIFY_HEADER)) is not None:
                 reader = verifying = await self._verifying(backend, self._expected_blob(blob_id, expected), reader)
                 if verifying.is_verified:
@@ -250,10 +257,10 @@ async def _read_batch(backend: IBlobBackend, request: Request) -> Response:
     blobs = [
         (each[1], int(each[2])) for each in found if each is not None and int(each[2]) <= MAX_BATCHED_READ_BYTES
     ]
-    if len(blobs) != len(listed):
+    if len(blobs) != len(listed) or sum(size for _, size in blobs) > MAX_TOTAL_READ_BYTES:
         raise BadRequest(
             f"blobs must list at most {MAX_BATCH_BLOBS} blobs as ID:SIZE, "
-            f"of at most {MAX_BATCHED_READ_BYTES} bytes each"
+            f"of at most {MAX_BATCHED_READ_BYTES} bytes each and {MAX_TOTAL_READ_BYTES} in total"
         )
     contents = await gather_all([_read_small(backend, *blob) for blob in blobs])
     return Response(headers={"Content-Type": DEFAULT_CONTENT_TYPE}, body=msgspec.msgpack.encode(contents))
@@ -284,7 +291,7 @@ async def _store(backend: IBlobBackend, blob_id: str, request: Request) -> Respo
     if not is_blob_id(blob_id):
         raise BadRequest("this ID is not valid for a new blob")
     expected_digests = digests.expected_digests(request.headers)
-    data = None if expected_digests else request.body.read_if_buffered(_MAX_WHOLE_BYTES)
+    data = None if expected_digests else await _collect_small(request)
     if data is not None:
         stored = await _store_whole(backend, blob_id, request, data)
     else:
@@ -296,6 +303,16 @@ async def _store(backend: IBlobBackend, blob_id: str, request: Request) -> Respo
             stored = await _verify_existing(backend, blob_id, existing, request.body)
     report = {"id": blob_id, "size": stored.size, "sha256": stored.sha256.hex()}
     return json_response(request, report, 201, {BATCHES_HEADER: "true"})
+
+
+async def _collect_small(request: Request) -> bytes | None:
+    """Return the whole body, unless it may be large or its sender waits for a possible refusal."""
+    body = request.body
+    if (data := body.read_if_buffered(MAX_COLLECTED_BYTES)) is not None:
+        return data
+    if body.declared_length is None or body.declared_length > MAX_COLLECTED_BYTES or "expect" in request.headers:
+        return None
+    return await body.read(MAX_COLLECTED_BYTES)
 
 
 async def _store_batch(backend: IBlobBackend, request: Request) -> Response:

@@ -4,7 +4,13 @@ import msgspec
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.trial.unittest import TestCase
 
-from callfs.backends.blob_batch import BATCH_PATH, BATCH_READS_HEADER, MAX_BATCH_BLOBS, MAX_BATCHED_READ_BYTES
+from callfs.backends.blob_batch import (
+    BATCH_PATH,
+    BATCH_READ_LIMIT_HEADER,
+    BATCH_READS_HEADER,
+    MAX_BATCH_BLOBS,
+    MAX_BATCHED_READ_BYTES,
+)
 from callfs.backends.peer.circuit_breaker import BreakerSettings, BreakerState
 from callfs.backends.peer.client import Recipient
 from callfs.errors import PeerUnavailable
@@ -43,7 +49,8 @@ class HolderTests(TestCase):
         await self.check_requests([b"x" * number for number in range(MAX_BATCH_BLOBS + 1)], 2)
 
     async def test_the_size_of_a_response_is_limited(self):
-        await self.check_requests([bytes([number]) * MAX_BATCHED_READ_BYTES for number in range(15)], 3)
+        await self.check_requests([bytes([number]) * 100 * 1024 for number in range(9)], 3)
+        await self.check_requests([bytes([number]) * MAX_BATCHED_READ_BYTES for number in range(2)], 2)
 
     async def test_each_read_has_its_own_outcome(self):
         intact, longer, large = await self.stored(b"data", b"longer", bytes(MAX_BATCHED_READ_BYTES + 1))
@@ -75,12 +82,13 @@ class HolderTests(TestCase):
     async def test_invalid_lists_are_rejected(self):
         await self.stored(b"data")
         too_many = ",".join(["a:1"] * (MAX_BATCH_BLOBS + 1))
-        for listed in ("", "a", "a:1,", "a:-1", "a/b:1", f"a:{MAX_BATCHED_READ_BYTES + 1}", too_many):
+        too_large = ",".join([f"a:{MAX_BATCHED_READ_BYTES}"] * 17)
+        for listed in ("", "a", "a:1,", "a:-1", "a/b:1", f"a:{MAX_BATCHED_READ_BYTES + 1}", too_many, too_large):
             assert await self.status(listed) == 400, listed
 
 
 class ScriptedTests(TestCase):
-    async def scripted(self, on_batch, **options):
+    async def scripted(self, on_batch, announced=None, **options):
         """Return the backend of a peer, which announces batches if there is a script for them."""
 
         def script(connection):
@@ -89,7 +97,9 @@ class ScriptedTests(TestCase):
             if is_batch:
                 on_batch(connection)
             else:
-                connection.answer("200 OK", {BATCH_READS_HEADER: "true"} if on_batch else {}, b"data")
+                connection.answer(
+                    "200 OK", (announced or {BATCH_READS_HEADER: "true"}) if on_batch else {}, b"data"
+                )
 
         self.observed = Observed()
         peers = make_peers(self, {THERE: ScriptedPeer(self, script).url}, observer=self.observed, **options)
@@ -101,6 +111,17 @@ class ScriptedTests(TestCase):
         blobs = await self.scripted(lambda _: self.fail("a batch was sent"))
         assert await blobs.read_batched(new_id(), 16 * 1024 + 1) is None
         assert self.opens() == 1
+
+    async def test_each_peer_sets_its_limit(self):
+        answer = "200 OK", {}, msgspec.msgpack.encode([b"data"])
+        for extra, limit in (
+            ({}, 65536),
+            ({BATCH_READ_LIMIT_HEADER: "many"}, 65536),
+            ({BATCH_READ_LIMIT_HEADER: "100000"}, 100_000),
+            ({BATCH_READ_LIMIT_HEADER: "99999999"}, MAX_BATCHED_READ_BYTES),
+        ):
+            blobs = await self.scripted(lambda each: each.answer(*answer), {BATCH_READS_HEADER: "65536", **extra})
+            assert [await blobs.read_batched(new_id(), size) for size in (limit, limit + 1)] == [b"data", None]
 
     def opens(self):
         return self.observed.requests.count((THERE, "open"))

@@ -10,6 +10,7 @@ from twisted.trial.unittest import TestCase
 from callfs.backends.encrypted.backend import encrypted_backend
 from callfs.backends.interfaces import IMPOSSIBLE_SIZE, BlobMissing
 from callfs.backends.peer import small_blobs
+from callfs.backends.whole_blobs import store_in_steps
 from callfs.errors import InsufficientStorage, PeerUnavailable
 from callfs.ids import with_key_number
 from callfs.runtime.http.short_requests import MAX_RESPONSE_BYTES
@@ -39,6 +40,20 @@ class StoreTests(TestCase):
         assert await blobs.store(blob_id, b"data") == await blobs.store(blob_id, b"data")
         await self.assertFailure(blobs.store(blob_id, b"DATA"), ValueError)
         assert await get(backend, blob_id) == b"data"
+
+    async def test_the_receiver_collects_a_body_that_takes_several_reads(self):
+        backend, blob_id, data = make_local(self), new_id(), hashlib.shake_128().digest(256 * 1024)
+        self.patch(backend, "stage", None)
+        blobs = await make_peers(self, {THERE: Holder(self, backend).url}).blobs(THERE)
+        await blobs.store(blob_id, data)
+        assert await get(backend, blob_id) == data
+
+    async def test_the_receivers_digest_must_match_a_shared_one(self):
+        backend, shared = make_local(self), hashlib.sha256(b"data").digest
+        blobs = await make_peers(self, {THERE: Holder(self, backend).url}).blobs(THERE)
+        await self.assertFailure(blobs.store(new_id(), b"DATA", shared), PeerUnavailable)
+        await self.assertFailure(store_in_steps(blobs, new_id(), b"DATA", shared), PeerUnavailable)
+        assert await backend.list_blobs() == []
 
     async def test_a_retry_is_acknowledged_only_when_the_blob_is_durable(self):
         root, blob_id, synced = new_folder(self), new_id(), []
