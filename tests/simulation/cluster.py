@@ -112,6 +112,10 @@ class Cluster:
         """Let a node neither hear, tick nor act for a while."""
         self._nodes[node].pause(duration)
 
+    def stop_clock(self, node: str, duration: int) -> None:
+        """Keep a node's timeouts from expiring for a while."""
+        self._nodes[node].stop_clock(duration)
+
     def stall(self, node: str, duration: int) -> None:
         """Let nothing become durable on a node for a while."""
         self._nodes[node].disk.stall(duration)

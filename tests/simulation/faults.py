@@ -34,6 +34,9 @@ class Cluster(Protocol):
     def pause(self, node: str, duration: int) -> None:
         """Let a node neither hear, tick nor write for a while."""
 
+    def stop_clock(self, node: str, duration: int) -> None:
+        """Keep a node's timeouts from expiring for a while."""
+
     def stall(self, node: str, duration: int) -> None:
         """Let nothing become durable on a node for a while."""
 
@@ -171,6 +174,24 @@ class Faults:
         if node is not None:
             self.cluster.pause(node, self.rng.randrange(50, 2000) * MILLISECONDS)
         return node
+
+    def pause_leader(self) -> str | None:
+        """The leader is stopped for long enough to be replaced, and then finds old requests waiting."""
+        leader = self.cluster.leader()
+        if leader is not None:
+            self.cluster.pause(leader, self.rng.randrange(300, 1000) * MILLISECONDS)
+        return leader
+
+    def strand_leader(self) -> str | None:
+        """The leader reaches only one other node. Their clocks stop, so that no timeout protects their reads."""
+        leader = self.cluster.leader()
+        companion = self.someone([name for name in self.cluster.running() if name != leader])
+        if leader is None or companion is None:
+            return None
+        stranded = [leader, companion]
+        for node in stranded:
+            self.cluster.stop_clock(node, 1500 * MILLISECONDS)
+        return self._cut(stranded, [name for name in self.cluster.names() if name not in stranded], True)
 
     def split(self) -> str | None:
         """The nodes fall into two parts that don't hear each other."""
@@ -347,6 +368,8 @@ FAULTS: Mapping[str, Callable[[Faults], str | None]] = {
     "crash_all": Faults.crash_all,
     "blink": Faults.blink,
     "pause": Faults.pause,
+    "pause_leader": Faults.pause_leader,
+    "strand_leader": Faults.strand_leader,
     "split": Faults.split,
     "cut_leader": Faults.cut_leader,
     "cut_node": Faults.cut_node,

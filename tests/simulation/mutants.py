@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
+from typing import Any
 
 import msgspec
 
@@ -80,6 +81,30 @@ class LocalReadsCore(Core):
     """Reads are served without ReadIndex (thesis 6.4)."""
 
     reads_type = LocalReads
+
+
+class LateJoiningReads(Reads):
+    """Adds reads to a request that is already on its way."""
+
+    def request(self, token: int) -> None:
+        """Join the pending request, if there is one."""
+        super().request(token)
+        if self._query is not None:
+            self._query.local_reads.append(self._waiting.pop())
+
+
+class LateJoiningCore(Core):
+    """A request confirms reads that began after it was sent."""
+
+    reads_type = LateJoiningReads
+
+
+class ReusedContextCore(Core):
+    """Requests are numbered from 1 after each restart."""
+
+    def __init__(self, **arguments: Any) -> None:
+        super().__init__(**arguments)
+        self._reads._context = 0
 
 
 class ShortLogElection(Election):
@@ -155,6 +180,8 @@ MUTANTS: Mapping[str, Mutant] = {
     "reads without ReadIndex": Mutant(
         LocalReadsCore, ("linearizable reads", "linearizability"), "three", (1, 2, 3)
     ),
+    "adds reads to a sent request": Mutant(LateJoiningCore, ("linearizable reads",), "reads", (9, 13, 14)),
+    "reuses request IDs": Mutant(ReusedContextCore, ("linearizable reads",), "reads", (6, 15, 22)),
     "forgets votes": Mutant(
         NoVotePersistenceCore, ("one vote a term", "election safety"), "elections", (4, 1, 2, 6, 11, 12)
     ),

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from tests.simulation.schedule import Schedule
+from tests.simulation.schedule import SECONDS, Schedule
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +20,7 @@ class Weather:
     :param straggling: the share of messages that take up to twenty times as long, and so are overtaken.
     :param dropping: the share that never arrives.
     :param doubling: the share that arrives twice.
+    :param replaying: the share that arrives again up to two seconds later, which outlasts restarts and elections.
     """
 
     shortest: int = 200
@@ -27,6 +28,7 @@ class Weather:
     straggling: float = 0.0
     dropping: float = 0.0
     doubling: float = 0.0
+    replaying: float = 0.0
 
 
 CALM = Weather()
@@ -59,6 +61,8 @@ class Network:
         self._carry(sender, receiver, message)
         if chance > 1 - weather.doubling:
             self._carry(sender, receiver, message)
+        if weather.replaying and self._random() < weather.replaying:
+            self._schedule.after(int(self._random() * 2 * SECONDS), self._arrive, sender, receiver, message)
 
     def cut(self, links: Iterable[tuple[str, str]]) -> None:
         """Cut links, each from a sender to a receiver; what is under way on them is lost too."""

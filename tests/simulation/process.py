@@ -27,6 +27,7 @@ class Process(ABC):
         self._alive = False
         self._began_at = 0
         self._paused_until = 0
+        self._clock_stopped_until = 0
         self._backlog: list[tuple[Callable[..., None], tuple[object, ...]]] = []
         self._turn_planned = False
 
@@ -66,9 +67,13 @@ class Process(ABC):
             self._paused_until = now + duration
             self.after(duration, self._resume)
 
+    def stop_clock(self, duration: int) -> None:
+        """Skip all ticks for a while, in microseconds. Other input is processed as usual."""
+        self._clock_stopped_until = self._schedule.now + duration
+
     def has_run_since(self, instant: int) -> bool:
         """Whether it has been up, and not paused, all the time."""
-        return self._alive and self._began_at <= instant and self._paused_until <= instant
+        return self._alive and max(self._began_at, self._paused_until, self._clock_stopped_until) <= instant
 
     def input(self, act: Callable[..., None], *arguments: object) -> None:
         """Take something in; most turns see one input, in some there are more."""
@@ -110,6 +115,6 @@ class Process(ABC):
             self.input(act, *arguments)
 
     def _tick(self) -> None:
-        if self._schedule.now >= self._paused_until:
+        if self._schedule.now >= max(self._paused_until, self._clock_stopped_until):
             self.input(self.tick)
         self.after(self._tick_length, self._tick)

@@ -15,6 +15,10 @@ ROUGH = (
     Weather(longest=20_000, straggling=0.05, dropping=0.01, doubling=0.05),
     Weather(longest=40_000, straggling=0.1, dropping=0.2, doubling=0.1),
 )
+REPLAYING = (
+    Weather(doubling=0.2, replaying=0.5),
+    Weather(longest=20_000, straggling=0.1, dropping=0.1, doubling=0.2, replaying=0.5),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +59,7 @@ CHANGING = {"join": 16, "remove": 10, "wipe": 10, "announce": 3, "hasty_changes"
 LEADING = {"transfer": 4}
 CUTTING = {"snapshot": 5}
 EVERYTHING = FAILING | DIVIDING | STORING | LEADING | CUTTING
+READING = {"pause_leader": 4, "strand_leader": 4, "crash_leader": 2, "blink": 6, "transfer": 4, "weather": 8}
 
 SCENARIOS: Mapping[str, Scenario] = {
     "three": Scenario(3, EVERYTHING),
@@ -71,6 +76,16 @@ SCENARIOS: Mapping[str, Scenario] = {
     "snapshots": Scenario(3, EVERYTHING | {"snapshot": 20}, threshold=12),
     "membership": Scenario(3, EVERYTHING | CHANGING, spares=3, duration=10 * SECONDS, threshold=40),
     "membership-five": Scenario(5, EVERYTHING | CHANGING, spares=2, duration=10 * SECONDS, threshold=40),
+    "reads": Scenario(
+        3,
+        READING | {"stall": 2, "join": 3, "remove": 2, "wipe": 2, "hasty_changes": 1},
+        spares=1,
+        duration=5 * SECONDS,
+        clients=5,
+        pause=250 * MILLISECONDS,
+        weathers=REPLAYING,
+    ),
+    "reads-five": Scenario(5, READING | {"strand_leader": 20}, duration=4 * SECONDS, weathers=REPLAYING),
     "returning": Scenario(
         3,
         {"cut_follower": 5, "deafen_follower": 3, "crash_follower": 2, "pause_follower": 2},
@@ -89,6 +104,8 @@ WEIGHTS = {
     "snapshots": 3,
     "membership": 4,
     "membership-five": 2,
+    "reads": 3,
+    "reads-five": 1,
     "returning": 1,
     "single": 1,
 }
