@@ -1,7 +1,7 @@
 """
 The Twisted driver that connects the Raft core to the disk, the peers and the state machine.
 
-A read asks the leader for its commit index (ReadIndex), which takes one round of heartbeats for all waiting reads.
+A read asks the leader for its commit index (ReadIndex). With three nodes, all waiting reads share two messages.
 The node waits until its own state has reached that index, and then reads locally.
 
 A member's identity is tied to its disk. A node that returns with an empty disk has forgotten its votes. It neither

@@ -62,8 +62,9 @@ class Core:
     - ``Replication.own_match``: a leader counts only the durable part of its own log.
     - ``Replication.may_commit``: only entries of the current term are committed by counting replicas.
     - ``Reads.request``: ReadIndex.
+    - ``Reads.knows_commit_index`` and ``Reads.is_quorum_with``: when a follower's request needs no round.
 
-    The fifth rule, that votes survive a restart, is the responsibility of the storage layer.
+    A further rule, that votes survive a restart, is the responsibility of the storage layer.
     """
 
     election_type: type[Election] = Election

@@ -162,7 +162,7 @@ class MessageHandlers:
                 self._roles.changes.promote_if_caught_up(peer)
 
     def _handle_read_index_request(self, sender: Sender, request: ReadIndexRequest) -> None:
-        self._roles.reads.handle_request(sender.node_id, request)
+        self._roles.reads.handle_request(sender, request)
 
     def _handle_vote_response(self, sender: Sender, response: VoteResponse) -> None:
         self._roles.handle_outcome(self._roles.election.record_vote(sender, response))

@@ -6,6 +6,13 @@ acknowledged by a quorum. A follower requests a read index from the leader. A re
 applied the read index.
 
 At most one round, and one request per follower, is in flight. Reads that arrive in the meantime share the next one.
+
+If the leader and the requesting follower are a quorum, the request replaces the round. The follower sent it after
+its reads began, and the leader received it later still. Neither had voted in a later term by then, because a vote
+is durable before it counts. No later leader can therefore have acknowledged a write before those reads began.
+
+A request can be delayed, so it proves nothing about any other read. Reads are never added to a request that was
+sent, and a request never counts toward a round.
 """
 
 from __future__ import annotations
@@ -14,7 +21,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from callfs.raft.messages import ReadIndexRequest, ReadIndexResponse
+from callfs.raft.election import is_voter
+from callfs.raft.messages import ReadIndexRequest, ReadIndexResponse, Sender
+from callfs.raft.quorum import majority
 from callfs.raft.replication import Replication
 from callfs.raft.state import RaftState
 from callfs.raft.types import Role, SafeRead
@@ -83,9 +92,31 @@ class Reads:
         """Queue a local read."""
         self._waiting.append(PendingRead(token, self._now))
 
-    def handle_request(self, peer: str, request: ReadIndexRequest) -> None:
-        """Record a follower's request. Only the latest request from each follower is kept."""
-        self._requesters[peer] = request.context
+    def handle_request(self, sender: Sender, request: ReadIndexRequest) -> None:
+        """
+        Answer a follower's request, or keep it for the next round in place of that follower's previous one.
+
+        :param request: a request of the current term. The dispatcher passes no others.
+        """
+        state = self._state
+        if self.knows_commit_index() and self.is_quorum_with(sender):
+            state.send(sender.node_id, ReadIndexResponse(state.term, request.context, state.commit))
+        else:
+            self._requesters[sender.node_id] = request.context
+
+    def knows_commit_index(self) -> bool:
+        """Return whether this leader's commit index covers everything that earlier leaders committed."""
+        return self._state.committed_in_current_term
+
+    def is_quorum_with(self, follower: Sender) -> bool:
+        """Return whether no other leader can be elected without the vote of this node or of ``follower``."""
+        state, membership = self._state, self._state.membership
+        return (
+            state.history.index <= state.commit
+            and majority(len(membership.voters)) <= 2
+            and is_voter(membership, state.node_id, state.disk_id)
+            and is_voter(membership, follower.node_id, follower.disk_id)
+        )
 
     def handle_response(self, response: ReadIndexResponse) -> None:
         """Process the leader's response to this node's request."""
@@ -159,7 +190,7 @@ class Reads:
         self._rounds += 1
         self._round = _Round(self._rounds, state.commit, self._waiting, self._requesters)
         self._waiting, self._requesters = [], {}
-        self._replication.heartbeat(self._rounds)
+        self._replication.heartbeat_quorum(self._rounds)
         self.confirm()
 
     def _query_leader(self, leader: str) -> None:

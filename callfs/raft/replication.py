@@ -22,10 +22,15 @@ class Replication:
         self._state = state
         self.peers: dict[str, Progress] = {}
         self._shared_appends: dict[int, Append] = {}
+        self._responders: list[str] = []
+        """The peers that have responded since the last periodic heartbeat, fastest first."""
+        self._previous_responders: list[str] = []
+        """The same for the heartbeat before, to use while the responses to the last one are on their way."""
 
     def start(self) -> None:
         """Start replicating as the new leader, with no knowledge of the followers' logs."""
         self.peers = {}
+        self._responders, self._previous_responders = [], []
         self.sync_membership()
 
     def stop(self) -> None:
@@ -125,6 +130,8 @@ class Replication:
     def heartbeat_acknowledged(self, peer: str, response: HeartbeatResponse) -> None:
         """Process a heartbeat response, and probe the follower if appends appear to be lost."""
         progress = self.peers[peer]
+        if peer not in self._responders:
+            self._responders.append(peer)
         self._confirm_match(peer, progress, response.quorum_index)
         if not progress.heartbeat_acknowledged(response.round):
             return
@@ -151,9 +158,25 @@ class Replication:
     # -- messages to followers
 
     def heartbeat(self, round_number: int) -> None:
-        """Send a heartbeat to all peers."""
+        """Send the periodic heartbeat to all peers."""
+        self._responders, self._previous_responders = [], self._responders
         for peer, progress in self.peers.items():
             self._heartbeat(peer, progress, round_number)
+
+    def heartbeat_quorum(self, round_number: int) -> None:
+        """
+        Send a heartbeat to the fastest voters that complete a quorum, or to all voters if too few have responded.
+
+        If one of them has failed, the next periodic heartbeat carries the round to the others.
+        """
+        voters = self._state.membership.voters
+        needed = majority(len(voters)) - (self._state.node_id in voters)
+        responders = dict.fromkeys(self._responders + self._previous_responders)
+        chosen = [peer for peer in responders if peer in voters][:needed]
+        if len(chosen) < needed:
+            chosen = [peer for peer in self.peers if peer in voters]
+        for peer in chosen:
+            self._heartbeat(peer, self.peers[peer], round_number)
 
     def send_appends(self, *, send_commit: bool) -> tuple[str, ...]:
         """

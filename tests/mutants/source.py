@@ -28,7 +28,7 @@ def load(trees: dict[str, ast.Module], entries: dict) -> tuple[list[Mutant], lis
         new = ast.parse(f"({entry['new']})")
         needed = _names(new, ast.Load) - _names(new, ast.Store)
         found = [
-            Mutant(file, name, node, "expression", old, entry["new"], tests="tests/model/")
+            Mutant(file, name, node, "expression", old, entry["new"], tests=entry.get("tests", "tests/model/"))
             for file, tree in trees.items()
             for name, function in functions(tree)
             if name == entry["function"] and needed <= _names(function, ast.Load)

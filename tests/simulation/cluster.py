@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from callfs.raft.membership import AddLearner, Member, Membership, MembershipChange, RemoveMember, UpdateMember
 from callfs.raft.messages import Sender
@@ -115,6 +115,10 @@ class Cluster:
     def stop_clock(self, node: str, duration: int) -> None:
         """Keep a node's timeouts from expiring for a while."""
         self._nodes[node].stop_clock(duration)
+
+    def at_next_commit(self, node: str, act: Callable[[], None]) -> None:
+        """Call ``act`` when a node's commit index next advances, before the node can tell the others."""
+        self._nodes[node].at_next_commit = act
 
     def stall(self, node: str, duration: int) -> None:
         """Let nothing become durable on a node for a while."""

@@ -37,6 +37,9 @@ class Cluster(Protocol):
     def stop_clock(self, node: str, duration: int) -> None:
         """Keep a node's timeouts from expiring for a while."""
 
+    def at_next_commit(self, node: str, act: Callable[[], None]) -> None:
+        """Call ``act`` when a node's commit index next advances, before the node can tell the others."""
+
     def stall(self, node: str, duration: int) -> None:
         """Let nothing become durable on a node for a while."""
 
@@ -127,7 +130,7 @@ class Faults:
         """One of the nodes, if there are any."""
         return self.rng.choice(nodes) if nodes else None
 
-    def _unless_over(self, act: Callable[..., None], arguments: tuple[object, ...]) -> None:
+    def _unless_over(self, act: Callable[..., object], arguments: tuple[object, ...]) -> None:
         if not self._over:
             act(*arguments)
 
@@ -192,6 +195,13 @@ class Faults:
         for node in stranded:
             self.cluster.stop_clock(node, 1500 * MILLISECONDS)
         return self._cut(stranded, [name for name in self.cluster.names() if name not in stranded], True)
+
+    def hide_commit(self) -> str | None:
+        """The leader is cut off as it commits, so that its successor starts with an outdated commit index."""
+        leader = self.cluster.leader()
+        if leader is not None:
+            self.cluster.at_next_commit(leader, lambda: self._unless_over(self._cut_off, (leader, True)))
+        return leader
 
     def split(self) -> str | None:
         """The nodes fall into two parts that don't hear each other."""
@@ -370,6 +380,7 @@ FAULTS: Mapping[str, Callable[[Faults], str | None]] = {
     "pause": Faults.pause,
     "pause_leader": Faults.pause_leader,
     "strand_leader": Faults.strand_leader,
+    "hide_commit": Faults.hide_commit,
     "split": Faults.split,
     "cut_leader": Faults.cut_leader,
     "cut_node": Faults.cut_node,

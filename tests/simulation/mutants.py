@@ -107,6 +107,34 @@ class ReusedContextCore(Core):
         self._reads._context = 0
 
 
+class EarlyAnswerReads(Reads):
+    """Trusts the commit index that the leader had as a follower."""
+
+    def knows_commit_index(self) -> bool:
+        """Always."""
+        return True
+
+
+class EarlyAnswerCore(Core):
+    """A new leader answers a follower before it has committed an entry."""
+
+    reads_type = EarlyAnswerReads
+
+
+class MinorityReads(Reads):
+    """Takes any two nodes for a quorum."""
+
+    def is_quorum_with(self, follower: Sender) -> bool:
+        """Whenever the membership is committed."""
+        return self._state.history.index <= self._state.commit
+
+
+class MinorityReadsCore(Core):
+    """A leader answers a follower although the others could have elected a new leader."""
+
+    reads_type = MinorityReads
+
+
 class ShortLogElection(Election):
     """Votes for candidates with shorter logs than its own."""
 
@@ -180,8 +208,10 @@ MUTANTS: Mapping[str, Mutant] = {
     "reads without ReadIndex": Mutant(
         LocalReadsCore, ("linearizable reads", "linearizability"), "three", (1, 2, 3)
     ),
-    "adds reads to a sent request": Mutant(LateJoiningCore, ("linearizable reads",), "reads", (9, 13, 14)),
-    "reuses request IDs": Mutant(ReusedContextCore, ("linearizable reads",), "reads", (6, 15, 22)),
+    "adds reads to a sent request": Mutant(LateJoiningCore, ("linearizable reads",), "reads", (9, 10, 29)),
+    "reuses request IDs": Mutant(ReusedContextCore, ("linearizable reads",), "reads", (14, 16, 28)),
+    "answers before its first commit": Mutant(EarlyAnswerCore, ("linearizable reads",), "reads", (3, 7, 9)),
+    "answers with a minority": Mutant(MinorityReadsCore, ("linearizable reads",), "reads-five", (3, 8, 12)),
     "forgets votes": Mutant(
         NoVotePersistenceCore, ("one vote a term", "election safety"), "elections", (4, 1, 2, 6, 11, 12)
     ),

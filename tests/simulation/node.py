@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 
 import msgspec
 
@@ -56,6 +57,7 @@ class Node(Process):
         self.contents = contents
         self.machine = contents.state.copy()
         self.disk = Disk(world.schedule, world.rng, self._store, self._usable, self._sync_failed)
+        self.at_next_commit: Callable[[], None] | None = None
         self._chance = chance
         self._power_failed = False
 
@@ -219,6 +221,9 @@ class Node(Process):
                 self._learn(ready.membership)
             if core.commit_index != self._commit:
                 self._committed(core)
+                act, self.at_next_commit = self.at_next_commit, None
+                if act is not None:
+                    act()
             self._act(ready)
         self._led_term = _term(core) if core.role is Role.LEADER else 0
 

@@ -59,7 +59,7 @@ CHANGING = {"join": 16, "remove": 10, "wipe": 10, "announce": 3, "hasty_changes"
 LEADING = {"transfer": 4}
 CUTTING = {"snapshot": 5}
 EVERYTHING = FAILING | DIVIDING | STORING | LEADING | CUTTING
-READING = {"pause_leader": 4, "strand_leader": 4, "crash_leader": 2, "blink": 6, "transfer": 4, "weather": 8}
+READING = {"pause_leader": 4, "strand_leader": 4, "hide_commit": 4, "blink": 6, "transfer": 4, "weather": 8}
 
 SCENARIOS: Mapping[str, Scenario] = {
     "three": Scenario(3, EVERYTHING),
