@@ -42,7 +42,7 @@ from callfs.cluster.transport.handshake import (
     HandshakeRefused,
     encode_refusal,
 )
-from callfs.runtime.tcp import send_now
+from callfs.runtime.tcp import DirectWriter
 
 MAX_PENDING_REQUESTS = 4096
 """The maximum number of in-flight requests per connection. Further requests are declined with ``busy``."""
@@ -105,6 +105,7 @@ class PeerConnection(TwistedProtocol):
     def connectionMade(self) -> None:
         """Start the idle timer."""
         self.transport.setTcpNoDelay(True)
+        self._output = DirectWriter(self.transport)
         self._idle_loop = LoopingCall(self._check_idle)
         self._idle_loop.clock = self._clock
         self._idle_loop.start(self._idle_seconds / _CHECKS_PER_IDLE_TIMEOUT, now=False)
@@ -163,9 +164,9 @@ class PeerConnection(TwistedProtocol):
             self._send_keepalive()
 
     def _send(self, frame: Frame) -> None:
-        self.transport.write(add_length_prefix(encode(frame)))
-        # Flush immediately, because each entry incurs this latency twice before its caller gets a result.
-        send_now(self.transport)
+        if self.dropped is None:
+            # Send immediately, because each entry incurs this latency twice before its caller gets a result.
+            self._output.write(add_length_prefix(encode(frame)))
 
     def _handle_handshake(self, body: bytes) -> None:
         raise NotImplementedError

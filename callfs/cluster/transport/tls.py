@@ -10,12 +10,10 @@ import re
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
-from typing import Any
 
 from cryptography import x509
 from OpenSSL import SSL, crypto
 from twisted.internet.abstract import isIPAddress, isIPv6Address
-from twisted.internet.endpoints import wrapClientTLS
 from twisted.internet.interfaces import (
     IOpenSSLClientConnectionCreator,
     IOpenSSLServerConnectionCreator,
@@ -23,11 +21,12 @@ from twisted.internet.interfaces import (
 )
 from twisted.internet.protocol import Factory
 from twisted.internet.ssl import Certificate
-from twisted.protocols.tls import TLSMemoryBIOFactory
 from zope.interface import implementer
 
 from callfs.cluster.transport.certificates import SubjectAltNames, expected_names
 from callfs.errors import CannotTakePart
+from callfs.runtime.tls_endpoints import TLSEndpoint, TLSFactory
+from callfs.runtime.tls_transport import encrypt_whole_buffers
 
 _REFUSALS = {
     "certificate verify failed": (
@@ -92,6 +91,7 @@ def _context(chain: list[x509.Certificate], key_file: Path, ca_certificates: lis
     context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
     context.set_session_id(b"callfs-raft")  # OpenSSL requires one with client certificates
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)
+    encrypt_whole_buffers(context)
     context.use_certificate(chain[0])
     for intermediate in chain[1:]:
         context.add_extra_chain_cert(intermediate)
@@ -177,9 +177,9 @@ class PeerTLS:
             connection.set_tlsext_host_name(host.encode("ascii"))
         return connection
 
-    def wrap_factory(self, factory: Factory) -> Any:
+    def wrap_factory(self, factory: Factory) -> Factory:
         """Wrap a factory so that it accepts TLS connections from peers with a certificate from the CA."""
-        return TLSMemoryBIOFactory(self, False, factory)
+        return TLSFactory(self, factory, is_client=False)
 
     def wrap_endpoint(self, endpoint: IStreamClientEndpoint, host: str) -> IStreamClientEndpoint:
         """
@@ -187,7 +187,7 @@ class PeerTLS:
 
         :param host: a host name or an IP address.
         """
-        return wrapClientTLS(_ClientConnectionCreator(self, host), endpoint)
+        return TLSEndpoint(_ClientConnectionCreator(self, host), endpoint)
 
 
 @implementer(IOpenSSLClientConnectionCreator)

@@ -17,13 +17,12 @@ from zope.interface import implementer
 
 from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import StartupError
+from callfs.runtime.tls_transport import encrypt_whole_buffers
 from callfs.web.server.http.tls_negotiator import HTTP_1
 
 _CIPHERS = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 """Only ciphers with forward secrecy and authenticated encryption, as HTTP/2 requires (RFC 9113, section 9.2.2)."""
 
-_PARTIAL_WRITE = 1
-"""``SSL_MODE_ENABLE_PARTIAL_WRITE``, which pyOpenSSL does not export."""
 
 _PEM_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 
@@ -64,8 +63,7 @@ def _context(chain: Sequence[x509.Certificate], key: PrivateKeyTypes, protocols:
     )
     context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)
-    # In this mode, which is pyOpenSSL's default, each call encrypts only one record.
-    context.clear_mode(_PARTIAL_WRITE)
+    encrypt_whole_buffers(context)
     context.set_alpn_select_callback(select_protocol)
     context.use_certificate(chain[0])
     for intermediate in chain[1:]:

@@ -9,12 +9,11 @@ from urllib.parse import quote
 
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred
-from twisted.internet.endpoints import HostnameEndpoint, TCP4ClientEndpoint, TCP6ClientEndpoint, wrapClientTLS
+from twisted.internet.endpoints import HostnameEndpoint, TCP4ClientEndpoint, TCP6ClientEndpoint
 from twisted.internet.error import ConnectionAborted, ConnectionDone
 from twisted.internet.interfaces import (
     IProtocol,
     IProtocolFactory,
-    ISSLTransport,
     IStreamClientEndpoint,
     ITCPTransport,
 )
@@ -23,6 +22,9 @@ from twisted.python.failure import Failure
 from twisted.web.client import URI
 from twisted.web.iweb import IAgentEndpointFactory, IPolicyForHTTPS
 from zope.interface import implementer
+
+from callfs.runtime.tcp import underlying_transport
+from callfs.runtime.tls_endpoints import TLSEndpoint
 
 T = TypeVar("T")
 
@@ -41,10 +43,11 @@ class _Connection(ProtocolWrapper):
     """
 
     def makeConnection(self, transport: Any) -> None:
-        if ITCPTransport.providedBy(transport):
-            transport.setTcpKeepAlive(True)
+        tcp = underlying_transport(transport)
+        if ITCPTransport.providedBy(tcp):
+            tcp.setTcpKeepAlive(True)
         # Read fewer, larger chunks. Per-chunk overhead accounts for half the time of a large download.
-        getattr(transport, "transport", transport).bufferSize = _READ_BYTES
+        tcp.bufferSize = _READ_BYTES
         super().makeConnection(transport)  # type: ignore[no-untyped-call]
 
     def connectionMade(self) -> None:
@@ -71,8 +74,7 @@ class _Connection(ProtocolWrapper):
     def duplicate(self) -> int | None:
         """Duplicate the socket. Return ``None`` if it carries TLS records instead of the plain response."""
         transport: Any = self.transport
-        is_plain_tcp = ITCPTransport.providedBy(transport) and not ISSLTransport.providedBy(transport)
-        if not is_plain_tcp:
+        if not ITCPTransport.providedBy(transport):
             return None
         try:
             return os.dup(transport.getHandle().fileno())
@@ -186,8 +188,7 @@ class Connections:
         if uri.scheme != b"https":
             return plain
         creator = self._policy.creatorForNetloc(uri.host.strip(b"[]"), uri.port)
-        secured: IStreamClientEndpoint = wrapClientTLS(creator, plain)
-        return secured
+        return TLSEndpoint(creator, plain)
 
     def tcp_endpoint(self, host: str, port: int) -> IStreamClientEndpoint:
         """Return a TCP endpoint. IP addresses bypass ``HostnameEndpoint``, which is slow to report a failure."""

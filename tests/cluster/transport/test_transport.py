@@ -495,6 +495,17 @@ class TLSTests(PeerCase):
         assert await a.transport.request("b", b"this", 5) == b"answer to this"
         assert await b.transport.request("a", b"that", 5) == b"answer to that"
 
+    async def test_a_slow_peer_loses_messages_not_memory(self) -> None:
+        """Back-pressure passes through TLS."""
+        authority = self.authority()
+        a, b = await self.peer("a", tls=authority.tls("a")), await self.peer("b", tls=authority.tls("b"))
+        proxy = self.proxy(b)
+        await a.knows(b, through=proxy.address)
+        proxy.stop_reading()
+        for _ in range(200):
+            a.transport.send("b", bytes(1024 * 1024))
+        assert len(a.observer.lost) > 100
+
     async def test_a_connection_that_is_replaced_at_once_completes_its_handshake(self) -> None:
         """A probe gets its answer, even if the same node authenticates another connection at the same moment."""
         authority = self.authority()

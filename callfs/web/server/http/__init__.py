@@ -6,7 +6,6 @@ or HTTP/3.
 
 =====================  ================================================================
 ``tls_negotiator.py``  TLS detection, the handshake, and protocol selection by ALPN
-``tls_transport.py``   Encryption and decryption of an established connection
 ``refusal.py``         Error responses for connections that cannot be served
 ``context.py``         The dependencies and limits shared by all requests of a site
 ``channel.py``         The state machine and input side of an HTTP/1 connection

@@ -23,8 +23,8 @@ from twisted.internet.protocol import Protocol as TwistedProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from callfs.runtime.tls_transport import TLSTransport
 from callfs.web.server.http.idle_timer import IdleTimer
-from callfs.web.server.http.tls_transport import TLSTransport
 
 HANDSHAKE_TIMEOUT_SECONDS = 10.0
 
@@ -107,6 +107,7 @@ class TLSNegotiator(TwistedProtocol):
     def _open(self, first: bytes) -> None:
         if first.startswith(TLS_RECORD):
             tls = self._tls.serverConnectionForTLS(None)  # type: ignore[arg-type]
+            tls.set_accept_state()
             self._layer = TLSTransport(self.transport, tls, self._handshake_completed)
         else:
             self._timer.stop()
@@ -115,10 +116,10 @@ class TLSNegotiator(TwistedProtocol):
             )
             self._layer.makeConnection(self.transport)
 
-    def _handshake_completed(self, negotiated: bytes | None) -> ApplicationProtocol:
+    def _handshake_completed(self, negotiated: bytes | None) -> None:
         self._timer.stop()
-        self._protocol = self._build_protocol(negotiated)
-        return self._protocol
+        self._layer.protocol = self._protocol = self._build_protocol(negotiated)
+        self._protocol.makeConnection(self._layer)
 
     def readConnectionLost(self) -> None:
         """Handle the end of the client's TCP stream."""

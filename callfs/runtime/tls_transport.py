@@ -1,14 +1,14 @@
 """
-The server side of a TLS connection, as a transport on top of a TCP transport.
+A TLS connection, as a transport on top of a TCP transport.
 
 Twisted's TLS layer handles each 16 KiB record separately in Python, and copies it through several buffers. This one
 encrypts many records per call and sends them to the socket immediately. OpenSSL itself never touches the socket, so
 all unsent data waits in the TCP transport, which provides the back-pressure in both directions.
 
-Each direction closes separately, as in plain TCP. The client's side ends with ``close_notify`` or with the end of
+Each direction closes separately, as in plain TCP. The peer's side ends with ``close_notify`` or with the end of
 the TCP stream. Accepting the latter is safe, because HTTP detects a truncated message by its own framing.
 
-Outgoing connections and Raft use Twisted's TLS layer.
+The HTTP server uses this transport directly. Raft and the HTTP client use it through ``tls_endpoints.py``.
 """
 
 from __future__ import annotations
@@ -33,6 +33,14 @@ closes. A chunk of a response body fits together with its HTTP framing.
 
 _MAX_OUTPUT_BYTES = _SLICE_BYTES + _RECORD_BYTES
 
+_PARTIAL_WRITE = 1
+"""``SSL_MODE_ENABLE_PARTIAL_WRITE``, which pyOpenSSL does not export."""
+
+
+def encrypt_whole_buffers(context: SSL.Context) -> None:
+    """Let each call to OpenSSL encrypt all its data. By pyOpenSSL's default, it encrypts only one record."""
+    context.clear_mode(_PARTIAL_WRITE)
+
 
 @implementer(ITransport, IConsumer, IPushProducer)
 class TLSTransport:
@@ -40,43 +48,49 @@ class TLSTransport:
     A transport that encrypts its output and decrypts the data passed to :meth:`dataReceived`.
 
     :param transport: the TCP transport.
-    :param tls: a new TLS connection without a socket.
-    :param build_protocol: creates the protocol after the handshake. It receives the ALPN result, or ``None`` if the
-        client offered no protocol.
+    :param tls: a new TLS connection without a socket, in the accept or the connect state.
+    :param on_established: called after the handshake, with the ALPN result or ``None``.
+    :ivar protocol: the receiver of the decrypted data. The owner sets it no later than in ``on_established``.
+    :ivar is_established: whether the handshake has completed.
+    :ivar ended_by: the TLS error that ended the connection, which is ``ZeroReturnError`` for ``close_notify``.
     """
 
-    def __init__(self, transport: Any, tls: SSL.Connection, build_protocol: Callable[[bytes | None], Any]) -> None:
+    def __init__(self, transport: Any, tls: SSL.Connection, on_established: Callable[[bytes | None], None]) -> None:
         self.transport = transport
         self.disconnecting = False
+        self.protocol: Any = None
+        self.is_established = False
+        self.ended_by: SSL.Error | None = None
         self._tls = tls
-        self._build_protocol = build_protocol
-        self._protocol: Any = None
+        self._on_established = on_established
         self._output = DirectWriter(transport)
         self._read_closed = False
         self._write_closed = False
-        tls.set_accept_state()
 
     # Events of the TCP transport.
 
     def dataReceived(self, data: bytes) -> None:
-        """Continue the handshake, or pass all records that are now complete to the protocol."""
-        if self._read_closed:
-            return
-        self._tls.bio_write(data)
+        """Process data from the peer."""
+        if not self._read_closed:
+            self._tls.bio_write(data)
+            self.advance()
+
+    def advance(self) -> None:
+        """Start or continue the handshake, or pass all records that are now complete to the protocol."""
         records: list[bytes] = []
         ended: SSL.Error | None = None
         try:
-            if self._protocol is None:
+            if not self.is_established:
                 self._complete_handshake()
             while True:
                 records.append(self._tls.recv(_RECORD_BYTES))
         except SSL.WantReadError:
             pass
         except SSL.Error as error:
-            ended = error
+            ended = self.ended_by = error.with_traceback(None)
         self._flush()
         if records and not self.disconnecting:
-            self._protocol.dataReceived(b"".join(records))
+            self.protocol.dataReceived(b"".join(records))
         if isinstance(ended, SSL.ZeroReturnError):
             self.readConnectionLost()
         elif ended is not None:
@@ -85,25 +99,25 @@ class TLSTransport:
 
     def _complete_handshake(self) -> None:
         self._tls.do_handshake()
-        self._protocol = self._build_protocol(self._tls.get_alpn_proto_negotiated() or None)
-        self._protocol.makeConnection(self)
+        self.is_established = True
+        self._on_established(self._tls.get_alpn_proto_negotiated() or None)
 
     def readConnectionLost(self) -> None:
-        """Handle the end of the client's data."""
+        """Handle the end of the peer's data."""
         if self._read_closed:
             return
         self._read_closed = True
         self.transport.pauseProducing()
         if self.disconnecting:
             self.transport.loseConnection()
-        elif IHalfCloseableProtocol.providedBy(self._protocol):
-            self._protocol.readConnectionLost()
+        elif IHalfCloseableProtocol.providedBy(self.protocol):
+            self.protocol.readConnectionLost()
         else:
             self._send_close_notify()
             self._close_now()
 
     def _close_now(self) -> None:
-        """Close the TCP connection without waiting for a client that may never read the remaining output."""
+        """Close the TCP connection without waiting for a peer that may never read the remaining output."""
         self.disconnecting = True
         if buffered_bytes(self.transport):
             self.transport.abortConnection()
@@ -113,7 +127,7 @@ class TLSTransport:
     def connectionLost(self, reason: Any) -> None:
         """Notify the protocol that the TCP connection has closed."""
         self._read_closed = self._write_closed = True
-        protocol, self._protocol = self._protocol, None
+        protocol, self.protocol = self.protocol, None
         if protocol is not None:
             protocol.connectionLost(reason)
 
@@ -122,18 +136,31 @@ class TLSTransport:
     def write(self, data: bytes) -> None:
         """Encrypt and send data. After the sending side has closed, discard it."""
         if self._write_closed:
-            if self.transport.producer is not None:
-                # Otherwise the producer would go through its whole source before it learns of the closure.
-                self.transport.producer.pauseProducing()
+            # Otherwise the producer would go through its whole source before it learns of the closure.
+            self._pause_producer()
             return
         rest = memoryview(data)
         try:
             while rest:
-                rest = rest[self._tls.send(rest[:_SLICE_BYTES]) :]
+                room = _SLICE_BYTES
+                while rest and room:  # repeats only without encrypt_whole_buffers, as with Twisted's contexts
+                    sent = self._tls.send(rest[:room])
+                    rest, room = rest[sent:], room - sent
                 self._flush()
-        except SSL.Error:
-            # OpenSSL cannot send while it waits for the rest of a key update, which a client could withhold.
+        except SSL.WantReadError:
+            self._flush()
+            self._write_blocked(bytes(rest))
+        except SSL.Error as error:
+            self.ended_by = self.ended_by or error.with_traceback(None)
             self.abortConnection()
+
+    def _write_blocked(self, _data: bytes, /) -> None:
+        """Give up, because OpenSSL waits for the rest of a handshake message, which a client could withhold."""
+        self.abortConnection()
+
+    def _pause_producer(self) -> None:
+        if self.transport.producer is not None:
+            self.transport.producer.pauseProducing()
 
     def writeSequence(self, data: Iterable[bytes]) -> None:
         """Encrypt and send several chunks, in as few records as possible."""
@@ -167,7 +194,7 @@ class TLSTransport:
 
     def loseConnection(self) -> None:
         """
-        Close the sending side, and close the connection when the client does. The caller must enforce a timeout.
+        Close the sending side, and close the connection when the peer does. The caller must enforce a timeout.
 
         Closing earlier would reset the connection if more data arrived, which can destroy output in flight.
         """
@@ -181,7 +208,7 @@ class TLSTransport:
             self.transport.resumeProducing()
 
     def abortConnection(self) -> None:
-        """Reset the connection without ``close_notify``, so that the client can tell that output is missing."""
+        """Reset the connection without ``close_notify``, so that the peer can tell that output is missing."""
         self.disconnecting = self._read_closed = self._write_closed = True
         self.transport.abortConnection()
 
@@ -196,7 +223,7 @@ class TLSTransport:
         self.transport.unregisterProducer()
 
     def pauseProducing(self) -> None:
-        """Stop reading, unless the connection is only waiting for the client to close it."""
+        """Stop reading, unless the connection is only waiting for the peer to close it."""
         if not self.disconnecting:
             self.transport.pauseProducing()
 
@@ -210,11 +237,11 @@ class TLSTransport:
         self.loseConnection()
 
     def getPeer(self) -> Any:
-        """Return the client's address."""
+        """Return the peer's address."""
         return self.transport.getPeer()
 
     def getHost(self) -> Any:
-        """Return the server's address."""
+        """Return the local address."""
         return self.transport.getHost()
 
     def setTcpNoDelay(self, enabled: bool) -> None:
