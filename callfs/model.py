@@ -136,7 +136,8 @@ class BlobRef(msgspec.Struct, omit_defaults=True, frozen=True):
     :param id: 26 characters, see ``callfs.ids``. It identifies one copy in one location and is never reused. For
         erasure-coded content it identifies the encoding as a whole, and no blob is stored under it.
     :param size: the size of the content in bytes.
-    :param sha256: the digest of the content, 32 bytes.
+    :param sha256: the digest of the content, 32 bytes. A part of a multipart upload may have a CRC digest instead,
+        so verify blobs with :func:`callfs.backends.crc_hasher.hasher_for`.
     :param placement: the location of the primary copy.
     :param replicas: additional copies. Each has its own ID and no replicas.
     :param shards: the existing shards of erasure-coded content, ordered by index.

@@ -30,6 +30,7 @@ VALUES = (
     "callfs.publishing",
     "callfs.sharing",
     "callfs.ids",
+    "callfs.crc_digests",
     "callfs.ssh_keys",
 )
 ADAPTERS = ("metadata", "backends", "locks", "cluster")

@@ -8,13 +8,14 @@ never synced, and a failure to write it is not an error. A blob of a single chun
 
 from __future__ import annotations
 
+import hashlib
 import struct
 import zlib
 from collections.abc import Callable
 
 import msgspec
 
-from callfs.backends.shared_digest import SharedDigest, new_sha256
+from callfs.backends.shared_digest import Sha256
 
 CHUNK_BYTES = 256 * 1024
 
@@ -125,10 +126,10 @@ class ChunkHasher:
 
 
 class BlobHasher:
-    """A hasher that computes both the SHA-256 of a blob and its sidecar."""
+    """A hasher that computes both the digest of a blob, by default its SHA-256, and its sidecar."""
 
-    def __init__(self, sha256: SharedDigest | None = None) -> None:
-        self._sha256 = new_sha256(sha256)
+    def __init__(self, sha256: Sha256 | None = None) -> None:
+        self._sha256 = sha256 or hashlib.sha256()
         self._chunks = ChunkHasher()
 
     @property

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, BinaryIO, cast
 
+from callfs.crc_digests import CRC_BYTES, is_crc_digest
 from callfs.encryption.keys import Key, Keyring
 from callfs.encryption.messages import (
     CHUNK_BYTES,
@@ -45,7 +46,10 @@ class FileDamaged(OSError):
 
 def digest_name(key: Key, sha256: bytes) -> str:
     """Return a name for content that does not reveal its digest: the key's number and an HMAC."""
-    return with_key_number("0" + hmac.digest(key.naming_key, sha256, "sha256").hex(), key.number)
+    name = hmac.digest(key.naming_key, sha256, "sha256")
+    if is_crc_digest(sha256):  # a blob is verified by its name alone, and the nonce says nothing about the content
+        name = sha256[:-CRC_BYTES] + name[-CRC_BYTES:]
+    return with_key_number("0" + name.hex(), key.number)
 
 
 def key_of(name: str) -> int:

@@ -23,6 +23,7 @@ from typing import Any
 import msgspec
 
 from callfs import paths
+from callfs.crc_digests import is_crc_digest
 from callfs.ids import key_number
 from callfs.metadata import system_attributes
 from callfs.metadata.features import Feature
@@ -157,6 +158,8 @@ def _needs_format_4(record: TableRecord) -> bool:
 
 
 def _feature_of_inode(inode: Inode) -> Feature:
+    if inode.blob is not None and is_crc_digest(inode.blob.sha256):
+        return Feature.FORMAT_5
     if inode.headers and not system_attributes.OF_FORMAT_5.isdisjoint(inode.headers):
         return Feature.FORMAT_5
     if inode.headers and not system_attributes.OF_FORMAT_4.isdisjoint(inode.headers):

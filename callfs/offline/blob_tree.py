@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
+from callfs.backends.crc_hasher import hasher_for
 from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import read_label, write_label, write_shard_label
 from callfs.encryption.files import blob_writer, digest_name, key_of, name_in, open_blob_file
@@ -118,7 +119,8 @@ class BlobTree:
 
     def is_intact(self, blob: BlobRef | Digest, path: Path | str | None = None) -> bool:
         """Return whether a blob's file, or the one at ``path``, is readable and has the blob's content."""
-        if (found := _sha256(path or self.location(blob.id), self.keys)) is None or blob.sha256:
+        like = blob.sha256 or bytes.fromhex(blob.id[1:])  # an encrypted name keeps the nonce of a CRC digest
+        if (found := _sha256(path or self.location(blob.id), self.keys, like)) is None or blob.sha256:
             return found == blob.sha256
         return digest_name(self.keys.key(key_of(blob.id)), found) == blob.id
 
@@ -265,18 +267,22 @@ class BlobTree:
             self._created.add(shard)
 
 
-def hash_blob_file(path: Path | str, keys: Keyring) -> bytes:
-    """Return the SHA-256 of the plaintext in a blob's file, or raise ``OSError``."""
-    hasher = hashlib.sha256()
+def hash_blob_file(path: Path | str, keys: Keyring, like: bytes = b"") -> bytes:
+    """
+    Return the digest of the plaintext in a blob's file, or raise ``OSError``.
+
+    :param like: the digest with which the result will be compared. The default is a SHA-256.
+    """
+    hasher = hasher_for(like)
     for chunk in _chunks(path, keys):
         hasher.update(chunk)
     return hasher.digest()
 
 
-def _sha256(path: Path | str, keys: Keyring) -> bytes | None:
+def _sha256(path: Path | str, keys: Keyring, like: bytes = b"") -> bytes | None:
     """Return the digest of a regular file, or ``None`` if there is none, or it cannot be read or decrypted."""
     try:
-        return hash_blob_file(path, keys) if stat.S_ISREG(os.lstat(path).st_mode) else None
+        return hash_blob_file(path, keys, like) if stat.S_ISREG(os.lstat(path).st_mode) else None
     except OSError:
         return None
 

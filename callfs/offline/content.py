@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -11,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
+from callfs.backends.crc_hasher import hasher_for
 from callfs.encryption.files import ReadAt as ReadAt
 from callfs.encryption.files import digest_name, open_blob_file
 from callfs.encryption.inline import from_stored
@@ -261,7 +261,7 @@ def _in_tree(name: str) -> str:
 
 def _verified(produce: Callable[[], Chunks], content: BlobRef) -> Chunks:
     """Yield content, and raise :class:`ContentUnreadable` instead of ending if it is not intact."""
-    hasher = hashlib.sha256()
+    hasher = hasher_for(content.sha256)
     try:
         with closing(produce()) as chunks:
             for chunk in chunks:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Sequence
 
 from twisted.internet.defer import Deferred
@@ -19,7 +18,7 @@ from callfs.backends.interfaces import (
     IStagedBlob,
 )
 from callfs.backends.localfs.disk import no_space_error
-from callfs.backends.shared_digest import SharedDigest
+from callfs.backends.shared_digest import SharedDigest, new_sha256
 from callfs.backends.sidecars import BlobHasher
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.runtime.deferreds import returns_deferred
@@ -38,10 +37,12 @@ class _Content:
 class _MemoryStagedBlob:
     """A blob under way."""
 
-    def __init__(self, backend: MemoryBackend, blob_id: str, hashers: Sequence[Hasher]) -> None:
+    def __init__(
+        self, backend: MemoryBackend, blob_id: str, hashers: Sequence[Hasher], sha256: SharedDigest | None
+    ) -> None:
         self._backend = backend
         self._blob_id = blob_id
-        self._sha256 = hashlib.sha256()
+        self._sha256 = new_sha256(sha256)
         self._hashers: tuple[Hasher, ...] = (self._sha256, *hashers)
         self._data = bytearray()
         self._spent = False
@@ -129,7 +130,7 @@ class MemoryBackend:
         if blob_id in self._staged or blob_id in self._blobs:
             raise ValueError(f"not an id for a new blob: {blob_id!r}")
         self.check_room(declared_size or 0)
-        self._staged[blob_id] = staged = _MemoryStagedBlob(self, blob_id, hashers)
+        self._staged[blob_id] = staged = _MemoryStagedBlob(self, blob_id, hashers, sha256)
         return staged
 
     def store(self, blob_id: str, data: bytes, sha256: SharedDigest | None = None) -> Deferred[CommittedBlob]:

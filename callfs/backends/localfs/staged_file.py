@@ -13,7 +13,7 @@ from callfs.backends.localfs.labels import current_file, write_label
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.sidecar_files import write_sidecar
 from callfs.backends.localfs.system_calls import Allocator
-from callfs.backends.shared_digest import SharedDigest
+from callfs.backends.shared_digest import SharedDigest, new_sha256
 from callfs.backends.sidecars import BlobHasher, Checksums
 from callfs.encryption.keys import Keyring
 from callfs.errors import BlobTaken, InsufficientStorage
@@ -78,7 +78,7 @@ class StagedFile:
         self._blob_id = blob_id
         self._is_ciphertext = bool(key_number(blob_id))
         self._declared_size = declared_size or 0
-        self.hasher = BlobHasher(sha256)
+        self.hasher = BlobHasher(new_sha256(sha256))
         self.known: tuple[bytes, Checksums] | None = None
         self.hashers = hashers
         self._digest = b""

@@ -10,6 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.web.iweb import IResponse
 from zope.interface import implementer
 
+from callfs.backends.crc_hasher import NONCE_HEADER, CrcHasher
 from callfs.backends.interfaces import BlobMissing, CommittedBlob, Hasher, IStagedBlob
 from callfs.backends.peer.requests import BlobExists, PeerSession
 from callfs.backends.peer.responses import read_small
@@ -76,6 +77,8 @@ class PeerStagedBlob:
         headers = {"Content-Type": "application/octet-stream"}
         if declared_size is not None:
             headers[DECLARED_SIZE_HEADER] = str(declared_size)
+        if isinstance(sha256, CrcHasher):
+            headers[NONCE_HEADER] = sha256.nonce.hex()
         self._response: IResponse | None = None
         self._responded: Deferred[None] = Deferred()
         self._request: Deferred[None] = Deferred.fromCoroutine(self._run_request(headers))

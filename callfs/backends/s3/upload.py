@@ -56,6 +56,7 @@ class S3StagedBlob:
         self._label = label
         self._declared_size = declared_size
         self.large_budget_bytes = large_budget_bytes(declared_size)
+        self._shared = sha256
         self._sha256 = new_sha256(sha256)
         self._chunk_hasher = ChunkHasher()
         self._extra_hashers = () if is_ciphertext else (self._chunk_hasher, *hashers)
@@ -151,7 +152,7 @@ class S3StagedBlob:
         content = await self._jobs.run(content_of, chunks)
         await self._objects.put(self._key, content, label=self._label)
         await hashed
-        return CommittedBlob(size=content.size, sha256=content.sha256)
+        return CommittedBlob(size=content.size, sha256=content.sha256 if self._shared is None else self._shared())
 
     async def _complete_multipart(self) -> CommittedBlob:
         if self._buffer.size:

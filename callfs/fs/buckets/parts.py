@@ -12,6 +12,7 @@ from msgspec.structs import asdict, replace
 
 from callfs import paths
 from callfs.backends.interfaces import BlobDamaged
+from callfs.crc_digests import is_crc_digest
 from callfs.errors import BadRequest, ContentLost, PeerUnavailable, QuotaExceeded, ResourceLocked
 from callfs.fs.context import FileContext
 from callfs.fs.open_multipart import UnfinishedMultipart
@@ -30,11 +31,13 @@ from callfs.metadata.buckets.multipart import (
     part_number,
     state_of,
 )
+from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.commands import Written
 from callfs.metadata.decisions.buckets.multipart import check_total
 from callfs.metadata.history.items import ITEM_DEPTH
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.quotas import quotas_along
+from callfs.metadata.system_attributes import CHECKSUM
 from callfs.model import Inode
 from callfs.runtime.written_file import PART_PREFIX
 from callfs.storage.content.joining import join_in_bucket, may_join
@@ -68,6 +71,7 @@ class MultipartUpload:
 class PartPublisher(Publisher):
     """The publisher of a part, which its upload admits instead of the permissions of its hidden path."""
 
+    needs_sha256 = False  # the completion computes that of the file
     upload: MultipartUpload
     max_total: int
     expiry_seconds: float
@@ -190,9 +194,21 @@ async def read_parts(
 async def _same_part(context: FileContext, part: Inode) -> StoredFile:
     """Look up a part again, because it may have been relocated or sent again."""
     found = await context.metadata.get_with_content(part.path)
-    if found is None or require_blob(found.inode).sha256 != require_blob(part).sha256:
+    if found is None or not _has_same_content(found.inode, part):
         raise _invalid_part(part, "was replaced or removed while the upload was being completed")
     return found
+
+
+def _has_same_content(part: Inode, other: Inode) -> bool:
+    digests = {require_blob(part).sha256, require_blob(other).sha256}
+    if len(digests) == 1:
+        return True
+    # Each upload of a part has another CRC digest, so a repetition is recognized by what its client has listed.
+    return any(map(is_crc_digest, digests)) and _as_listed(part) == _as_listed(other)
+
+
+def _as_listed(part: Inode) -> tuple[int, str, str | None]:
+    return part.size, etag_of(part), (part.headers or {}).get(CHECKSUM)
 
 
 def _invalid_part(part: Inode, problem: str) -> BadRequest:

@@ -28,6 +28,7 @@ from twisted.internet.defer import CancelledError
 
 from callfs.backends.interfaces import BlobDamaged, BlobMissing, ContentReader, Hasher, IBlobReader, prepare_read
 from callfs.backends.sidecars import CHUNK_BYTES, crc32
+from callfs.crc_digests import NONCE_BYTES, is_crc_digest
 from callfs.errors import (
     BadRequest,
     ChecksumMismatch,
@@ -110,6 +111,7 @@ class Write:
         self.context = publisher.context
         self._publisher = publisher
         self._hashers: dict[str, Hasher] = {}
+        self._nonce = None if publisher.needs_sha256 else _new_nonce(publisher)
 
     async def store(self, source: Source) -> Written:
         """Write the content of a source."""
@@ -312,7 +314,7 @@ class Write:
         self._writer, self._streamed_bytes, self._content_crc = writer, 0, 0
         context.metrics.upload_started()
         try:
-            await writer.stage(self._publisher.size, self._start_hashing())
+            await writer.stage(self._publisher.size, self._start_hashing(), self._nonce)
             async for chunk in self._source.chunks():
                 self._streamed_bytes += len(chunk)
                 self._publisher.check_limit(self._streamed_bytes)
@@ -336,7 +338,10 @@ class Write:
         reader, size, copied = opened.reader, opened.inode.size, 0
         await prepare_read(reader, 0, size)
         if isinstance(self._writer, CopyWriter):
-            copied = await self._writer.copy_from(reader, require_blob(opened.inode).sha256 if is_whole else None)
+            digest = require_blob(opened.inode).sha256
+            copied = await self._writer.copy_from(
+                reader, digest if is_whole and not is_crc_digest(digest) else None
+            )
             self._streamed_bytes += copied
         async for chunk in iter_chunks(reader, ByteRange(copied, size)):
             yield chunk
@@ -491,6 +496,14 @@ async def open_unpublished(context: FileContext, path: str, content: NewContent)
     if content.blob.shards:
         return await open_coded(context, path, content.blob, content.checksums)
     return await open_blob(context, path, content.blob, is_whole=True)
+
+
+def _new_nonce(publisher: Publisher) -> bytes | None:
+    """Return the nonce for a CRC digest, or ``None`` if the client or an older node checks the SHA-256."""
+    context = publisher.context
+    if any(digest.algorithm == "sha256" for digest in publisher.spec.digests) or not stores_crcs(context.metadata):
+        return None
+    return context.token_bytes(NONCE_BYTES)
 
 
 async def _read_crc(context: FileContext, blob: BlobRef) -> int:

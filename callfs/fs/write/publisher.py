@@ -89,10 +89,12 @@ class Publisher:
     :ivar may_be_plaintext: whether it is known that nothing demands encryption.
     :ivar access: the access of the writer, once :meth:`admit` has looked it up.
     :ivar has_command: whether a command may have been submitted.
+    :cvar needs_sha256: false if a CRC digest suffices for the content; see :mod:`callfs.crc_digests`.
     """
 
     max_size = sys.maxsize
     has_command = False
+    needs_sha256 = True
     access: Access
 
     def __init__(

@@ -8,13 +8,13 @@ queued garbage, blobs within their grace period, and files that are replaced or 
 from __future__ import annotations
 
 import enum
-import hashlib
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
+from callfs.backends.crc_hasher import hasher_for
 from callfs.backends.interfaces import IMPOSSIBLE_SIZE, BlobDamaged, BlobMissing, IBlobBackend, IBlobReader
 from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError, KeyUnavailable
@@ -343,13 +343,13 @@ class ConsistencyCheck:
         else:
             return (await backend.stat(blob.id)).size, blob.sha256
         try:
-            return reader.size, await _sha256(reader)
+            return reader.size, await _digest(reader, blob)
         finally:
             reader.close()
 
 
-async def _sha256(reader: IBlobReader) -> bytes:
-    hasher = hashlib.sha256()
+async def _digest(reader: IBlobReader, blob: BlobRef) -> bytes:
+    hasher = hasher_for(blob.sha256)
     offset = 0
     while chunk := await reader.read(offset, CHUNK_BYTES):
         hasher.update(chunk)

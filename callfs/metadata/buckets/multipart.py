@@ -16,6 +16,7 @@ from collections.abc import Sequence
 import msgspec
 
 from callfs import paths
+from callfs.crc_digests import is_crc_digest
 from callfs.errors import Conflict, NotFound, PermissionDenied
 from callfs.metadata.buckets.objects import bucket_of
 from callfs.metadata.commands import Command, PutFile
@@ -249,7 +250,7 @@ class PutPart(PutFile, omit_defaults=True, frozen=True, kw_only=True, tag="put_p
     offset: int | None = None
 
     def required_feature(self) -> Feature:
-        if self.offset is not None:
+        if self.offset is not None or is_crc_digest(self.blob.sha256):
             return Feature.FORMAT_5
         return Feature.FORMAT_3 if self.mode is None else Feature.FORMAT_4
 

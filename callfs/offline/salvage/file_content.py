@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
+from callfs.backends.crc_hasher import hasher_for
+from callfs.crc_digests import is_crc_digest
 from callfs.encryption.inline import from_stored, to_stored
 from callfs.ids import is_blob_id, key_number
 from callfs.metadata.export.reader import record_problem
 from callfs.metadata.export_format import InodeRecord, fitted
 from callfs.metadata.sql.rows import ERASURE_KIND, INLINE_KIND, LOCAL_KIND, S3_KIND, placement
 from callfs.metadata.sqlite.rows import pack_id
+from callfs.metadata.storage.layout import location_of
 from callfs.metadata.storage.stored import damaged_ids, with_stored
 from callfs.model import (
     CHECKSUM_BYTES,
@@ -31,11 +35,13 @@ from callfs.model import (
     Shard,
 )
 from callfs.offline.catalog import File, blobs_needed, is_damaged_inline
+from callfs.offline.reporting import CommandFailed
 from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.offline.salvage.reassembly import reassemble
 from callfs.offline.salvage.recovered_tree import RecoveredTree
 from callfs.offline.salvage.remains import BLOB_INDEX, Remains, scratch_database
-from callfs.offline.salvage.survey import LocalDisk, NodeDisk
+from callfs.offline.salvage.survey import MAX_READ_BYTES, LocalDisk, NodeDisk
+from callfs.paths import is_hidden
 from callfs.runtime.durable_files import sync_path
 
 _FIXED_PLACES = {0: INLINE_KIND, -1: S3_KIND, -2: ERASURE_KIND}
@@ -161,6 +167,8 @@ class ContentFinder:
         if blob.placement == INLINE:
             return self._complete_inline(record, blob)
         is_readable = sum(self._ensure(file, each) for each in blob.stored_blobs()) >= blobs_needed(blob)
+        if is_crc_digest(blob.sha256) and not is_hidden(file.inode.path):
+            record = replace(record, inode=replace(record.inode, blob=self._with_sha256(blob)))
         # The end of a long row is in a page of its own, whose loss leaves the row's structure intact.
         if blob.shards and (len(record.content) != blob.metadata_bytes or record.content.endswith(b"\0")):
             if (saved := self._remains.saved("blob_id", blob.id)) is not None:
@@ -170,6 +178,22 @@ class ContentFinder:
             elif len(record.content) != blob.metadata_bytes or record.content.endswith(bytes(CHECKSUM_BYTES)):
                 is_readable = False
         return fitted(record), is_readable
+
+    def _with_sha256(self, part: BlobRef) -> BlobRef:
+        """Return a part that has lost its upload as the content of a file, if a disk has an intact copy."""
+        for copy in part.copies():
+            if (disk := self._disks.get(location_of(copy))) is None:
+                continue
+            with suppress(OSError, CommandFailed):
+                crc, sha256 = hasher_for(part.sha256), hashlib.sha256()
+                for offset in range(0, copy.size, MAX_READ_BYTES):
+                    chunk = disk.read(copy.id, offset, min(MAX_READ_BYTES, copy.size - offset))
+                    crc.update(chunk)
+                    sha256.update(chunk)
+                if crc.digest() == part.sha256:
+                    replicas = tuple(replace(each, sha256=sha256.digest()) for each in part.replicas)
+                    return replace(part, sha256=sha256.digest(), replicas=replicas)
+        return part
 
     def _complete_inline(self, record: InodeRecord, blob: BlobRef) -> tuple[InodeRecord, bool]:
         if key_number(blob.id) not in (0, *self._keys.confirmed):

@@ -15,6 +15,7 @@ from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import Label, read_label
 from callfs.backends.localfs.root import DataDirectory
 from callfs.config.schema import Config
+from callfs.crc_digests import is_crc_digest
 from callfs.encryption.files import open_blob_file
 from callfs.encryption.keys import Fingerprints, Keyring
 from callfs.model import Instance
@@ -92,10 +93,16 @@ class LocalDisk:
         status, label, error = os.lstat(path), read_label(str(path), self.blobs.keys), ""
         try:
             sha256 = hash_blob_file(path, self.blobs.keys)
+            if isinstance(label, Label) and self._is_intact_part(blob_id, label):
+                label = msgspec.structs.replace(label, sha256=sha256)  # it becomes a file, which needs a SHA-256
         except OSError as failure:
             sha256, error = bytes(32), str(failure.strerror)
         whole, shard = (None, label) if isinstance(label, ShardLabel) else (label, None)
         return FoundBlob(blob_id, self.blobs.size(blob_id), status.st_mtime_ns // 1000, sha256, whole, shard, error)
+
+    def _is_intact_part(self, blob_id: str, label: Label) -> bool:
+        digest = label.sha256
+        return is_crc_digest(digest) and hash_blob_file(self.blobs.path(blob_id), self.blobs.keys, digest) == digest
 
     def read(self, blob_id: str, offset: int, length: int) -> bytes:
         with open_blob_file(self.blobs.path(blob_id), self.blobs.keys) as read:

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 from twisted.internet.defer import Deferred
 
+from callfs.backends.crc_hasher import CrcHasher
 from callfs.backends.interfaces import (
     BlobDamaged,
     CommittedBlob,
@@ -21,6 +22,7 @@ from callfs.backends.interfaces import (
     IStagedBlob,
 )
 from callfs.backends.shared_digest import SharedDigest
+from callfs.crc_digests import nonce_of
 from callfs.errors import ContentLost, InsufficientShards, PeerUnavailable
 from callfs.model import BlobRef, ByteRange, ErasurePlacement, LocalPlacement, Placement
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout
@@ -113,7 +115,9 @@ async def copy_blob(
         if disk is not None and isinstance(reader, ContentReader):
             committing = partial(_store, disk, blob_id, target, reader.content)
         else:
-            staged = await begin_blob(context, blob_id, target, blob.size, (), shard_targets)
+            staged = await begin_blob(
+                context, blob_id, target, blob.size, (), shard_targets, nonce=nonce_of(blob.sha256)
+            )
             await _fill(context, staged, read_source(reader))
             committing = partial(_commit, context, blob_id, target, staged)
     return await _commit_verified(context, blob, committing)
@@ -124,7 +128,7 @@ async def store_copy(
 ) -> BlobRef:
     """Like :func:`copy_blob`, but take the content from a stream. The caller must set the path for the label."""
     blob_id = await context.new_blob_id(target)
-    staged = await begin_blob(context, blob_id, target, blob.size)
+    staged = await begin_blob(context, blob_id, target, blob.size, nonce=nonce_of(blob.sha256))
     await _fill(context, staged, chunks)
     return (await _commit_verified(context, blob, partial(_commit, context, blob_id, target, staged))).blob
 
@@ -175,18 +179,23 @@ def begin_blob(
     hashers: Sequence[Hasher] = (),
     shard_targets: ShardTargets | None = None,
     sha256: SharedDigest | None = None,
+    nonce: bytes | None = None,
 ) -> Deferred[IStagedBlob]:
     """
     Stage a blob in a location. If the caller is cancelled in the meantime, the staged blob is aborted.
 
     :param shard_targets: the locations for the shards of erasure-coded content.
-    :param sha256: the digest of a whole copy, if the caller computes it.
+    :param sha256: the digest of the content, if the caller computes it.
+    :param nonce: if given, the blob gets a CRC digest instead.
     :raises callfs.errors.PeerUnavailable: the target node is not reachable within ``file_op_timeout``.
     :raises callfs.errors.InsufficientStorage: the target has too little free space.
     """
+    if nonce is not None:
+        sha256 = crc = CrcHasher(nonce)
+        hashers = (*hashers, crc)
     if isinstance(placement, ErasurePlacement):
         assert shard_targets is not None
-        staging = begin_coded(context, blob_id, placement, declared_size, shard_targets, hashers)
+        staging = begin_coded(context, blob_id, placement, declared_size, shard_targets, hashers, sha256)
         return release_if_cancelled(staging, lambda late: late.abort())
     own = context.own_backend(placement)
     if own is not None:

@@ -10,7 +10,6 @@ file therefore only waste effort.
 
 from __future__ import annotations
 
-import hashlib
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import closing
@@ -18,6 +17,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from callfs.backends.crc_hasher import hasher_for
 from callfs.errors import (
     CallFSError,
     Conflict,
@@ -218,7 +218,7 @@ class _Execution:
 
     async def _is_intact(self, piece: BlobRef) -> bool:
         """Read a copy or shard in full, and mark it if it is certainly damaged."""
-        context, hasher = self._context, hashlib.sha256()
+        context, hasher = self._context, hasher_for(piece.sha256)
         try:
             with closing(await open_blob(context, self._inode.path, piece, is_whole=True)) as reader:
                 async for chunk in read_source(reader):

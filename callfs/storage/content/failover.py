@@ -17,6 +17,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from callfs.backends.crc_hasher import hasher_for
 from callfs.backends.interfaces import (
     BlobDamaged,
     BlobMissing,
@@ -319,7 +320,7 @@ class FailoverReader:
             self._report_failover()
             self._prefer(copy)
         if not self._current.is_verified:
-            self._hash = self._hash or _InFlightHash(BlobHasher(), {})
+            self._hash = self._hash or _InFlightHash(BlobHasher(hasher_for(self._blob.sha256)), {})
             self._hash.sources[copy.id] = copy
         return data
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from callfs.backends.crc_hasher import hasher_for
 from callfs.backends.interfaces import BlobMissing, IJoiningBackend
 from callfs.backends.sidecars import BlobHasher
 from callfs.ids import key_number
@@ -112,7 +112,7 @@ async def _consists_of(context: StorageContext, blob: BlobRef, parts: Sequence[B
         if reader.size != blob.size:
             return False
         for part in parts:
-            hasher = hashlib.sha256()
+            hasher = hasher_for(part.sha256)
             async for chunk in iter_chunks(reader, ByteRange(start, start + part.size)):
                 hashing: Deferred[None] = context.jobs.run(_update_all, (hasher.update, update), chunk)
                 await hashing

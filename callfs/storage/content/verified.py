@@ -14,6 +14,7 @@ from contextlib import closing, suppress
 from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
+from callfs.backends.crc_hasher import hasher_for
 from callfs.backends.interfaces import (
     BlobDamaged,
     BlobMissing,
@@ -209,7 +210,7 @@ async def local_checksums(
 
 async def verify_blob(backend: IBlobBackend, jobs: JobRunner, blob: BlobRef, pace: Pace | None = None) -> bool:
     """
-    Read a stored copy or shard in full, and return whether it matches its size and SHA-256.
+    Read a stored copy or shard in full, and return whether it matches its size and digest.
 
     If it does, a missing or wrong sidecar is replaced.
 
@@ -265,7 +266,7 @@ async def _compute_sidecar(
 
     :raises BlobDamaged: the blob does not match its digest. A sidecar would make the damage look intact.
     """
-    hasher = BlobHasher()
+    hasher = BlobHasher(hasher_for(blob.sha256))
     while hasher.size < reader.size and (data := await reader.read(hasher.size, HASH_STEP_BYTES)):
         hashing: Deferred[None] = jobs.run(hasher.update, data)
         await hashing

@@ -175,24 +175,28 @@ class CopyWriter:
         order = [BUCKET, *plan.nodes] if plan.is_bucket_first else [*plan.nodes, BUCKET]
         return with_copies(sorted(copies, key=lambda copy: order.index(location_of(copy))))
 
-    async def stage(self, declared_size: int | None, hashers: Sequence[Hasher]) -> None:
+    async def stage(self, declared_size: int | None, hashers: Sequence[Hasher], nonce: bytes | None = None) -> None:
         """
         Stage the copies.
 
         :param hashers: hashers to feed the content to, once. Read them after the commit.
+        :param nonce: if given, each copy gets a CRC digest, and no SHA-256 is computed.
         """
         context = self._context
         delegated, shared = hashers, None
         if not self._is_single:
-            sha256 = hashlib.sha256()
-            self._hashers = (sha256, *hashers)
-            delegated, shared = (), sha256.digest
+            self._hashers, delegated = hashers, ()
+            if nonce is None:
+                sha256 = hashlib.sha256()
+                self._hashers, shared = (sha256, *hashers), sha256.digest
         self._check_possible(())
         is_small = declared_size is not None and declared_size <= _SMALL_BYTES
         while locations := self.next_locations(self._staged):
             ids = {each: await context.new_blob_id(placement_at(each), is_small) for each in locations}
             work = {
-                each: begin_blob(context, ids[each], placement_at(each), declared_size, delegated, sha256=shared)
+                each: begin_blob(
+                    context, ids[each], placement_at(each), declared_size, delegated, sha256=shared, nonce=nonce
+                )
                 for each in ids
             }
             for location, staged in (await self._gather(work, self._staged)).items():
@@ -278,11 +282,11 @@ class ShardWriter:
         self._blob_id = new_blob_id(context.now(), context.token_bytes)  # only the shards have key numbers
         self._staged: IStagedBlob | None = None
 
-    async def stage(self, declared_size: int | None, hashers: Sequence[Hasher]) -> None:
+    async def stage(self, declared_size: int | None, hashers: Sequence[Hasher], nonce: bytes | None = None) -> None:
         """See :meth:`CopyWriter.stage`."""
         plan = self._plan
         self._staged = await begin_blob(
-            self._context, self._blob_id, plan.placement, declared_size, hashers, plan.targets
+            self._context, self._blob_id, plan.placement, declared_size, hashers, plan.targets, nonce=nonce
         )
 
     def write(self, data: bytes) -> Deferred[None]:

@@ -9,6 +9,7 @@ import msgspec
 from twisted.logger import Logger
 
 from callfs.backends.interfaces import BlobMissing, Hasher, IBlobReader, IStagedBlob
+from callfs.backends.shared_digest import SharedDigest
 from callfs.errors import (
     CallFSError,
     Conflict,
@@ -49,6 +50,7 @@ async def begin_coded(
     declared_size: int | None,
     targets: ShardTargets,
     hashers: Sequence[Hasher] = (),
+    sha256: SharedDigest | None = None,
 ) -> IStagedBlob:
     """
     Stage erasure-coded content. Committing it returns a :class:`callfs.storage.erasure.interfaces.CodedBlob`.
@@ -74,7 +76,7 @@ async def begin_coded(
     async def ensure_min_shards(coded: CodedBlob) -> CodedBlob:
         return await _ensure_min_shards(context, placement, coded, targets, set(staged.failed_placements))
 
-    return CodedUpload(placement, staged, context.jobs, hashers, ensure_min_shards, release_slot)
+    return CodedUpload(placement, staged, context.jobs, hashers, ensure_min_shards, release_slot, sha256)
 
 
 async def _acquire_s3_slot(context: StorageContext) -> Callable[[], None]:

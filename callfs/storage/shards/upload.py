@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Mapping, Sequence
 
 from twisted.internet.defer import Deferred, succeed
 from zope.interface import implementer
 
 from callfs.backends.interfaces import CommittedBlob, Hasher, IStagedBlob
+from callfs.backends.shared_digest import SharedDigest, new_sha256
 from callfs.errors import PayloadTooLarge
 from callfs.model import ErasurePlacement, Shard
 from callfs.runtime.deferreds import returns_deferred, shielded
@@ -32,9 +32,11 @@ class StripeEncoder:
     :param hashers: hashers to feed the content to.
     """
 
-    def __init__(self, placement: ErasurePlacement, hashers: Sequence[Hasher]) -> None:
+    def __init__(
+        self, placement: ErasurePlacement, hashers: Sequence[Hasher], sha256: SharedDigest | None = None
+    ) -> None:
         self._placement = placement
-        self._sha256 = hashlib.sha256()
+        self._sha256 = new_sha256(sha256)
         self._hashers = (self._sha256, *hashers)
         self._checksums = bytearray()
         self.size = 0
@@ -84,11 +86,12 @@ class CodedUpload:
         hashers: Sequence[Hasher],
         ensure_min_shards: EnsureMinShards,
         on_finished: Callable[[], None] = lambda: None,
+        sha256: SharedDigest | None = None,
     ) -> None:
         stripe_bytes = placement.data_shards * placement.chunk_size
         self._batch_bytes = max(_BATCH_BYTES // stripe_bytes, 1) * stripe_bytes
         self._max_bytes = placement.max_size
-        self._encoder = StripeEncoder(placement, hashers)
+        self._encoder = StripeEncoder(placement, hashers, sha256)
         self._staged = staged
         self._jobs = jobs
         self._ensure_min_shards = ensure_min_shards

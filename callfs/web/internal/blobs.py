@@ -26,6 +26,7 @@ from callfs.backends.blob_batch import (
     MAX_TOTAL_READ_BYTES,
     BatchedBlob,
 )
+from callfs.backends.crc_hasher import NONCE_HEADER, CrcHasher, new_hasher
 from callfs.backends.interfaces import (
     BlobDamaged,
     BlobMissing,
@@ -38,6 +39,7 @@ from callfs.backends.interfaces import (
 )
 from callfs.backends.labels import ILabelingBackend, NewPath, ShardLabel
 from callfs.backends.sidecars import CHUNK_BYTES
+from callfs.crc_digests import NONCE_BYTES
 from callfs.errors import (
     BadRequest,
     BlobTaken,
@@ -75,6 +77,7 @@ VERIFIED_HEADER = "X-CallFS-Verified"
 _ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _SIZE = re.compile(r"[0-9]{1,18}")
 _BATCHED_READ = re.compile(rf"({_ID.pattern}):({_SIZE.pattern})")
+_NONCE = re.compile(rf"[0-9a-f]{{{2 * NONCE_BYTES}}}")
 _EXPECTED = re.compile(r"([0-9]{1,18}) ([0-9a-f]{64})")
 _COMPARE_CHUNK_BYTES = 256 * 1024
 _MAX_LABEL_BYTES = 64 * 1024
@@ -300,7 +303,7 @@ async def _store(backend: IBlobBackend, blob_id: str, request: Request) -> Respo
         except BlobMissing:
             stored = await _store_new(backend, blob_id, request, expected_digests)
         else:
-            stored = await _verify_existing(backend, blob_id, existing, request.body)
+            stored = await _verify_existing(backend, blob_id, existing, request.body, _nonce(request))
     report = {"id": blob_id, "size": stored.size, "sha256": stored.sha256.hex()}
     return json_response(request, report, 201, {BATCHES_HEADER: "true"})
 
@@ -357,8 +360,11 @@ async def _store_new(
         if algorithm != "sha256"
     }
     set_written_path(*from_headers(request.headers))
+    crc = None
+    if (nonce := _nonce(request)) is not None:
+        hashers["crc"] = crc = CrcHasher(nonce)
     try:
-        staged = await backend.stage(blob_id, _declared_size(request), tuple(hashers.values()))
+        staged = await backend.stage(blob_id, _declared_size(request), tuple(hashers.values()), crc)
     except ValueError:
         raise Conflict("another request is storing a blob with this ID") from None
     try:
@@ -401,7 +407,11 @@ async def _discard(backend: IBlobBackend, blob_id: str) -> None:
 
 
 async def _verify_existing(
-    backend: IBlobBackend, blob_id: str, existing: IBlobReader, chunks: AsyncIterable[bytes]
+    backend: IBlobBackend,
+    blob_id: str,
+    existing: IBlobReader,
+    chunks: AsyncIterable[bytes],
+    nonce: bytes | None = None,
 ) -> CommittedBlob:
     """
     Compare the body with an existing blob and close it. A sender that missed the response can thus safely retry.
@@ -410,7 +420,7 @@ async def _verify_existing(
 
     :raises Conflict: the existing blob has different content.
     """
-    sha256 = hashlib.sha256()
+    sha256 = new_hasher(nonce)
     size = 0
     with closing(existing):
         async for body in chunks:
@@ -430,6 +440,15 @@ async def _verify_existing(
 
 def _content_conflict() -> Conflict:
     return Conflict("a blob with this ID already exists and has different content")
+
+
+def _nonce(request: Request) -> bytes | None:
+    """Return the nonce of the blob's CRC digest, or ``None`` if it needs a SHA-256."""
+    if (text := request.header(NONCE_HEADER)) is None:
+        return None
+    if _NONCE.fullmatch(text) is None:
+        raise BadRequest(f"{NONCE_HEADER} must be {NONCE_BYTES} bytes in lowercase hex")
+    return bytes.fromhex(text)
 
 
 def _declared_size(request: Request) -> int | None:

@@ -12,6 +12,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from callfs import paths
+from callfs.crc_digests import is_crc_digest
 from callfs.errors import BadRequest
 from callfs.fs.history_items import Item
 from callfs.metadata import user_attributes
@@ -293,7 +294,8 @@ def file_headers(inode: Inode, instance_id: str) -> dict[str, str]:
     if (storage := backend_and_instance(inode, instance_id)) is not None:
         headers["X-CallFS-Backend"], headers["X-CallFS-Instance-ID"] = storage
     if inode.blob is not None:
-        headers["Repr-Digest"] = repr_digest(inode.blob.sha256)
+        if not is_crc_digest(inode.blob.sha256):  # a salvage can turn a part in the bucket into a file
+            headers["Repr-Digest"] = repr_digest(inode.blob.sha256)
         if inode.blob.shards:
             headers |= tolerance_header(inode)
         if inode.headers and is_lost(inode):

@@ -1,0 +1,28 @@
+"""
+The *CRC digest*, which a part of a multipart upload can have in place of its SHA-256.
+
+It has the same length: a random nonce, a marker that no SHA-256 can be expected to contain, and the CRC-32 of the
+content. Backups and repairs take equal digests for equal content. CRCs collide easily, so the nonce makes each
+upload of a part unique. All copies of that part share it.
+"""
+
+from __future__ import annotations
+
+NONCE_BYTES = 12
+CRC_BYTES = 4
+_MARKER = b"callfs-part-crc1"
+
+
+def crc_digest(nonce: bytes, crc: int) -> bytes:
+    """Return the digest of content with the given CRC-32."""
+    return nonce + _MARKER + crc.to_bytes(CRC_BYTES)
+
+
+def nonce_of(digest: bytes) -> bytes | None:
+    """Return the nonce of a CRC digest, or ``None`` for a SHA-256."""
+    return digest[:NONCE_BYTES] if digest[NONCE_BYTES:-CRC_BYTES] == _MARKER else None
+
+
+def is_crc_digest(digest: bytes) -> bool:
+    """Return whether a blob's digest is not a SHA-256."""
+    return nonce_of(digest) is not None

@@ -1,0 +1,141 @@
+"""Unsigned parts, which have only a CRC digest, through crashes, backups, salvage, buckets and upgrades."""
+
+import hashlib
+import shutil
+import sqlite3
+import sys
+from contextlib import closing
+
+import pytest
+from botocore.exceptions import BotoCoreError
+
+from callfs.backends.localfs.labels import read_label
+from callfs.crc_digests import is_crc_digest
+from callfs.offline.generation import generations
+from callfs.web.semantics.digests import repr_digest
+from tests.acceptance.readers.test_matrix import released_code as released_code
+from tests.acceptance.s3_api.test_multipart import FIRST, Upload
+from tests.acceptance.test_cluster_recovery import succeeds
+from tests.fs.test_stored_crc import with_fixed_crc
+from tests.support.daemon import callfs
+from tests.support.damage import flip
+from tests.support.encryption import enable, encryption, flip_bit
+from tests.support.raftcluster import RaftCluster, running_raft_cluster
+from tests.support.s3_api import new_bucket, refused, s3_client, s3_settings
+from tests.support.waiting import eventually
+
+PARTS = with_fixed_crc(FIRST), with_fixed_crc(FIRST[::-1])
+"""Different content with the same size and CRC."""
+SHORT = FIRST[:300_000]
+
+
+def begin(node, *parts):
+    s3 = s3_client(node, s3={"payload_signing_enabled": False})
+    return Upload.begin(s3, new_bucket(s3)).add(*parts)
+
+
+def has_crc_digest(blob):
+    return is_crc_digest(read_label(str(blob)).sha256)
+
+
+def check_completion(upload, node, *parts):
+    assert [each["ETag"] for each in upload.parts] == [f'"{hashlib.md5(part).hexdigest()}"' for part in parts]
+    upload.s3 = s3_client(node)
+    upload.complete()
+    check_file(node, f"/{upload.target['Bucket']}/key", b"".join(parts))
+
+
+def check_file(node, path, content):
+    answer = node.client("carol").get(path)
+    assert answer.body == content
+    assert answer["Repr-Digest"] == repr_digest(hashlib.sha256(content).digest())
+
+
+def test_a_single_part_gives_its_file_a_sha256(daemon):
+    upload = begin(daemon, SHORT)
+    assert has_crc_digest(daemon.blob_of(SHORT))
+    check_completion(upload, daemon, SHORT)
+
+
+def test_a_crash_that_loses_the_sidecars(start_s3):
+    node = start_s3(launcher=(sys.executable, "-m", "tests.support.failing_daemon", "write.before_command", "3"))
+    upload = begin(node, *PARTS)
+    with pytest.raises(BotoCoreError):
+        upload.complete()
+    node.wait_ended()
+    shutil.rmtree(node.root / "sums")
+    flip(node.blob_of(PARTS[1]), 1000)
+    assert node.fsck("--deep").stdout.count("has changed") == 1
+    node.start()
+    with refused(400, "InvalidPart"):
+        upload.complete()
+    upload.parts.pop()
+    check_completion(upload.add(PARTS[1]), node, *PARTS)
+
+
+@pytest.mark.slow
+@pytest.mark.full_if(kind="--keep=1")
+@pytest.mark.parametrize("kind", ["--keep=1", "--cluster"])
+@pytest.mark.parametrize("is_encrypted", [pytest.param(False, marks=pytest.mark.full), True])
+def test_backup_and_restore(start_s3, tmp_path, kind, is_encrypted):
+    node, backups, settings, options = start_s3(), tmp_path / "backups", {}, []
+    upload = begin(node, PARTS[0])
+    if is_encrypted:
+        enable(keys := tmp_path / "keys", node)
+        encryption(node, "rewrite")
+        settings, options = {"encryption": {"key_file": str(keys)}}, [f"--key-file={keys}"]
+    upload.add(PARTS[1])
+    succeeds(node, "backup", kind, str(backups))
+    (backup,) = generations(backups)
+    assert callfs("backup", "--verify", str(backup), *options).returncode == 0
+    new = start_s3(settings, start=False)
+    succeeds(new, "restore", str(backups), "--deep")
+    check_completion(upload, new.start(), *PARTS)
+    flip_bit(next(backup.glob("blobs/*/*")))
+    assert callfs("backup", "--verify", str(backup), *options).returncode != 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["--rebuild-metadata", "--salvage"])
+def test_a_part_without_its_upload_is_recovered_as_a_file(start_s3, option):
+    node = start_s3()
+    upload = begin(node, SHORT, SHORT[1:])
+    node.terminate()
+    flip(node.blob_of(SHORT[1:]), 0)
+    if option == "--salvage":
+        with closing(sqlite3.connect(node.database)) as database, database:
+            assert database.execute("DELETE FROM inodes WHERE name = ?", (upload.target["UploadId"],)).rowcount
+    else:
+        node.database.unlink()
+    node.fsck(option)
+    client = node.start().client("carol")
+    entries = client.request("GET", "/v1/directories/?recursive=true").json()["items"]
+    paths = {each["size"]: each["path"] for each in entries}
+    check_file(node, paths[len(SHORT)], SHORT)
+    assert client.get(paths[len(SHORT) - 1]).json()["code"] == "CONTENT_LOST"
+
+
+@pytest.mark.full
+def test_an_upgrade_from_the_last_release(tmp_path, released_code):
+    def mixed(folder, settings, nodes):
+        cluster = RaftCluster(folder, settings, nodes)
+        cluster.nodes[0].write_config(s3_settings(host=cluster.nodes[0].host))
+        cluster.nodes[2].fresh, cluster.nodes[2].environment = True, {"PYTHONPATH": str(released_code)}
+        return cluster
+
+    with running_raft_cluster(tmp_path, make=mixed) as cluster:
+        new, _, old = cluster.nodes
+        for writer, reader, small in ((new, old, FIRST[:90_000]), (old, new, FIRST[1:90_001])):
+            assert writer.client().put("/small", small).status in (200, 201)
+            check_file(reader, "/small", small)
+        upload = begin(new, PARTS[0])
+        assert not has_crc_digest(new.blob_of(PARTS[0]))
+        old.environment = {}
+        old.restart()
+        eventually(
+            lambda: new.client("carol").request("PATCH", "/v1/policy/", b'{"sharing":"explicit"}').status == 200
+        )
+        upload.add(PARTS[1])
+        assert [has_crc_digest(blob) for node in cluster.nodes for blob in node.blobs_of(PARTS[1])] == [True, True]
+        flip(new.blob_of(PARTS[1]), 0)
+        check_completion(upload, new, *PARTS)
