@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 import random
+import zlib
 from collections.abc import Iterable
 from typing import Any, ClassVar
 
@@ -12,6 +13,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from twisted.internet.defer import Deferred, gatherResults
 from zope.interface.verify import verifyObject
 
+from callfs.backends.crc_hasher import CrcHasher
 from callfs.backends.interfaces import BlobMissing, IBlobBackend, IBlobReader, IStagedBlob
 from callfs.ids import new_blob_id
 
@@ -149,6 +151,14 @@ class BlobBackendContract:
             hashlib.sha512(data).digest(),
             hashlib.md5(data, usedforsecurity=False).digest(),
         ]
+
+    async def test_crc_digest(self) -> None:
+        """A blob that is staged with a CRC hasher has its digest instead of a SHA-256."""
+        blob_id, data, hasher = new_id(), content(MIB), CrcHasher(b"twelve bytes")
+        staged = await self.backend.stage(blob_id, len(data), [hasher], hasher)
+        await staged.write(data)
+        assert (await staged.commit()).sha256 == b"twelve bytescallfs-part-crc1" + zlib.crc32(data).to_bytes(4)
+        assert await get(self.backend, blob_id) == data
 
     async def test_invisible_before_the_commit(self: Any) -> None:
         """Nobody sees a staged blob, neither by its id nor in a list."""

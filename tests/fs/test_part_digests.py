@@ -18,7 +18,7 @@ from tests.contract.backends import content
 from tests.fs.test_shared_uploads import body, plan
 from tests.fs.test_stored_crc import with_fixed_crc
 from tests.support.damage import blob_path, flip, sidecar_path
-from tests.support.engine import ALICE, DAY_SECONDS, as_write, chunks
+from tests.support.engine import ALICE, DAY_SECONDS, as_write, chunks, started
 from tests.support.hash_counts import counting_sha256
 from tests.support.nodes import NodesCase
 
@@ -105,7 +105,10 @@ class TestParts(NodesCase):
             damaged, intact = await self.add(), await self.add(OTHER, 2)
         assert (count.bytes, len(damaged.blob.copies())) == (0, 2)
         flip(self.file_of(damaged), 0)
-        await self.make_scrubber().verify_disk()
+        scrubbing = started(self.make_scrubber().verify_disk())
+        while not scrubbing.called:
+            await self.advance(0.01)
+        await scrubbing
         assert await self.marks_of(damaged.path, intact.path) == {damaged.blob.id}
         await self.reconcile()
         assert sum((await self.layout_of(damaged.path)).values()) == 2

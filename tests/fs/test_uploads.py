@@ -30,6 +30,7 @@ from callfs.metadata.commands import AttributeChanges
 from callfs.model import Preconditions
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
+from tests.support.damage import flip
 from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, outcome, settled, started
 from tests.support.routes import MemoryBody
 
@@ -65,6 +66,14 @@ class TestUploads(EngineCase):
         assert joined.etag is not None
         assert await self.content("/f") == b""
         assert self.unfinished() == set()
+
+    async def test_damage_before_the_completion_gets_no_crc(self):
+        uploads, half = self.make_uploads(), os.urandom(10_000)
+        upload = await uploads.create(ALICE, plan(2 * len(half), "/f"))
+        await uploads.receive(ALICE, upload.id, 0, MemoryBody(half))
+        flip(self.root / "uploads" / upload.id, 0)
+        await self.refused(ChecksumMismatch, uploads.receive(ALICE, upload.id, len(half), MemoryBody(half)))
+        assert await self.store.get("/f") is None
 
     def allocated(self, upload_id):
         return (self.root / "uploads" / upload_id).stat().st_blocks * 512

@@ -9,7 +9,6 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import CommittedBlob, IPartialUpload, IPartialUploadStore, ISidecarBackend
 from callfs.backends.localfs.disk import no_space_error
-from callfs.backends.sidecars import BlobHasher
 from callfs.ids import key_number
 from tests.support.memory_backend import MemoryBackend
 
@@ -32,12 +31,10 @@ class Disk(MemoryBackend):
         if self.is_full:
             raise no_space_error()
 
-    def publish(self, blob_id, data):
-        super().publish(blob_id, data)
+    def publish(self, blob_id, data, digest=None):
+        super().publish(blob_id, data, digest)
         self.commits += 1
-        hasher = BlobHasher()
-        hasher.update(data)
-        self._sidecars[blob_id] = hasher.sidecar()
+        self._sidecars[blob_id] = self._blobs[blob_id].sidecar
 
     def read_sidecar(self, blob_id):
         return succeed(self._sidecars.get(blob_id))

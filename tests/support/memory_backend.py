@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Sequence
 
 from twisted.internet.defer import Deferred
@@ -19,7 +20,7 @@ from callfs.backends.interfaces import (
 )
 from callfs.backends.localfs.disk import no_space_error
 from callfs.backends.shared_digest import SharedDigest, new_sha256
-from callfs.backends.sidecars import BlobHasher
+from callfs.backends.sidecars import ChunkHasher
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.runtime.deferreds import returns_deferred
 
@@ -66,7 +67,7 @@ class _MemoryStagedBlob:
     async def commit(self) -> CommittedBlob:
         self._check_usable()
         self._spent = True
-        self._backend.publish(self._blob_id, bytes(self._data))
+        self._backend.publish(self._blob_id, bytes(self._data), self._sha256.digest())
         return CommittedBlob(size=len(self._data), sha256=self._sha256.digest())
 
     @returns_deferred
@@ -200,12 +201,12 @@ class MemoryBackend:
         for staged in list(self._staged.values()):
             await staged.abort()
 
-    def publish(self, blob_id: str, data: bytes) -> None:
+    def publish(self, blob_id: str, data: bytes, digest: bytes | None = None) -> None:
         """For a staged blob: it is complete."""
         self.forget(blob_id)
-        hasher = BlobHasher()
+        hasher = ChunkHasher()
         hasher.update(data)
-        self._blobs[blob_id] = _Content(data, self.now(), hasher.sidecar())
+        self._blobs[blob_id] = _Content(data, self.now(), hasher.sidecar(digest or hashlib.sha256(data).digest()))
 
     def forget(self, blob_id: str) -> None:
         """For a staged blob: it is over."""

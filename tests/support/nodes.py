@@ -9,6 +9,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, succeed
 from zope.interface import implementer
 
+from callfs.backends.crc_hasher import CrcHasher
 from callfs.backends.interfaces import (
     BlobStat,
     CommittedBlob,
@@ -142,7 +143,9 @@ class RemoteBlobs:
         sha256: SharedDigest | None = None,
     ) -> IStagedBlob:
         """See :meth:`IBlobBackend.stage`."""
-        staged = await self._disk.stage(blob_id, declared_size, hashers)
+        staged = await self._disk.stage(
+            blob_id, declared_size, hashers, sha256 if isinstance(sha256, CrcHasher) else None
+        )
         return _RemoteStage(staged, self._network, self._instance_id)
 
     def store(self, blob_id: str, data: bytes, sha256: SharedDigest | None = None) -> Deferred[CommittedBlob]:

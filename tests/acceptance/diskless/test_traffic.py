@@ -140,6 +140,19 @@ def label_of(bucket, key):
     return parse_label(response["ResponseMetadata"]["HTTPHeaders"], key.rpartition("/")[2], Keyring())
 
 
+def test_the_bucket_joins_unsigned_parts_only_if_they_are_intact(bucket, daemon, alice, name):
+    s3 = s3_client(daemon, s3={"payload_signing_enabled": False})
+    upload, whole = uploaded(s3, name, [PART, CONTENT[:MIB]]), PART + CONTENT[:MIB]
+    bucket.replace(bucket.blobs()[-1], bytes(MIB))
+    with refused(400, "InvalidPart"):
+        s3.complete_multipart_upload(**upload)
+    s3.upload_part(Bucket=name, Key="k", UploadId=upload["UploadId"], PartNumber=2, Body=CONTENT[:MIB])
+    with bucket.recording() as traffic:
+        s3.complete_multipart_upload(**upload)
+    assert traffic.content == (0, len(whole))
+    assert alice.get(f"/{name}/k").body == whole
+
+
 def test_a_joined_object_has_checksums(bucket, alice, s3, name):
     s3.complete_multipart_upload(**uploaded(s3, name, [PART, CONTENT]))
     bucket.replace(bucket.blobs()[-1], bytes(8 * MIB))

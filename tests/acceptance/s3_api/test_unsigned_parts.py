@@ -14,14 +14,14 @@ from callfs.crc_digests import is_crc_digest
 from callfs.offline.generation import generations
 from callfs.web.semantics.digests import repr_digest
 from tests.acceptance.readers.test_matrix import released_code as released_code
-from tests.acceptance.s3_api.test_multipart import FIRST, Upload
+from tests.acceptance.s3_api.test_multipart import FIRST, Upload, encoded
 from tests.acceptance.test_cluster_recovery import succeeds
 from tests.fs.test_stored_crc import with_fixed_crc
 from tests.support.daemon import callfs
 from tests.support.damage import flip
 from tests.support.encryption import enable, encryption, flip_bit
 from tests.support.raftcluster import RaftCluster, running_raft_cluster
-from tests.support.s3_api import new_bucket, refused, s3_client, s3_settings
+from tests.support.s3_api import new_bucket, refused, s3_client, s3_settings, target_of
 from tests.support.waiting import eventually
 
 PARTS = with_fixed_crc(FIRST), with_fixed_crc(FIRST[::-1])
@@ -55,6 +55,23 @@ def test_a_single_part_gives_its_file_a_sha256(daemon):
     upload = begin(daemon, SHORT)
     assert has_crc_digest(daemon.blob_of(SHORT))
     check_completion(upload, daemon, SHORT)
+
+
+def test_presigned_and_copied_parts(daemon, raw):
+    upload, content = begin(daemon), SHORT + b"presigned"
+    url = upload.s3.generate_presigned_url("upload_part", upload.target | {"PartNumber": 1})
+    assert raw.send("PUT", target_of(url), content).status == 200
+    source = daemon.client().stored(f"/{upload.target['Bucket']}/source", content)
+    upload.s3.upload_part_copy(**upload.target, PartNumber=2, CopySource=source)
+    assert sorted(map(has_crc_digest, daemon.blobs_of(content))) == [False, True, True]
+
+
+@pytest.mark.slow
+def test_a_streamed_part_with_a_trailer(tls_daemon):
+    """Over TLS, boto3 sends its checksum in a trailer."""
+    upload = begin(tls_daemon).add(SHORT, ChecksumAlgorithm="SHA256")
+    assert upload.parts[0]["ChecksumSHA256"] == encoded(hashlib.sha256(SHORT).digest())
+    assert has_crc_digest(tls_daemon.blob_of(SHORT))
 
 
 def test_a_crash_that_loses_the_sidecars(start_s3):

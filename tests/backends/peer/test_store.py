@@ -7,6 +7,7 @@ import os
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.trial.unittest import TestCase
 
+from callfs.backends.crc_hasher import CrcHasher
 from callfs.backends.encrypted.backend import encrypted_backend
 from callfs.backends.interfaces import IMPOSSIBLE_SIZE, BlobMissing
 from callfs.backends.peer import small_blobs
@@ -22,6 +23,7 @@ from tests.contract.backends import get, new_id
 from tests.support.damage import blob_path
 from tests.support.encryption import confirmed_keyring
 from tests.support.engine import settled
+from tests.support.hash_counts import counting_sha256
 
 REPORT = json.dumps({"size": 4, "sha256": hashlib.sha256(b"data").hexdigest()}).encode()
 HEAD = f"HTTP/1.1 201 Created\r\nX-CallFS-Instance-ID: {THERE}\r\n".encode()
@@ -54,6 +56,18 @@ class StoreTests(TestCase):
         await self.assertFailure(blobs.store(new_id(), b"DATA", shared), PeerUnavailable)
         await self.assertFailure(store_in_steps(blobs, new_id(), b"DATA", shared), PeerUnavailable)
         assert await backend.list_blobs() == []
+
+    async def test_a_part_and_its_retry_are_hashed_by_neither_node(self):
+        blobs, blob_id = await make_peers(self, {THERE: Holder(self, make_local(self)).url}).blobs(THERE), new_id()
+
+        async def send(hasher):
+            staged = await blobs.stage(blob_id, None, [hasher], hasher)
+            await staged.write(bytes(300_000))
+            return await staged.commit()
+
+        with counting_sha256() as count:
+            assert await send(CrcHasher(bytes(12))) == await send(CrcHasher(bytes(12)))
+        assert count.bytes == 0
 
     async def test_a_retry_is_acknowledged_only_when_the_blob_is_durable(self):
         root, blob_id, synced = new_folder(self), new_id(), []

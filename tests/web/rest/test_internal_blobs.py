@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import TestCase
 
+from callfs.backends.crc_hasher import NONCE_HEADER
 from callfs.backends.interfaces import IBlobBackend
 from callfs.web.rest.openapi import document
 from callfs.web.server.http.context import SiteSettings
@@ -325,6 +326,16 @@ class StoringTests(InternalCase):
         await self.talk(lambda wire: unsent(wire, {"Content-Length": huge}))
         hinted = {"Transfer-Encoding": "chunked", "X-CallFS-Declared-Size": huge}
         await self.talk(lambda wire: unsent(wire, hinted))
+        assert self.files() == []
+
+    async def test_a_malformed_nonce(self) -> None:
+        def send(wire: Wire) -> None:
+            wire.send_request(
+                "PUT", blob_target(new_id()), {**BEARER, "Content-Length": "300000", NONCE_HEADER: "00"}
+            )
+            wire.read_answer().refused(400, "BAD_REQUEST")
+
+        await self.talk(send)
         assert self.files() == []
 
     async def test_many_at_once(self) -> None:
