@@ -97,6 +97,16 @@ class BlobBackendContract:
         for blob_id in blob_ids:
             await self.assertFailure(self.backend.open(blob_id), BlobMissing)
 
+    async def test_a_shared_digest(self) -> None:
+        """The caller's digest need not be complete before the commit."""
+        data, sha256, ids = content(300_000), hashlib.sha256(), (new_id(), new_id())
+        staged = await self.backend.stage(ids[0], len(data), (), sha256.digest)
+        await staged.write(data)
+        sha256.update(data)
+        for committed in (await staged.commit(), await self.backend.store(ids[1], data, sha256.digest)):
+            assert (committed.size, committed.sha256) == (len(data), sha256.digest())
+        assert [await get(self.backend, each) for each in ids] == [data, data]
+
     async def test_interfaces(self) -> None:
         """The backend, its staged blobs and its readers have what the port declares."""
         verifyObject(IBlobBackend, self.backend)

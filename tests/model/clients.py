@@ -172,7 +172,9 @@ class Clients:
             ]
             body = data if way == "in memory" else chunks(*filter(None, parts))
             size = None if way == "without a length" else len(data)
-            upload = as_write(body, max_size=MAX_SIZE, declared_size=size, **options)
+            upload = as_write(
+                body, max_size=MAX_SIZE, declared_size=size, may_collect=len(data) % 2 == 1, **options
+            )
             session = filesystem.session(ADMIN)
             work = (session.save if way == "WebDAV" else session.write)(path, *upload)
         cluster, properties = self._cluster, self._properties

@@ -697,9 +697,9 @@ class Feed:
         return piece
 
 
-def as_write(body, max_size=MAX_SIZE, declared_size=None, **options):
+def as_write(body, max_size=MAX_SIZE, declared_size=None, may_collect=False, **options):
     """Return the specification and the source of a write."""
-    return WriteSpec(**options), Source(body, max_size, declared_size)
+    return WriteSpec(**options), Source(body, max_size, declared_size, may_collect=may_collect)
 
 
 def upload(data: bytes | AsyncIterator[bytes], **options: Any) -> tuple[WriteSpec, Source]:

@@ -294,7 +294,7 @@ async def _store(backend: IBlobBackend, blob_id: str, request: Request) -> Respo
     if not is_blob_id(blob_id):
         raise BadRequest("this ID is not valid for a new blob")
     expected_digests = digests.expected_digests(request.headers)
-    data = None if expected_digests else await _collect_small(request)
+    data = None if expected_digests else request.body.read_if_buffered(MAX_COLLECTED_BYTES)
     if data is not None:
         stored = await _store_whole(backend, blob_id, request, data)
     else:
@@ -306,16 +306,6 @@ async def _store(backend: IBlobBackend, blob_id: str, request: Request) -> Respo
             stored = await _verify_existing(backend, blob_id, existing, request.body, _nonce(request))
     report = {"id": blob_id, "size": stored.size, "sha256": stored.sha256.hex()}
     return json_response(request, report, 201, {BATCHES_HEADER: "true"})
-
-
-async def _collect_small(request: Request) -> bytes | None:
-    """Return the whole body, unless it may be large or its sender waits for a possible refusal."""
-    body = request.body
-    if (data := body.read_if_buffered(MAX_COLLECTED_BYTES)) is not None:
-        return data
-    if body.declared_length is None or body.declared_length > MAX_COLLECTED_BYTES or "expect" in request.headers:
-        return None
-    return await body.read(MAX_COLLECTED_BYTES)
 
 
 async def _store_batch(backend: IBlobBackend, request: Request) -> Response:

@@ -17,6 +17,7 @@ from callfs.ids import with_key_number
 from callfs.runtime.http.short_requests import MAX_RESPONSE_BYTES
 from callfs.runtime.threads import SynchronousRunner
 from callfs.runtime.written_file import current_file, set_written_path
+from callfs.web.server.http import channel
 from tests.backends.peer.support import THERE, Holder, Observed, ScriptedPeer, make_peers
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import get, new_id
@@ -45,6 +46,7 @@ class StoreTests(TestCase):
 
     async def test_the_receiver_collects_a_body_that_takes_several_reads(self):
         backend, blob_id, data = make_local(self), new_id(), hashlib.shake_128().digest(256 * 1024)
+        self.patch(channel, "BODY_GRACE_SECONDS", 3600)
         self.patch(backend, "stage", None)
         blobs = await make_peers(self, {THERE: Holder(self, backend).url}).blobs(THERE)
         await blobs.store(blob_id, data)

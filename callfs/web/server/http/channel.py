@@ -13,6 +13,9 @@ CLOSED     discarded
 =========  ==========================  =============================================  ==========================
 
 In every state, the write timeout runs while the transport's send buffer is full.
+
+A request with a small body starts when that has arrived, or after a brief grace period. If the body is complete
+before the sender is authenticated, nothing has to be checked a second time.
 """
 
 from __future__ import annotations
@@ -21,12 +24,13 @@ import enum
 import re
 from collections.abc import Callable
 
-from twisted.internet.interfaces import IHalfCloseableProtocol
+from twisted.internet.interfaces import IDelayedCall, IHalfCloseableProtocol
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
+from callfs.fs.write.spec import MAX_COLLECTED_BYTES
 from callfs.runtime.tcp import underlying_transport
 from callfs.web.server.http.access_log import report_rejection
 from callfs.web.server.http.context import Context
@@ -41,6 +45,9 @@ from callfs.web.server.http.tls_negotiator import TLS_RECORD
 from callfs.web.server.http.writer import CONTINUE, ResponseWriter
 
 _log = Logger()
+
+BODY_GRACE_SECONDS = 0.1
+"""How long a request waits for its small body before it starts without it. Arriving data does not extend this."""
 
 _READ_BYTES = 64 * 1024
 _BODY_READ_BYTES = 256 * 1024
@@ -86,6 +93,7 @@ class Channel(ResponseWriter):
         self._head: HTTP1Head | None = None
         self._decoder: BodyDecoder | None = None
         self._exchange: Exchange | None = None
+        self._delayed_start: IDelayedCall | None = None
         self._upgraded: Upgraded | None = None
         self._read_timer = IdleTimer(context.clock, self._read_timed_out)
 
@@ -108,6 +116,8 @@ class Channel(ResponseWriter):
                 exchange.upgrade_ended()
             else:
                 exchange.connection_lost()
+                if self._end_grace():
+                    exchange.start()  # only logs the request
         self._on_closed(self)
 
     def readConnectionLost(self) -> None:
@@ -118,6 +128,8 @@ class Channel(ResponseWriter):
         self._reading = False
         if self._state is _BODY and self._exchange is not None:
             self._exchange.body_truncated()
+            if self._end_grace():
+                self._exchange.start()
         elif self._state is _UPGRADED:
             self._upgraded_read_lost()
         elif self._state is not _BUSY:
@@ -225,8 +237,24 @@ class Channel(ResponseWriter):
                 exchange.body_truncated()
         if body.complete and self._has_socket:
             self._context.batcher.start(exchange.start)
+        elif self._has_socket and self._is_small_body_coming(head):
+            self._delayed_start = self._context.clock.callLater(BODY_GRACE_SECONDS, exchange.start)
         else:
             exchange.start()
+
+    def _is_small_body_coming(self, head: HTTP1Head) -> bool:
+        if head.body_length is None or head.expects_continue or self._read_closed:
+            return False
+        # A resumable upload keeps the bytes that arrived before its connection was cut.
+        return head.body_length <= MAX_COLLECTED_BYTES and head.method != "PATCH"
+
+    def _end_grace(self) -> bool:
+        """Stop waiting for a small body. Return whether the exchange has yet to be started."""
+        call, self._delayed_start = self._delayed_start, None
+        if call is None or not call.active():
+            return False
+        call.cancel()
+        return True
 
     def _feed(self, data: bytes) -> None:
         assert self._exchange is not None
@@ -248,6 +276,8 @@ class Channel(ResponseWriter):
             self._decoder = None
             self._input = rest
             underlying_transport(self.transport).bufferSize = _READ_BYTES
+            if self._end_grace():
+                self._context.batcher.start(self._exchange.start)
         body.received(content, complete)
 
     def _update_reading(self) -> None:

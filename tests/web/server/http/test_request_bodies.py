@@ -11,6 +11,8 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from callfs.errors import BadRequest, PermissionDenied
 from callfs.web.messages import Request, Response
+from callfs.web.server.http import channel
+from tests.support.engine import settled
 from tests.support.http import Answer, Wire, as_chunks
 from tests.support.site import KEY, SWIFT, SiteCase, echo, hello
 
@@ -203,6 +205,54 @@ class AtHandTests(SiteCase):
 
         assert (await self.talk(client)).body == b"hello"
         assert seen == [None]
+
+
+class GraceTests(SiteCase):
+    """The wait for a small body, before its request starts."""
+
+    async def test_the_route_gets_the_whole_body(self) -> None:
+        async def behaviour(request: Request) -> Response:
+            return Response(body=request.body.read_if_buffered(MIB) or b"")
+
+        self.patch(channel, "BODY_GRACE_SECONDS", 3600)
+        await self.serve(behaviour)
+        body = b"".join(pieces(1024, 256))
+
+        def client(wire: Wire) -> list[bytes]:
+            answers = []
+            for _ in range(2):
+                put(wire, Content_Length=len(body))
+                wire.send(body)
+                answers.append(wire.read_answer().body)
+            return answers
+
+        assert await self.talk(client) == [body, body]
+
+    async def test_other_requests_do_not_wait(self) -> None:
+        self.patch(channel, "BODY_GRACE_SECONDS", 3600)
+        await self.serve(refuse)
+        head = b"PUT /v1/files/x HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer user\r\n%s\r\n\r\n"
+        for headers in (
+            b"Content-Length: 262145",
+            b"Transfer-Encoding: chunked",
+            b"Content-Length: 5\r\nExpect: 100-continue",
+        ):
+            assert (await self.ask(head % headers)).status == 403
+
+    async def test_a_client_that_leaves_ends_the_wait(self) -> None:
+        self.patch(channel, "BODY_GRACE_SECONDS", 3600)
+        await self.serve(echo)
+        for count, leave in enumerate((Wire.half_close, Wire.reset), 1):
+            with Wire(self.address) as wire:
+                put(wire, Content_Length=5)
+                await settled(self.is_waiting)
+                leave(wire)
+                await settled(lambda count=count: len(self.ended()) == count)
+            assert not self.is_waiting()
+        assert [event["status"] for event in self.ended()] == [400, 499]
+
+    def is_waiting(self) -> bool:
+        return any(call.getTime() > self.reactor.seconds() + 3000 for call in self.reactor.getDelayedCalls())
 
 
 class ContinueTests(SiteCase):
