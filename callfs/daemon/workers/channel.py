@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 
 from callfs.errors import MetadataUnavailable
 from callfs.runtime.ipc import IpcHandlers
-from callfs.runtime.tcp import send_now
+from callfs.runtime.tcp import DirectWriter
 
 _LENGTH = struct.Struct("<I")
 _NOTIFICATION = 0
@@ -67,6 +67,7 @@ class Channel(Protocol):
 
     def connectionMade(self) -> None:
         self._is_open = True
+        self._writer = DirectWriter(self.transport)
 
     def call(self, kind: str, body: bytes = b"") -> Deferred[bytes]:
         """
@@ -102,8 +103,7 @@ class Channel(Protocol):
     def _flush(self) -> None:
         messages, self._output = self._output, []
         data = _encode(messages)
-        self.transport.writeSequence((_LENGTH.pack(len(data)), data))  # type: ignore[union-attr]
-        send_now(self.transport)
+        self._writer.write(_LENGTH.pack(len(data)) + data)
 
     def dataReceived(self, data: bytes) -> None:
         # Int32StringReceiver copies its whole buffer on every read, which is far slower for large frames.
