@@ -74,7 +74,8 @@ class _Connection(ProtocolWrapper):
     def duplicate(self) -> int | None:
         """Duplicate the socket. Return ``None`` if it carries TLS records instead of the plain response."""
         transport: Any = self.transport
-        if not ITCPTransport.providedBy(transport):
+        is_plain_tcp = ITCPTransport.providedBy(transport)
+        if not is_plain_tcp:
             return None
         try:
             return os.dup(transport.getHandle().fileno())
