@@ -12,7 +12,7 @@ from callfs.metadata.system_attributes import CRC
 from callfs.model import BlobRef, Inode
 
 _MAX_HASHED_BYTES = 4096
-"""Up to this size, a SHA-256 costs about as much as storing and decoding an attribute."""
+"""Up to this size, a CRC saves a read only microseconds, and its attribute would cost every write and listing."""
 
 
 def needs_crc(size: int) -> bool:
