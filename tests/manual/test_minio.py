@@ -41,7 +41,7 @@ def test_compose_service(tmp_path, needs_root):
 
 
 def test_administration(moved):
-    output = moved.run(block("minio", "mc admin user add"))
+    output = moved.fork_commands().run(block("minio", "mc admin user add"))
     assert "AWS_SECRET_ACCESS_KEY" in output, output
     assert "group:editors" in output
     assert "100" in moved.run("callfs du /uploads")

@@ -53,7 +53,7 @@ def test_application_backend(node):
 
 def test_backup_target(https_node):
     """One machine is both the server and the client. The snapshot returns, and the stolen key is useless."""
-    node = https_node
+    node = https_node.fork_commands()
     node.run("mkdir Documents; seq 100000 > Documents/numbers")
     settings, add_user, protect, back_up, restore, note, attack, roll_back, find, revoke, recover = blocks(
         "backup-target"

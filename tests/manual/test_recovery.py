@@ -44,7 +44,7 @@ def test_damaged_and_lost_database(node, tmp_path):
     node.run(f"{stop}; rm /var/lib/callfs/callfs.sqlite3")
     assert "unclaimed_blob: /later" in node.run(block("recovery", "install -d").splitlines()[2])
     (directory,) = re.findall(r"files under (\S+)", node.run(block("recovery", "--adopt-unclaimed") + start))
-    node.run(f"callfs login http://127.0.0.1:8443 <<< {node.key}")
+    node.fork_commands().run(f"callfs login http://127.0.0.1:8443 <<< {node.key}")
     for mode in ("0640", "0644"):
         node.run(f"callfs chmod {mode} /report.txt")
         node.run(block("recovery", "--force --share").replace("/recovered-TIME", directory))

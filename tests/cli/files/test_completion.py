@@ -45,7 +45,7 @@ def type_into(shell, lines, tmp_path):
     (tmp_path / "callfs").write_text(
         "#!/bin/sh\n"
         f'if [ -n "$_CALLFS_COMPLETE" ] || [ "$1" = completion ]; then exec {python} -m callfs "$@"; fi\n'
-        f'{python} -c "{record}" "$@" >> {tmp_path}/calls\n'
+        f'{python} -S -c "{record}" "$@" >> {tmp_path}/calls\n'
     )
     (tmp_path / "callfs").chmod(0o755)
     environment = {"PATH": f"{tmp_path}:{os.defpath}", "HOME": str(tmp_path), "TERM": "xterm", "LANG": "C.UTF-8"}
