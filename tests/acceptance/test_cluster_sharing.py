@@ -631,6 +631,7 @@ class SpreadMachine(FilesystemMachine):
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.full_if(nodes="postgres")
 def test_against_the_model(cluster: Cluster) -> None:
     """Whatever several users do, in any order, through any node, the API and a plain dict agree."""
     SpreadMachine.daemon = cluster

@@ -45,6 +45,7 @@ def key_numbers(node):
 
 @pytest.mark.parametrize("workers", [1, 2])
 @pytest.mark.full_if(workers=1)
+@pytest.mark.full_if(small_files="redis")
 def test_content_follows_the_key_through_enabling_rotating_and_disabling(
     start_daemon, small_files, tmp_path, workers
 ):

@@ -80,5 +80,5 @@ class PostgresTests(
     pass
 
 
-class RedisTests(RedisBinding, Histories, TestCase, seeds=range(3000, 3000 + sized(1, 4)), encrypted=[3500]):
+class RedisTests(RedisBinding, Histories, TestCase, seeds=sized([], range(3000, 3004)), encrypted=[3500]):
     pass

@@ -67,6 +67,7 @@ def test_a_week_spans_the_new_year():
 @pytest.mark.full_if(nights=3)
 @pytest.mark.parametrize("nights", [1, 3, 45])
 @pytest.mark.parametrize("error_days", [-20_000, -400, -31, 10, 31, 365, 27_000])
+@pytest.mark.full_if(error_days=[-400, 365])
 def test_a_wrong_clock_expires_no_earlier_backup(error_days, nights):
     right = every(1, 900)
     for first in (400, 422):

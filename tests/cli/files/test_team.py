@@ -114,6 +114,7 @@ def test_a_copy_from_a_home_is_private_until_it_is_shared(run, team):
 
 @pytest.mark.parametrize("count", [2, 5, 11])
 @pytest.mark.parametrize("is_retried", [False, True])
+@pytest.mark.full_if(count=5)
 def test_the_suggested_commands_share_every_private_copy(run, team, count, is_retried):
     for number in range(count):
         team.ann.write(f"{team.home}/docs/f{number}", b"draft")
