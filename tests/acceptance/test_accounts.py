@@ -350,6 +350,19 @@ def begin(client, method, target, body, headers=None):
     return finish
 
 
+def test_a_secret_is_checked_again_after_a_collected_body(node, admin, using):
+    client = using(node, admin.add_user("stalling").key)
+    with client.connect() as wire, closing(http.Client((node.host, node.metrics_port), None)) as metrics:
+        wire.send_request("PUT", "/v1/files/stalling", {**client.authorization(), "Content-Length": "100000"})
+        wire.send(bytes(99_999))
+        eventually(lambda: b"callfs_open_uploads 1.0" in metrics.request("GET", "/metrics").body)
+        admin.rotate_user("stalling")
+        admin.rotate_user("stalling")
+        wire.send(b"x")
+        assert wire.read_answer().status == 401
+    assert not using(node, node.keys["carol"]).exists("/stalling")
+
+
 def test_a_secret_is_checked_again_after_a_slow_body(node, admin, using):
     key = admin.add_user("slow", admin=True).key
     client = using(node, key)

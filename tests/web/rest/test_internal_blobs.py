@@ -21,6 +21,7 @@ from callfs.web.server.http.context import SiteSettings
 from tests.backends.peer.support import API_KEY, BEARER, SECRET, THERE, Holder, moment
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, get, listed, new_id, put
+from tests.support.engine import settled
 from tests.support.http import Answer, Body, Client, Wire
 from tests.support.site import open_connections, routes_of
 
@@ -297,7 +298,8 @@ class StoringTests(InternalCase):
             await self.talk(speak)
             while len(self.holder.ended()) < number or open_connections(self.holder.site):
                 await moment()
-            assert self.files() == []
+            # A request that is cancelled while its file is being created ends before that file is removed.
+            await settled(lambda: not self.backend.staged and self.files() == [])
         assert (await self.ask("PUT", blob_target(blob_id), b"data")).status == 201
 
     async def test_silence(self) -> None:
