@@ -165,6 +165,19 @@ class TLSEndpointTests(TestCase):
         self.client.transport.unregisterProducer()
         await self.server.receives(data)
 
+    async def test_output_waits_for_a_renegotiation(self) -> None:
+        options = self.authority.server("node")
+        options._options |= SSL.OP_NO_TLSv1_3  # in Twisted 24.7, lowerMaximumSecurityTo also excludes TLS 1.2
+        await self.establish(options)
+        self.server.transport.pauseProducing()
+        assert self.server.transport.getHandle().renegotiate()
+        self.server.transport.write(b"begun")
+        await self.client.receives(b"begun")
+        self.client.transport.write(b"first ")
+        self.client.transport.write(b"second")
+        self.server.transport.resumeProducing()
+        await self.server.receives(b"first second")
+
     async def test_a_paused_client_does_not_read(self) -> None:
         await self.establish()
         self.client.transport.pauseProducing()
