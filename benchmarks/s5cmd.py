@@ -24,11 +24,11 @@ from benchmarks.wrk import cpu_seconds
 
 REGION = "us-east-1"
 WORKLOADS = {
-    "4 KiB": (4 * 1024, 2000),
-    "16 KiB": (16 * 1024, 2000),
-    "100 KiB": (100 * 1024, 1000),
-    "1 MiB": (MIB, 256),
-    "4 MiB": (4 * MIB, 64),
+    "4 KiB": (4 * 1024, 1000),
+    "16 KiB": (16 * 1024, 1000),
+    "100 KiB": (100 * 1024, 600),
+    "1 MiB": (MIB, 128),
+    "4 MiB": (4 * MIB, 48),
 }
 """The size and the number of the objects in one round."""
 
