@@ -58,7 +58,7 @@ class Disk:
 
 class StagedFile:
     """
-    The file of a staged blob. Its methods block, and only one may run at a time.
+    The file of a staged blob. Its methods block. Only :meth:`append` and :meth:`hash` may run at the same time.
 
     :param declared_size: the expected size in bytes, or ``None`` if unknown.
     :param hashers: hash objects to update with the content, in addition to SHA-256.
@@ -150,7 +150,7 @@ class StagedFile:
 
     def append(self, chunks: Sequence[bytes]) -> None:
         """
-        Write and hash ``chunks``, creating the file if necessary.
+        Write ``chunks`` without hashing them, creating the file if necessary.
 
         :raises callfs.errors.InsufficientStorage: there is not enough free space.
         :raises OSError: the disk failed. The amount of data written is unknown.
@@ -160,7 +160,10 @@ class StagedFile:
         self._make_room(length)
         self._write(chunks, length)
         self._grow(length)
-        for chunk in () if self._is_ciphertext else chunks:
+
+    def hash(self, chunk: bytes) -> None:
+        """Add a chunk to the hashes of the content."""
+        if not self._is_ciphertext:
             self.hasher.update(chunk)
             for hasher in self.hashers:
                 hasher.update(chunk)
@@ -210,6 +213,8 @@ class StagedFile:
     def complete(self, chunks: Sequence[bytes]) -> None:
         """Write the final chunks and the label."""
         self.append(chunks)
+        for chunk in chunks:
+            self.hash(chunk)
         if not self._is_ciphertext:
             self._digest = self.hasher.digest() if self.known is None else self.known[0]
         self._disk.failpoint("blob.written")

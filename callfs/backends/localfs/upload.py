@@ -17,6 +17,7 @@ from callfs.backends.localfs.kernel_copy import copy_step
 from callfs.backends.localfs.staged_file import StagedFile
 from callfs.backends.sidecars import Checksums
 from callfs.runtime.deferreds import Signal, returns_deferred, shielded
+from callfs.runtime.hash_queue import HashQueue
 from callfs.runtime.threads import ThreadRunner
 
 FLUSH_BYTES = 1024 * 1024
@@ -27,9 +28,10 @@ T = TypeVar("T")
 @implementer(IStagedFile)
 class LocalStagedBlob:
     """
-    A staged blob that buffers new data while a thread writes the previous buffer. A small blob needs only one job.
+    A staged blob that buffers new data while one thread writes the previous buffer and another hashes it.
 
-    Memory use is at most twice the flush threshold plus the largest single write.
+    A small blob needs only one job. A large one holds at most three buffers, each of which can exceed the flush
+    threshold by one write.
 
     :param on_done: called once, when the blob has been committed or discarded.
     :param flush_bytes: returns the amount of data to buffer before a write starts, at most :data:`FLUSH_BYTES`.
@@ -50,6 +52,7 @@ class LocalStagedBlob:
         self._blob_id = blob_id
         self._file = file
         self._jobs = jobs
+        self._hashing = HashQueue(file.hash, jobs)
         self._commits = commits
         self._on_done = on_done
         self._chunks: list[bytes] = []
@@ -74,6 +77,7 @@ class LocalStagedBlob:
         self._check_usable()
         if self._chunks:
             await self._write(b"")
+        await self._hashing.drain()
         if self._busy:
             await self._idle.wait()
         self._check_usable()
@@ -131,10 +135,12 @@ class LocalStagedBlob:
     async def _write(self, data: bytes) -> None:
         self._check_usable()
         self._buffer(data)
+        await self._hashing.wait_for_room()
         if self._busy:
             await self._idle.wait()
         self._check_usable()
         chunks, self._chunks, self._buffered_bytes = self._chunks, [], 0
+        self._hashing.add(chunks)
         self._run_job("append", self._jobs.run, self._file.append, chunks).addErrback(lambda failure: None)
 
     @returns_deferred
@@ -146,12 +152,16 @@ class LocalStagedBlob:
                 await self._idle.wait()
             if self._failure is not None:
                 raise self._failure
-            committed = await self._run_job("commit", self._commits.commit, self._file, self._chunks)
+            committed = await self._run_job("commit", self._commit_file)
         except Exception:
             await self._abort()
             raise
         self._finish()
         return committed
+
+    async def _commit_file(self) -> CommittedBlob:
+        await self._hashing.drain()  # as part of the job, so that an abort waits for the commit
+        return await self._commits.commit(self._file, self._chunks)
 
     @returns_deferred
     async def _abort(self) -> None:
