@@ -12,6 +12,8 @@ from twisted.internet.endpoints import HostnameEndpoint, UNIXClientEndpoint, wra
 from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.ssl import Certificate, optionsForClientTLS, platformTrust, trustRootFromCertificates
 
+from callfs.runtime.tls_hostnames import HostnameVerifier
+
 DEFAULT_PORT = 6379
 
 _PEM_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
@@ -53,7 +55,8 @@ class RedisAccess:
         if not self.tls:
             return endpoint
         trust = platformTrust() if self.ca_file is None else _load_trust_root(self.ca_file)
-        wrapped: IStreamClientEndpoint = wrapClientTLS(optionsForClientTLS(host, trustRoot=trust), endpoint)
+        creator = HostnameVerifier(optionsForClientTLS(host, trustRoot=trust), host)
+        wrapped: IStreamClientEndpoint = wrapClientTLS(creator, endpoint)
         return wrapped
 
     def auth_command(self) -> tuple[str, ...]:

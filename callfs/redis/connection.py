@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from OpenSSL import SSL
+from service_identity import CertificateError
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.protocol import Factory, connectionDone
@@ -48,6 +49,8 @@ class Connection(RedisProtocol):
         if isinstance(reason.value, SSL.Error):
             details = reason.value.args[0] if reason.value.args else ()
             self.tls_error = ", ".join(str(detail[-1]) for detail in details) or "the server does not support TLS"
+        elif isinstance(reason.value, CertificateError):
+            self.tls_error = "the server's certificate has no valid subjectAltName"
         self._on_lost(self)
         super().connectionLost(reason)  # type: ignore[no-untyped-call]
 

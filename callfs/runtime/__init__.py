@@ -17,6 +17,7 @@ Low-level building blocks that the rest of CallFS runs on.
 ``tcp.py``                Flushes TCP transports and tracks acknowledged data
 ``tls_transport.py``      Encrypts and decrypts a TCP connection
 ``tls_endpoints.py``      Adds that transport to factories and client endpoints
+``tls_hostnames.py``      Checks a server's certificate against its host name
 ``interface_proxies.py``  Proxies for objects that provide zope interfaces
 ``certificates.py``       Creates keys and X.509 certificates
 ``durable_files.py``      Directories and small files that survive a power failure

@@ -6,7 +6,7 @@ encrypts many records per call and sends them to the socket immediately. OpenSSL
 all unsent data waits in the TCP transport, which provides the back-pressure in both directions.
 
 Each direction closes separately, as in plain TCP. The peer's side ends with ``close_notify`` or with the end of
-the TCP stream. Accepting the latter is safe, because HTTP detects a truncated message by its own framing.
+the TCP stream. Accepting the latter is safe for messages with their own framing, such as HTTP requests.
 
 The HTTP server uses this transport directly. Raft and the HTTP client use it through ``tls_endpoints.py``.
 """

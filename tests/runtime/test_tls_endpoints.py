@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from OpenSSL import SSL
-from service_identity import VerificationError
+from service_identity import CertificateError, VerificationError
 from twisted.internet import reactor as global_reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
@@ -21,13 +21,15 @@ from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.trial.unittest import TestCase
 from twisted.web.client import FileBodyProducer
 
-from callfs.backends.peer.tls import UnverifiedPeers
+from callfs.backends.peer.tls import UnverifiedPeers, VerifiedPeers
+from callfs.redis.access import RedisAccess
 from callfs.runtime.http.client import HttpClient
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.request_body import RequestBody
 from callfs.runtime.tcp import DirectWriter, buffered_bytes, underlying_socket, underlying_transport
 from callfs.runtime.tls_endpoints import TLSEndpoint
 from tests.backends.peer.test_tls import Authority
+from tests.backends.support import new_folder
 from tests.cluster.nodes import until
 
 reactor: Any = global_reactor
@@ -101,6 +103,27 @@ class TLSEndpointTests(TestCase):
 
     async def test_an_untrusted_server_receives_nothing(self) -> None:
         await self.assert_refused(Authority("other").server("node"), SSL.Error)
+
+    async def test_an_http_server_without_names_receives_nothing(self) -> None:
+        policy = VerifiedPeers([self.authority.certificate])
+        client = HttpClient(
+            reactor, reactor, policy=policy, connect_seconds=30, idle_connections=1, retry_stale=False
+        )
+        url = f"https://127.0.0.1:{self.listen(self.authority.server())}"
+        with pytest.raises(RequestFailed, match="no valid subjectAltName"):
+            await client.short.request("PUT", url, "/", {}, b"secret", 20)
+        await self.server.lost()
+        assert not self.server.received
+
+    async def test_a_redis_server_without_names_receives_nothing(self) -> None:
+        ca_file = new_folder(self) / "ca.pem"
+        ca_file.write_bytes(self.authority.pem)
+        access = RedisAccess(f"127.0.0.1:{self.listen(self.authority.server())}", tls=True, ca_file=ca_file)
+        await connectProtocol(access.endpoint(reactor, 30), self.client)
+        self.client.transport.write(b"secret")
+        assert isinstance(await self.client.lost(), CertificateError)
+        await self.server.lost()
+        assert not self.server.received
 
     async def test_closing_during_the_handshake_sends_the_output_first(self) -> None:
         await self.connect()

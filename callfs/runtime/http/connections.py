@@ -25,6 +25,7 @@ from zope.interface import implementer
 
 from callfs.runtime.tcp import underlying_transport
 from callfs.runtime.tls_endpoints import TLSEndpoint
+from callfs.runtime.tls_hostnames import HostnameVerifier
 
 T = TypeVar("T")
 
@@ -185,11 +186,12 @@ class Connections:
         return connected.addCallback(lambda connection: connection.wrappedProtocol)
 
     def _endpoint(self, uri: URI) -> IStreamClientEndpoint:
-        plain = self.tcp_endpoint(uri.host.strip(b"[]").decode("ascii"), uri.port)
+        host = uri.host.strip(b"[]").decode("ascii")
+        plain = self.tcp_endpoint(host, uri.port)
         if uri.scheme != b"https":
             return plain
         creator = self._policy.creatorForNetloc(uri.host.strip(b"[]"), uri.port)
-        return TLSEndpoint(creator, plain)
+        return TLSEndpoint(HostnameVerifier(creator, host), plain)
 
     def tcp_endpoint(self, host: str, port: int) -> IStreamClientEndpoint:
         """Return a TCP endpoint. IP addresses bypass ``HostnameEndpoint``, which is slow to report a failure."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from OpenSSL import SSL
-from service_identity import VerificationError
+from service_identity import CertificateError, VerificationError
 from twisted.internet.defer import CancelledError
 from twisted.internet.error import (
     ConnectBindError,
@@ -48,6 +48,8 @@ def explain(error: BaseException) -> RequestFailed:
     for cause in causes:
         if isinstance(cause, VerificationError):
             return RequestFailed("tls", "its TLS certificate does not match the host name in its endpoint")
+        if isinstance(cause, CertificateError):
+            return RequestFailed("tls", "its TLS certificate has no valid subjectAltName")
         if isinstance(cause, SSL.Error):
             return RequestFailed("tls", _tls_text(cause))
     cause = causes[-1]
