@@ -4,8 +4,12 @@ import re
 
 import pytest
 
+from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.acceptance.readers.test_matrix import released_code  # noqa: F401
+from tests.cluster.transport.certificates import Authority
 from tests.contract.backends import content
+from tests.support.cluster import instance_of
+from tests.support.daemon import Daemon
 from tests.support.http import Client
 from tests.support.raftcluster import RaftCluster, raft_view, running_raft_cluster
 from tests.support.s3_api import RawS3, s3_settings
@@ -64,3 +68,48 @@ def test_beside_the_release(tmp_path, released_code):  # noqa: F811
             metrics = Client((node.host, node.metrics_port), None).request("GET", "/metrics").body.decode()
             assert re.search(r"^callfs_peer_requests_total\S* [1-9]", metrics, re.MULTILINE)
             assert not re.search(r"^callfs_peer_failures_total\S* [1-9]", metrics, re.MULTILINE)
+
+
+class TLSCluster(RaftCluster):
+    """A cluster with verified TLS for clients, peer transfers and Raft."""
+
+    def __init__(self, folder, *arguments):
+        super().__init__(folder, *arguments)
+        authority, peers = Authority(folder, "raft"), folder / "peers.pem"
+        peers.write_text("".join(node.cert_path.read_text() for node in self.nodes))
+        for node in self.nodes:
+            certificate, key = authority.certificate(instance_of(node), f"IP:{node.host}")
+            key.chmod(0o600)
+            raft = {
+                "tls_cert_file": str(certificate),
+                "tls_key_file": str(key),
+                "tls_ca_file": str(authority.ca_file),
+            }
+            node.write_config({"raft": raft, "backend": {"internal_proxy_ca_file": str(peers)}})
+
+    def _daemon(self, number, folder, settings):
+        return Daemon(folder, settings, host=f"127.0.0.{number}", secure=True)
+
+
+@pytest.mark.full
+def test_a_rolling_upgrade_with_tls(tmp_path, released_code):  # noqa: F811
+    def released(*arguments):
+        cluster = TLSCluster(*arguments)
+        for node in cluster.nodes:
+            node.fresh, node.environment = True, {"PYTHONPATH": str(released_code)}
+        return cluster
+
+    with running_raft_cluster(tmp_path, settings={"limits": ROOMY_LIMITS}, make=released) as cluster:
+        cluster.whole()
+        leader = cluster.leader()
+        first, last = cluster.others(leader)
+        for step, node in enumerate((first, leader, last)):  # the second step is an election between versions
+            node.environment = {}
+            node.restart()
+            cluster.whole()
+            clients = cluster.clients()
+            for number, writer in enumerate(clients):
+                for size in (*SIZES, 3 * 1024 * 1024):
+                    data = content(size, 3 * step + number)
+                    assert writer.put("/file", data).status in (200, 201, 204)
+                    assert [reader.content("/file") for reader in clients] == [data] * 3
