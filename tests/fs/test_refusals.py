@@ -172,7 +172,7 @@ class TestUnverifiedReads(CopiesCase):
 
     async def test_truncated_content_is_not_intact(self):
         await self.store_copies(b"content")
-        assert not is_intact_content(self.context_for(verify_reads=False), b"conten", self.blob)
+        assert not is_intact_content(self.context_for(verify_reads=False), b"conten", self.blob, None)
 
 
 class TestImport(EngineCase):

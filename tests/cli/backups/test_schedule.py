@@ -63,7 +63,7 @@ def node(tmp_path, monkeypatch):
 
     monkeypatch.setattr(os, "link", link_on_one_disk)
     monkeypatch.setattr(
-        blob_tree, "_sha256", lambda path, keys: node.read.add(os.path.basename(path)[:26]) or sha256(path, keys)
+        blob_tree, "_sha256", lambda path, *rest: node.read.add(os.path.basename(path)[:26]) or sha256(path, *rest)
     )
     for path in PATHS:
         node.write(path, f"content of {path}".encode())
