@@ -11,7 +11,7 @@ refuses to start if they differ, so an empty or foreign database never causes bl
 ``blob_batch.py``     The format in which several small blobs go to a peer
 ``sidecars.py``       The checksums of the chunks of a blob
 ``shared_digest.py``  One SHA-256 for all copies of a write
-``crc_hasher.py``    The digest of a part that needs no SHA-256
+``crc_hasher.py``     The digest of a part that needs no SHA-256
 ``whole_blobs.py``    Stores a small blob in one call
 ``encrypted/``        A wrapper that encrypts the blobs of another backend
 ``localfs/``          Blobs on the local disk

@@ -3,6 +3,8 @@
 import hashlib
 import os
 import secrets
+import zlib
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -11,20 +13,26 @@ from msgspec.structs import replace
 from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import write_label, write_shard_label
 from callfs.backends.localfs.root import DataDirectory
+from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.cli.fsck.command import fsck
+from callfs.crc_digests import NONCE_BYTES, crc_digest
 from callfs.encryption.keys import Keyring
 from callfs.ids import new_blob_id
 from callfs.metadata.export_format import GarbageRecord, InodeRecord
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import ErasurePlacement, Instance
 from callfs.offline.blob_tree import BlobTree
+from callfs.offline.catalog import File
 from callfs.offline.salvage import reassembly, survey
+from callfs.offline.salvage.file_content import ContentFinder
 from callfs.offline.salvage.recovered_tree import RecoveredTree
 from callfs.runtime.written_file import WrittenFile
 from callfs.storage.shards.upload import StripeEncoder
 
 LAYOUT = ErasurePlacement(2, 2, 4096)
 CONTENT = os.urandom(50_001)
+PART = os.urandom(CHUNK_BYTES + 1)
+PART_DIGEST = crc_digest(bytes(NONCE_BYTES), zlib.crc32(PART))
 
 
 class Disks:
@@ -61,11 +69,12 @@ class Disks:
         self.checksums, self.last_label = encoder.result(()).checksums, label
         return blobs
 
-    def rebuild(self):
+    def nodes(self):
         roots = [DataDirectory(self.folder / str(node), secrets.token_bytes) for node in range(4)]
-        self.tree = RecoveredTree(
-            {root.path.name: survey.LocalDisk(root, Instance(root.path.name, "", "", 0)) for root in roots}
-        )
+        return [survey.LocalDisk(root, Instance(root.path.name, "", "", 0)) for root in roots]
+
+    def rebuild(self):
+        self.tree = RecoveredTree({disk.instance.id: disk for disk in self.nodes()})
         self.tree.scan()
         records = list(self.tree.records(0))
         self.garbage = {each.blob.id for each in records if isinstance(each, GarbageRecord)}
@@ -123,6 +132,21 @@ def test_shards_are_reassembled(disks, content):
     assert (record.inode.path, record.inode.owner, record.inode.size) == ("/a", "bob", len(content))
     assert (record.content, ids(record)) == (disks.checksums, {each.name for each in intact})
     assert len(disks.garbage) == 2
+
+
+def test_a_coded_part_gets_a_sha256_only_if_it_matches_its_crc(disks):
+    disks.shards("/intact", PART, sha256=PART_DIGEST)
+    disks.shards("/wrong", PART[::-1], sha256=PART_DIGEST)
+    assert disks.rebuild()["/intact"].inode.blob.sha256 == hashlib.sha256(PART).digest()
+    assert disks.tree.problems == ["not reassembled (wrong checksum): /wrong"]
+
+
+def test_a_coded_part_that_is_salvaged_from_its_row_gets_a_sha256(disks):
+    disks.shards("/a", PART)
+    record, nodes = disks.rebuild()["/a"], disks.nodes()
+    part = replace(record.inode, blob=replace(record.inode.blob, sha256=PART_DIGEST))
+    finder = ContentFinder(Mock(saved=lambda *_: None), nodes[0], nodes, None)
+    assert finder.complete(File(part, "/a", record.content)) == (record, True)
 
 
 def test_an_unlabeled_shard_is_recognized(disks):

@@ -180,7 +180,10 @@ class ContentFinder:
         return fitted(record), is_readable
 
     def _with_sha256(self, part: BlobRef) -> BlobRef:
-        """Return a part that has lost its upload as the content of a file, if a disk has an intact copy."""
+        """Return a part that has lost its upload as the content of a file, if the disks have it intact."""
+        if part.shards:
+            result = reassemble(part, self._disks)
+            return part if result is None else replace(part, sha256=result.sha256)
         for copy in part.copies():
             if (disk := self._disks.get(location_of(copy))) is None:
                 continue

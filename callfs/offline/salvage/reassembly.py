@@ -10,6 +10,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from callfs.backends.labels import ShardLabel
+from callfs.backends.shared_digest import Sha256
+from callfs.crc_digests import is_crc_digest
 from callfs.ids import is_blob_id
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.storage.layout import placement_at
@@ -25,10 +27,12 @@ class Reassembled(NamedTuple):
 
     :param checksums: the checksums of all chunks.
     :param shard_digests: the SHA-256 of every shard, including lost ones, in index order.
+    :param sha256: the SHA-256 of the content, even if a CRC digest has verified it.
     """
 
     checksums: bytes
     shard_digests: list[bytes]
+    sha256: bytes
 
 
 def is_plausible(label: ShardLabel) -> bool:
@@ -45,7 +49,7 @@ def is_plausible(label: ShardLabel) -> bool:
 
 def reassemble(content: BlobRef, disks: Mapping[str, BlobSource]) -> Reassembled | None:
     """
-    Decode a file. Return ``None`` if there are too few shards or its SHA-256 does not match. This call blocks.
+    Decode a file. Return ``None`` if there are too few shards or its digest does not match. This call blocks.
 
     :param disks: the sources of the shards, by location.
     """
@@ -55,17 +59,28 @@ def reassemble(content: BlobRef, disks: Mapping[str, BlobSource]) -> Reassembled
     def compute(buffers: Chunks) -> None:
         nonlocal result
         hashers, packed = [hashlib.sha256() for _ in range(layout.total_shards)], bytearray()
+        whole = None
+        if is_crc_digest(content.sha256):
+            whole = hashlib.sha256()
+            buffers = _hashed(buffers, whole)
         for chunks in encode_stripes(buffers, content, range(layout.total_shards)):
             packed += checksums(chunks)
             for hasher, chunk in zip(hashers, chunks, strict=True):
                 hasher.update(chunk)
-        result = Reassembled(bytes(packed), [hasher.digest() for hasher in hashers])
+        sha256 = content.sha256 if whole is None else whole.digest()
+        result = Reassembled(bytes(packed), [hasher.digest() for hasher in hashers], sha256)
 
     if len(content.shards) >= layout.data_shards:
         reader = ContentReader((), _DiskBlobs(disks, MAX_READ_BYTES // layout.data_shards))
         with suppress(ContentUnreadable):
             reader.read(InodeRecord(inode=replace(ROOT_INODE, blob=content)), compute)
     return result
+
+
+def _hashed(buffers: Chunks, hasher: Sha256) -> Chunks:
+    for buffer in buffers:
+        hasher.update(buffer)
+        yield buffer
 
 
 class _DiskBlobs:

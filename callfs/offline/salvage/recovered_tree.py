@@ -225,7 +225,7 @@ class RecoveredTree:
                 shards.append(Shard(index, match[1].id, match[1].size, sha256, placement_at(match[0])))
         used = {shard.id for shard in shards}
         self._discard(_reference(node, blob) for node, blob in found if blob.id not in used)
-        content = msgspec.structs.replace(content, shards=tuple(shards))
+        content = msgspec.structs.replace(content, sha256=result.sha256, shards=tuple(shards))
         at = label.written_at
         self._add_version(label.path, _Version(content, label.user, at, at, checksums=result.checksums))
 
