@@ -246,7 +246,7 @@ class Channel(ResponseWriter):
         if head.body_length is None or head.expects_continue or self._read_closed:
             return False
         # A resumable upload keeps the bytes that arrived before its connection was cut.
-        return head.body_length <= MAX_COLLECTED_BYTES and head.method != "PATCH"
+        return head.body_length <= MAX_COLLECTED_BYTES and "upload-offset" not in head.headers
 
     def _end_grace(self) -> bool:
         """Stop waiting for a small body. Return whether the exchange has yet to be started."""
@@ -336,7 +336,7 @@ class Channel(ResponseWriter):
     def exchange_ended(self) -> None:
         exchange, self._exchange = self._exchange, None
         head, self._head = self._head, None
-        self._decoder = None
+        self._decoder = self._delayed_start = None
         if self._state is _CLOSED or exchange is None or head is None:
             return
         if not self.complete:

@@ -234,6 +234,7 @@ class GraceTests(SiteCase):
         head = b"PUT /v1/files/x HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer user\r\n%s\r\n\r\n"
         for headers in (
             b"Content-Length: 262145",
+            b"Content-Length: 5\r\nUpload-Offset: 0",
             b"Transfer-Encoding: chunked",
             b"Content-Length: 5\r\nExpect: 100-continue",
         ):
