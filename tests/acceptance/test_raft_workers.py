@@ -100,7 +100,7 @@ def test_locks_in_redis(start_daemon: StartDaemon, redis: RedisServer) -> None:
     daemon = start_daemon({"server": {"workers": WORKERS}, "dlm": locks})
     clients = [daemon.client() for _ in range(WORKERS)]
     for client in clients * 3:
-        assert client.delete(client.stored("/f")).status == 204
+        assert client.delete(client.stored("/f", b"content" * 100_000)).status == 204
     wanted = {f'{{operation="{operation}",status="success"}} 6.0' for operation in ("acquire", "release")}
 
     def counted() -> bool:
