@@ -433,7 +433,10 @@ class Write:
         for digest in self._publisher.spec.digests:
             hasher = self._hashers.get(digest.algorithm)
             if digest.value != (blob.sha256 if hasher is None else hasher.digest()):
-                raise ChecksumMismatch(f"the body's {digest.algorithm} digest does not match the declared digest")
+                raise ChecksumMismatch(
+                    f"the body's {digest.algorithm} digest does not match the declared digest",
+                    **digest.error_details(),
+                )
 
     async def _verify_or_discard(self, blob: BlobRef, size: int) -> None:
         try:

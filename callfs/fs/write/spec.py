@@ -26,6 +26,10 @@ class ExpectedDigest:
     algorithm: str
     value: bytes
 
+    def error_details(self) -> dict[str, str]:
+        """Return the details of the error that reports a mismatch."""
+        return {}
+
 
 class WriteSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """

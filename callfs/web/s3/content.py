@@ -9,7 +9,8 @@ from typing import Any
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
+from callfs.errors import S3_CODE
+from callfs.fs.write.spec import MAX_COLLECTED_BYTES, ExpectedDigest, Source, WriteSpec
 from callfs.metadata.system_attributes import CHECKSUM, ETAG
 from callfs.runtime.threads import JobRunner
 from callfs.web.s3 import checksums, xml
@@ -19,8 +20,13 @@ from callfs.web.s3.request import Payload, S3Request
 
 MAX_PUT_BYTES = 5 * 1024**3
 SMALL_BYTES = 64 * 1024
-_MAX_COLLECTED_BYTES = 256 * 1024
-"""Bodies up to this size are collected and hashed on the reactor, and then take the fast path for small files."""
+
+
+class _ExpectedChecksum(ExpectedDigest):
+    """The digest in a checksum header, whose mismatch has another code than that of the payload hash."""
+
+    def error_details(self) -> dict[str, str]:
+        return {S3_CODE: "BadDigest"}
 
 
 class Digests:
@@ -97,6 +103,20 @@ class DeclaredDigests(Digests):
         if self.declared is not None and checksums.header_name(self.declared) in headers:
             self._declared_value = _checksum_in(headers, self.declared)
 
+    def delegate_sha256(self, spec: WriteSpec) -> WriteSpec:
+        """Leave a SHA-256 checksum header to the write, which hashes the body anyway. Return its specification."""
+        if self.declared != "SHA256" or self._declared_value is None:
+            return spec
+        self._hasher = None
+        return replace(spec, digests=(*spec.digests, _ExpectedChecksum("sha256", self._declared_value)))
+
+    @property
+    def checksum(self) -> Checksum | None:
+        """See :class:`Digests`. The value of a header is used as is, because other content is never published."""
+        if self.declared is None or self._declared_value is None:
+            return super().checksum
+        return Checksum(self.declared, FULL_OBJECT, base64.b64encode(self._declared_value).decode())
+
     def verify(self) -> None:
         """See :class:`Digests`."""
         if self._declared_md5 not in (None, self.md5):
@@ -162,8 +182,10 @@ async def receive(request: S3Request, digests: DeclaredDigests, spec: WriteSpec)
     size = payload.declared_length
     if size == 0 and "content-length" not in request.headers and "transfer-encoding" not in request.headers:
         raise S3Error("MissingContentLength", "the request needs a Content-Length")
+    if size:  # an empty body may create a directory, which no write verifies
+        spec = digests.delegate_sha256(spec)
     body: bytes | AsyncIterator[bytes]
-    if size is not None and size <= _MAX_COLLECTED_BYTES:
+    if size is not None and size <= MAX_COLLECTED_BYTES:
         body = await _collect(payload, size)
         digests.update(body)
         digests.verify()
