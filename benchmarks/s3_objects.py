@@ -1,4 +1,4 @@
-"""Compares ordinary S3 work on one node with MinIO and the last release, with the settings of a new installation."""
+"""Compares ordinary S3 work on a newly installed node with MinIO and the last release."""
 
 from __future__ import annotations
 

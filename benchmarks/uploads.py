@@ -1,8 +1,8 @@
 """
 Compares uploads whose payload is not signed with MinIO and the last release, over plain HTTP.
 
-These are REST PUTs, and S3 requests with ``UNSIGNED-PAYLOAD``, which presigned URLs and many clients send. MinIO gets
-the latter in both cases, and computes only an MD5. CallFS has the settings of a new installation.
+These are REST PUTs, and S3 requests with ``UNSIGNED-PAYLOAD``, which presigned URLs and many clients send. MinIO
+gets the latter in both cases, and computes only an MD5. CallFS has the settings of a new installation.
 """
 
 from __future__ import annotations
