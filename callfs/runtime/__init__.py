@@ -7,7 +7,7 @@ Low-level building blocks that the rest of CallFS runs on.
 ``ipc.py``                Types for calls between the processes of a node
 ``imports.py``            Excludes imported modules from garbage collection
 ``background_hash.py``    Hashes a stream in a second thread
-``hash_queue.py``         Hashes an upload in pool threads, without blocking the reactor
+``hash_queue.py``         Hashes an upload in its own thread, without blocking the reactor
 ``batching.py``           Collects work into batches
 ``clock.py``              The node's wall clock
 ``cores.py``              Counts the CPU cores that this process may use

@@ -131,11 +131,6 @@ class ThreadRunner:
         self._delivery_due = False
         self._is_wake_due = False
 
-    @property
-    def has_spare_threads(self) -> bool:
-        """Whether this runner's jobs occupy less than half of the pool."""
-        return self._in_flight < self._pool.max // 2
-
     def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
         """Run a function, and return its result. Cancelling the Deferred doesn't stop the thread."""
         result: Deferred[T] = Deferred()

@@ -50,6 +50,7 @@ from callfs.ids import is_blob_id
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
 from callfs.runtime.durable_files import sync_path
 from callfs.runtime.failpoints import Failpoint, no_failpoint
+from callfs.runtime.hash_queue import HashQueue
 from callfs.runtime.threads import ThreadRunner
 
 _REMOVE_BATCH_SIZE = 1000
@@ -97,6 +98,7 @@ class LocalBackend:
     ) -> None:
         directory_sync = DirectoryFsync()
         self._now = now
+        self._reactor = reactor
         self._jobs = ThreadRunner(reactor, pool)
         self._directory_sync = directory_sync
         self._layout = BlobLayout(root, directory_sync)
@@ -122,7 +124,14 @@ class LocalBackend:
             return fail(ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}"))
         file = StagedFile(self._disk, blob_id, declared_size, hashers, sha256)
         staged = LocalStagedBlob(
-            blob_id, file, self._jobs, self._commits, lambda: self._unregister(blob_id), self._flush_bytes
+            blob_id,
+            file,
+            self._jobs,
+            HashQueue(file.hash, self._reactor),
+            self._commits,
+            lambda: self._unregister(blob_id),
+            self._flush_bytes,
+            lambda: len(self._staged) == 1,
         )
         self._staged[blob_id] = staged
         if (declared_size or 0) <= FLUSH_BYTES and self.space.has_ample_space(declared_size or 0):

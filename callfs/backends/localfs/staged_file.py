@@ -58,7 +58,7 @@ class Disk:
 
 class StagedFile:
     """
-    The file of a staged blob. Its methods block. Only :meth:`append` and :meth:`hash` may run at the same time.
+    The file of a staged blob. Its methods block. Only :meth:`write` and :meth:`hash` may run at the same time.
 
     :param declared_size: the expected size in bytes, or ``None`` if unknown.
     :param hashers: hash objects to update with the content, in addition to SHA-256.
@@ -149,6 +149,12 @@ class StagedFile:
         self._disk.failpoint("blob.staged")
 
     def append(self, chunks: Sequence[bytes]) -> None:
+        """Write ``chunks``, and hash them if that succeeds."""
+        self.write(chunks)
+        for chunk in chunks:
+            self.hash(chunk)
+
+    def write(self, chunks: Sequence[bytes]) -> None:
         """
         Write ``chunks`` without hashing them, creating the file if necessary.
 
@@ -213,8 +219,6 @@ class StagedFile:
     def complete(self, chunks: Sequence[bytes]) -> None:
         """Write the final chunks and the label."""
         self.append(chunks)
-        for chunk in chunks:
-            self.hash(chunk)
         if not self._is_ciphertext:
             self._digest = self.hasher.digest() if self.known is None else self.known[0]
         self._disk.failpoint("blob.written")

@@ -28,13 +28,14 @@ T = TypeVar("T")
 @implementer(IStagedFile)
 class LocalStagedBlob:
     """
-    A staged blob that buffers new data while one thread writes the previous buffer and another hashes it.
+    A staged blob that buffers new data while a thread writes the previous buffer. A small blob needs only one job.
 
-    A small blob needs only one job. A large one holds at most three buffers, each of which can exceed the flush
-    threshold by one write.
+    It holds two buffers, each of which can exceed the flush threshold by one write. A blob that is staged alone is
+    hashed by ``hashing``, which holds a few more. With concurrent uploads, that would only add thread switches.
 
     :param on_done: called once, when the blob has been committed or discarded.
     :param flush_bytes: returns the amount of data to buffer before a write starts, at most :data:`FLUSH_BYTES`.
+    :param is_alone: returns whether this is the backend's only staged blob.
     """
 
     _log = Logger()
@@ -44,15 +45,18 @@ class LocalStagedBlob:
         blob_id: str,
         file: StagedFile,
         jobs: ThreadRunner,
+        hashing: HashQueue,
         commits: GroupCommitter,
         on_done: Callable[[], None],
-        flush_bytes: Callable[[], int] = lambda: FLUSH_BYTES,
+        flush_bytes: Callable[[], int],
+        is_alone: Callable[[], bool],
     ) -> None:
+        self._is_alone = is_alone
         self._flush_bytes = flush_bytes
         self._blob_id = blob_id
         self._file = file
         self._jobs = jobs
-        self._hashing = HashQueue(file.hash, jobs)
+        self._hashing = hashing
         self._commits = commits
         self._on_done = on_done
         self._chunks: list[bytes] = []
@@ -135,13 +139,15 @@ class LocalStagedBlob:
     async def _write(self, data: bytes) -> None:
         self._check_usable()
         self._buffer(data)
-        await self._hashing.wait_for_room()
+        is_alone = self._is_alone()
+        await (self._hashing.wait_for_room() if is_alone else self._hashing.drain())
         if self._busy:
             await self._idle.wait()
         self._check_usable()
         chunks, self._chunks, self._buffered_bytes = self._chunks, [], 0
-        self._hashing.add(chunks)
-        self._run_job("append", self._jobs.run, self._file.append, chunks).addErrback(lambda failure: None)
+        is_queued = is_alone and self._hashing.add(chunks)
+        append = self._file.write if is_queued else self._file.append
+        self._run_job("append", self._jobs.run, append, chunks).addErrback(lambda failure: None)
 
     @returns_deferred
     async def _commit(self) -> CommittedBlob:
@@ -189,6 +195,7 @@ class LocalStagedBlob:
     def _finish(self) -> None:
         if not self._finished:
             self._finished = True
+            self._hashing.close()
             self._chunks = []
             self._on_done()
 

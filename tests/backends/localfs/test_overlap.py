@@ -1,21 +1,21 @@
 """An upload is received, hashed and written at the same time."""
 
 import hashlib
+import queue
 import threading
 
 from twisted.internet import reactor
-from twisted.internet.defer import Deferred, DeferredQueue
+from twisted.internet.defer import DeferredQueue
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import BlobMissing
 from callfs.backends.localfs.staged_file import StagedFile
-from callfs.runtime.hash_queue import HashQueue
-from callfs.runtime.threads import ThreadRunner
+from callfs.runtime.hash_queue import MAX_BATCHES
 from tests.backends.localfs.test_files import files
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, get, new_id
 
-PARTS = [bytes([number]) * MIB for number in range(3)]
+PARTS = [bytes([number]) * MIB for number in range(MAX_BATCHES + 1)]
 
 
 class HeldHasher:
@@ -24,12 +24,14 @@ class HeldHasher:
     def __init__(self):
         self.released = threading.Event()
         self.error = None
+        self.threads = queue.Queue()
         self.chunks = []
         self._is_first = True
 
     def update(self, data):
         if self._is_first:
             self._is_first = False
+            self.threads.put(threading.current_thread())
             assert self.released.wait(30)
             if self.error is not None:
                 raise self.error
@@ -37,16 +39,15 @@ class HeldHasher:
 
 
 class OverlapTests(TestCase):
-    async def start(self, count, has_spare_threads=True):
+    async def start(self, count):
         """Write parts, and wait until they are in the file, while the first one is still being hashed."""
-        self.patch(ThreadRunner, "has_spare_threads", has_spare_threads)
-        append, appended = StagedFile.append, DeferredQueue()
+        append, appended = StagedFile.write, DeferredQueue()
 
         def observed(file, chunks):
             append(file, chunks)
             reactor.callFromThread(appended.put, None)
 
-        self.patch(StagedFile, "append", observed)
+        self.patch(StagedFile, "write", observed)
         self.root, self.id, self.hasher = new_folder(self), new_id(), HeldHasher()
         self.backend = make_local(self, self.root)
         self.addCleanup(self.hasher.released.set)
@@ -69,8 +70,11 @@ class OverlapTests(TestCase):
         assert b"".join(self.hasher.chunks) == whole == await get(self.backend, self.id)
 
     async def test_slow_hashing_pauses_the_writer(self):
-        for count, has_spare_threads in ((2, True), (1, False)):
-            staged = await self.start(count, has_spare_threads)
+        """The limit drops to one buffer as soon as a second upload starts."""
+        for count in (MAX_BATCHES, 1):
+            staged = await self.start(count)
+            if count == 1:
+                await self.backend.stage(new_id())
             writing = staged.write(PARTS[count])
             await self.backend.store(new_id(), b"a later job")
             assert not writing.called
@@ -97,18 +101,28 @@ class OverlapTests(TestCase):
         assert (await committing).size == MIB
         assert await get(self.backend, self.id) == PARTS[0]
 
+    async def test_the_thread_ends_with_the_upload(self):
+        for ending in ("commit", "abort"):
+            staged = await self.start(1)
+            self.hasher.released.set()
+            await getattr(staged, ending)()
+            thread = self.hasher.threads.get(timeout=30)
+            thread.join(30)
+            assert not thread.is_alive()
 
-def test_batches_keep_their_order_if_the_later_thread_runs_first():
-    jobs, hashed = [], []
+    async def test_upload_when_the_system_refuses_a_thread(self):
+        backend = make_local(self, new_folder(self))
+        start, refused = threading.Thread.start, []
 
-    class Runner:
-        def run(self, function):
-            jobs.append(function)
-            return Deferred()
+        def start_unless_hashing(thread):
+            if thread.name == "callfs-hash" and not refused:
+                refused.append(thread)
+                raise RuntimeError("can't start new thread")
+            start(thread)
 
-    queue = HashQueue(hashed.append, Runner())
-    queue.add([b"a", b"b"])
-    queue.add([b"c"])
-    for job in reversed(jobs):
-        job()
-    assert hashed == [b"a", b"b", b"c"]
+        self.patch(threading.Thread, "start", start_unless_hashing)
+        staged = await backend.stage(new_id())
+        for part in PARTS:
+            await staged.write(part)
+        assert (await staged.commit()).sha256 == hashlib.sha256(b"".join(PARTS)).digest()
+        assert refused
