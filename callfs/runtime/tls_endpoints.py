@@ -113,16 +113,17 @@ class _TLSProtocol(Protocol):
 
     factory: Any
     transport: Any
+    protocol: IProtocol
 
-    def __init__(self, factory: TLSFactory, protocol: IProtocol) -> None:
+    def __init__(self, factory: TLSFactory) -> None:
         self.factory = factory
-        self.protocol = protocol
+        self._tls = factory.new_connection(self)
         self._refusal: Failure | None = None
 
     def connectionMade(self) -> None:
         # Each write is sent immediately, so Nagle's algorithm would delay a body that follows its headers.
         self.transport.setTcpNoDelay(True)
-        self._layer = _HoldingTransport(self.transport, self.factory.new_connection(self), self.protocol)
+        self._layer = _HoldingTransport(self.transport, self._tls, self.protocol)
         self.protocol.makeConnection(self._layer)
         self._layer.advance()
 
@@ -144,7 +145,7 @@ class _TLSProtocol(Protocol):
         elif not isinstance(ended_by, SSL.ZeroReturnError):
             reason = Failure(ended_by)
         self._layer.connectionLost(reason)
-        del self._layer  # OpenSSL's buffers would otherwise wait for the garbage collector
+        del self._layer, self._tls  # OpenSSL's buffers would otherwise wait for the garbage collector
 
 
 class TLSFactory(Factory):
@@ -162,8 +163,12 @@ class TLSFactory(Factory):
         self._is_client = is_client
 
     def buildProtocol(self, addr: Any) -> _TLSProtocol | None:
-        protocol = self.wrappedFactory.buildProtocol(addr)
-        return None if protocol is None else _TLSProtocol(self, protocol)
+        # An error here fails the connection attempt, before there is a protocol that would wait for its events.
+        wrapper = _TLSProtocol(self)
+        if (protocol := self.wrappedFactory.buildProtocol(addr)) is None:
+            return None
+        wrapper.protocol = protocol
+        return wrapper
 
     def new_connection(self, protocol: _TLSProtocol) -> SSL.Connection:
         """Create the OpenSSL connection for a TCP connection."""

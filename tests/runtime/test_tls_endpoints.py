@@ -6,6 +6,7 @@ import os
 import socket
 from io import BytesIO
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from OpenSSL import SSL
@@ -122,6 +123,14 @@ class TLSEndpointTests(TestCase):
         await connectProtocol(access.endpoint(reactor, 30), self.client)
         self.client.transport.write(b"secret")
         assert isinstance(await self.client.lost(), CertificateError)
+        await self.server.lost()
+        assert not self.server.received
+
+    async def test_an_error_of_the_creator_fails_the_attempt(self) -> None:
+        tcp = TCP4ClientEndpoint(reactor, "127.0.0.1", self.listen(None))
+        creator = Mock(clientConnectionForTLS=Mock(side_effect=SSL.Error))
+        with pytest.raises(SSL.Error):
+            await connectProtocol(TLSEndpoint(creator, tcp), self.client).addTimeout(10, reactor)
         await self.server.lost()
         assert not self.server.received
 
