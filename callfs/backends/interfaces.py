@@ -578,10 +578,11 @@ class IPeers(Interface):
             failures. If the node fails later, calls to the returned backend raise the same error.
         """
 
-    def inline_content(instance_id: str, blob_id: str) -> Deferred[bytes]:
+    def inline_content(instance_id: str, blob_id: str, size: int) -> Deferred[bytes]:
         """
         Return unverified inline content from another node's copy of the metadata. It is empty if there is none.
 
+        :param size: the stored size, by which a response without a length is found to be truncated.
         :raises callfs.errors.PeerUnavailable: the node did not respond, or runs a version that cannot send it.
         """
 

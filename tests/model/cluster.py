@@ -105,7 +105,7 @@ class _Peers:
             _Scheduled(self._cluster.backends_of(node)["localfs"], partial(self._submit, node, node.server))
         )
 
-    def inline_content(self, instance_id, blob_id):
+    def inline_content(self, instance_id, blob_id, size):
         node = self._cluster.all_nodes[instance_id]
         return self._submit(node, node.server, partial(_Replica(self._cluster.store, node).get_content, blob_id))
 

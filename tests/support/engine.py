@@ -79,7 +79,7 @@ class NoPeers:
         """Fail, because there are no peers. See :meth:`IPeers.blobs`."""
         return fail(PeerUnavailable(f"unknown instance {instance_id}"))
 
-    def inline_content(self, instance_id: str, blob_id: str) -> Deferred[bytes]:
+    def inline_content(self, instance_id: str, blob_id: str, size: int) -> Deferred[bytes]:
         """Fail, because there are no peers. See :meth:`IPeers.inline_content`."""
         return fail(PeerUnavailable(f"unknown instance {instance_id}"))
 

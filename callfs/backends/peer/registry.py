@@ -87,11 +87,11 @@ class Peers:
         return (await self._resolve(instance_id)).blobs
 
     @returns_deferred
-    async def inline_content(self, instance_id: str, blob_id: str) -> bytes:
+    async def inline_content(self, instance_id: str, blob_id: str, size: int) -> bytes:
         session = await self.session(instance_id)
         try:
             response = await session.request("open", "GET", f"/v1/internal/inline?id={quote(blob_id)}")
-            return await read_small(response, self._context.clock, self._context.timeout_seconds)
+            return await read_small(response, self._context.clock, self._context.timeout_seconds, size)
         except (BlobMissing, BodyFailed) as error:
             raise PeerUnavailable(f"node {instance_id} did not send the inline content") from error
 

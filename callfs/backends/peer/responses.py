@@ -19,15 +19,18 @@ class _ErrorBody(msgspec.Struct):
     message: str = ""
 
 
-def read_small(response: IResponse, clock: IReactorTime, seconds: float) -> Deferred[bytes]:
+def read_small(
+    response: IResponse, clock: IReactorTime, seconds: float, expected_bytes: int = 0
+) -> Deferred[bytes]:
     """
     Read a short response body.
 
     :param seconds: the timeout for the whole body.
+    :param expected_bytes: see :meth:`ResponseBody.read_all`.
     :raises BodyFailed: the body was too long, timed out, or was truncated.
     """
     body = ResponseBody(response, clock, seconds, buffer_bytes=_MAX_BODY_BYTES)
-    reading = Deferred.fromCoroutine(body.read_all(_MAX_BODY_BYTES))
+    reading = Deferred.fromCoroutine(body.read_all(_MAX_BODY_BYTES, expected_bytes))
     return with_timeout(reading, seconds, clock, lambda: BodyFailed("the response body timed out"))
 
 

@@ -285,10 +285,10 @@ def _is_checksum_header_error(error: S3Fault) -> bool:
     return isinstance(error, S3Refusal) and not error.is_transient and _CHECKSUM in error.message.lower()
 
 
-async def read_all(body: ResponseBody) -> bytes:
-    """Read a short body completely."""
+async def read_all(body: ResponseBody, expected_bytes: int = 0) -> bytes:
+    """Read a short body completely. See :meth:`ResponseBody.read_all`."""
     try:
-        return await body.read_all(_MAX_RESPONSE_BYTES)
+        return await body.read_all(_MAX_RESPONSE_BYTES, expected_bytes)
     except BodyFailed as error:
         raise S3Unreachable(f"the response was truncated: {error}") from error
 

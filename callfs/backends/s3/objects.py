@@ -107,7 +107,7 @@ class S3Objects:
             if error.code == "InvalidRange":
                 return b"", ""
             raise
-        return await read_all(opened.body), opened.etag
+        return await read_all(opened.body, opened.end), opened.etag
 
     async def open(
         self, key: str, start: int, end: int, etag: str = "", policy: RetryPolicy | None = None

@@ -35,7 +35,7 @@ class S3Sidecars:
         """
         try:
             opened = await self._objects.open(self._keys.sidecar(blob_id), 0, _MAX_BYTES)
-            return await opened.body.read_all(_MAX_BYTES)
+            return await opened.body.read_all(_MAX_BYTES, opened.end)
         except BodyFailed as error:
             raise S3Unreachable(f"the response was truncated: {error}") from error
         except S3Refusal as error:

@@ -65,6 +65,7 @@ class ResponseBody(Protocol):
         self._buffered = 0
         self._paused_at: float | None = None
         self._is_complete = False
+        self._may_be_truncated = False
         self._failure = ""
         self._changed = Signal()
         response.deliverBody(self)
@@ -85,6 +86,7 @@ class ResponseBody(Protocol):
         if not self._failure:
             # If the response has no length, the end of the connection marks the end of the body.
             self._is_complete = reason.check(ResponseDone, PotentialDataLoss) is not None
+            self._may_be_truncated = reason.check(PotentialDataLoss) is not None
             self._failure = "" if self._is_complete else "the connection ended"
         self._paused_at = None
         self._changed.fire()
@@ -134,10 +136,12 @@ class ResponseBody(Protocol):
         self._resume()
         return taken[0] if len(taken) == 1 else b"".join(taken)
 
-    async def read_all(self, max_bytes: int) -> bytes:
+    async def read_all(self, max_bytes: int, expected_bytes: int = 0) -> bytes:
         """
         Read a short body completely. If that fails, abort the connection.
 
+        :param expected_bytes: the length below which a body that ends with its connection counts as truncated. Omit
+            it only for a format that reveals a missing end, such as XML.
         :raises BodyFailed: the body was truncated or is longer than ``max_bytes``.
         """
         chunks: list[bytes] = []
@@ -151,6 +155,8 @@ class ResponseBody(Protocol):
         except BaseException:
             self.abort()
             raise
+        if self._may_be_truncated and size < expected_bytes:
+            raise BodyFailed(f"the connection ended after {size} of {expected_bytes} bytes")
         return b"".join(chunks)
 
     def pause(self) -> None:

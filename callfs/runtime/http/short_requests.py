@@ -3,6 +3,9 @@ Sends idempotent HTTP/1.1 requests whose bodies fit in memory, over persistent c
 
 Twisted's agent spends more CPU time on a small request than the receiving node needs to store it. Here a request is
 one write, and a response is parsed in one step.
+
+A proxy may end a body by closing the connection, which looks the same as a truncation. Callers must therefore use
+a format that reveals a missing end, such as a JSON object or MessagePack.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from functools import lru_cache
+from http import HTTPStatus
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -92,6 +96,11 @@ class _Connection(Protocol):
         waiter.callback(response)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if self._response is not None:
+            response = _parse(self.received, has_ended=True)
+            if not isinstance(response, int):
+                waiter, self._response = self._response, None
+                waiter.callback(response)
         self._end(explain(reason.value or ConnectionError()))
 
     def _set_timer(self, seconds: float) -> None:
@@ -117,10 +126,11 @@ class _Connection(Protocol):
             waiter.errback(error)
 
 
-def _parse(data: bytearray) -> ShortResponse | int:
+def _parse(data: bytearray, has_ended: bool = False) -> ShortResponse | int:
     """
     Return the response in ``data`` or, if it is incomplete, a lower bound of its length.
 
+    :param has_ended: whether the connection has closed.
     :raises RequestFailed: the data is not exactly one response.
     """
     status, start = 100, 0
@@ -141,7 +151,9 @@ def _parse(data: bytearray) -> ShortResponse | int:
         return len(data) + 1 if body is None else ShortResponse(status, headers, body)
     length = headers.get("content-length")
     if length is None:
-        # Only a proxy's error page ends with the connection. Its status is all that matters.
+        # The body ends with the connection. Of an error page, only the status matters.
+        if status < 300 and status != HTTPStatus.NO_CONTENT and not has_ended:
+            return len(data) + 1
         return ShortResponse(status, {**headers, "connection": "close"}, bytes(data[start:]))
     if _LENGTH.fullmatch(length) is None or len(data) > start + int(length):
         raise _invalid()

@@ -41,7 +41,8 @@ async def read_from_peers(context: StorageContext, blob: BlobRef) -> bytes | Non
     nodes = [node.id for node in await context.metadata.instances() if node.id != context.settings.instance_id]
     for node in sorted(nodes, key=context.peers.is_suspected):
         try:
-            if await is_intact(context, content := await context.peers.inline_content(node, blob.id), blob):
+            content = await context.peers.inline_content(node, blob.id, blob.metadata_bytes or 0)
+            if await is_intact(context, content, blob):
                 return content
         except PeerUnavailable as error:
             unavailable = error

@@ -169,6 +169,27 @@ class StoreTests(TestCase):
         blobs = await self.scripted(lambda connection: connection.wire.write(response))
         assert (await blobs.store(new_id(), b"data")).size == 4
 
+    async def closing_after(self, response):
+        def script(connection):
+            connection.wire.write(response)
+            connection.wire.loseConnection()
+
+        return await self.scripted(script)
+
+    async def test_a_report_that_ends_with_its_connection(self):
+        response = HEAD + b"\r\n" + b" " * 400_000 + REPORT  # takes several reads
+        blobs = await self.closing_after(response)
+        assert (await blobs.store(new_id(), b"data")).size == 4
+        blobs = await self.closing_after(response[:-1])
+        await self.assertFailure(blobs.store(new_id(), b"data"), PeerUnavailable)
+
+    async def test_inline_content_is_short_only_if_its_length_says_so(self):
+        await self.closing_after(HEAD + b"\r\ndata")
+        assert await self.peers.inline_content(THERE, new_id(), 4) == b"data"
+        await self.assertFailure(self.peers.inline_content(THERE, new_id(), 5), PeerUnavailable)
+        await self.closing_after(HEAD + b"Content-Length: 4\r\n\r\ndata")
+        assert await self.peers.inline_content(THERE, new_id(), 5) == b"data"
+
     async def test_unusable_responses(self):
         for response in (
             b"SSH-2.0\r\n\r\n",

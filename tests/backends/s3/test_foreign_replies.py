@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import BlobMissing
@@ -41,6 +42,24 @@ class ProxyTests(FaultyServer, TestCase):
                 assert "is temporarily unreadable" in str(error), name
             self.faulty.forget_rules()
             assert await get(backend, blob_id) == b"data"
+
+    async def test_a_small_object_that_ends_with_its_connection(self) -> None:
+        """It is complete only if it fills its range."""
+
+        def closing_after(body: bytes) -> Any:
+            def act(near: Any, _seen: Any) -> None:
+                near.send(b"HTTP/1.1 206 Partial Content\r\nContent-Range: bytes 0-3/4\r\n\r\n" + body)
+                near.end()
+
+            return act
+
+        backend = await self.start()
+        for read in (backend.read_witness, lambda: backend.read_sidecar(new_id())):
+            self.faulty.on("GET", closing_after(b"data"))
+            assert await read() == b"data"
+            self.faulty.on("GET", closing_after(b"dat"))
+            with pytest.raises(PeerUnavailable):
+                await read()
 
     async def test_a_passing_page(self) -> None:
         """A page that is gone at the next attempt costs nothing, whatever was asked for."""
