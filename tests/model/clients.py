@@ -99,8 +99,10 @@ class Clients:
         return result
 
     async def run(self, work):
-        """Run a request that must succeed."""
-        assert not isinstance(await self._result(_start(work)), Exception)
+        """Run a request that must succeed, and return its result."""
+        result = await self._result(_start(work))
+        assert not isinstance(result, Exception)
+        return result
 
     def in_background(self, node, work):
         self._tasks.append((node.server, _start(work)))

@@ -7,6 +7,7 @@ This module must not import the product. It reads a file's record only to find a
 from __future__ import annotations
 
 import hashlib
+import zlib
 from functools import lru_cache
 from itertools import combinations
 
@@ -18,6 +19,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 UNREADABLE = -1
 ALL_ZONES = 255
+CRC_MARKER = b"callfs-part-crc1"
 
 
 def holder_of(piece):
@@ -45,7 +47,7 @@ def intact_data(piece, disks):
     data = disks.get(holder_of(piece), {}).get(piece.id)
     if data is not None and piece.id[0] != "0":
         data = _decrypted(piece.id, data)
-    return data if data is not None and _sha256(data) == piece.sha256 else None
+    return data if data is not None and _matches(data, piece.sha256) else None
 
 
 def true_tolerance(blob, disks, zones):
@@ -73,21 +75,21 @@ def best_tolerance(data_shards, parity_shards, zone_count):
 
 def _is_readable(blob, remaining):
     if not is_coded(blob):
-        return any(_sha256(data) == blob.sha256 for _, data in remaining)
+        return any(_matches(data, blob.sha256) for _, data in remaining)
     layout = blob.placement
     shards = tuple({piece.index: data for piece, data in remaining}.items())[: layout.data_shards]
     if len(shards) < layout.data_shards:
         return False
-    return _decoded_digest(shards, layout.parity_shards, layout.chunk_size, blob.size) == blob.sha256
+    return _decodes_to(blob.sha256, shards, layout.parity_shards, layout.chunk_size, blob.size)
 
 
 @lru_cache(maxsize=4096)
-def _decoded_digest(shards, parity_shards, chunk_size, size):
+def _decodes_to(digest, shards, parity_shards, chunk_size, size):
     decoder, content = zfec.Decoder(len(shards), len(shards) + parity_shards), b""
     for start in range(0, len(shards[0][1]), chunk_size):
         chunks = [data[start : start + chunk_size] for _, data in shards]
         content += b"".join(decoder.decode(chunks, [index for index, _ in shards]))
-    return hashlib.sha256(content[:size]).digest()
+    return _matches(content[:size], digest)
 
 
 def key_of(blob_id):
@@ -106,5 +108,8 @@ def _decrypted(blob_id, data):
 
 
 @lru_cache(maxsize=1024)
-def _sha256(data):
-    return hashlib.sha256(data).digest()
+def _matches(data, digest):
+    """Check data against a SHA-256, or against the nonce, marker and CRC-32 of an unsigned part."""
+    if digest[12:28] == CRC_MARKER:
+        return zlib.crc32(data).to_bytes(4) == digest[28:]
+    return hashlib.sha256(data).digest() == digest
