@@ -75,7 +75,7 @@ def download(base, path, key, target):
         for stripe in rebuild(manifest, shards):
             digest.update(stripe)
             file.write(stripe)
-    if digest.hexdigest() != manifest["sha256"]:
+    if "sha256" in manifest and digest.hexdigest() != manifest["sha256"]:
         raise ValueError("the reconstructed file does not match the manifest's SHA-256")
 
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import errno
 import fcntl
-import hashlib
 import os
 import re
 import sqlite3
@@ -25,8 +24,10 @@ from pathlib import Path
 from typing import Protocol
 
 from callfs import paths
+from callfs.backends.crc_hasher import hasher_for
 from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import READ_FLAGS, FileSystemSync
+from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.metadata.export_format import InodeRecord
 from callfs.model import Inode
 from callfs.offline.catalog import Catalog, index_error
@@ -331,7 +332,10 @@ def _has_content(directory: int, name: str, size: int, sha256: bytes) -> bool:
     if not stat.S_ISREG(status.st_mode) or status.st_size != size:
         return False
     with open(os.open(name.encode(), READ_FLAGS, dir_fd=directory), "rb", buffering=0) as file:
-        return hashlib.file_digest(file, "sha256").digest() == sha256
+        hasher = hasher_for(sha256)
+        while chunk := file.read(CHUNK_BYTES):
+            hasher.update(chunk)
+        return hasher.digest() == sha256
 
 
 def _link(directory: int, temporary: bytes, name: bytes) -> None:

@@ -124,7 +124,7 @@ def _entry(path: str, record: InodeRecord) -> _Entry:
         mtime=inode.mtime,
         mode=inode.mode & 0o777,
         owner=inode.owner,
-        sha256=None if inode.blob is None else inode.blob.sha256,
+        sha256=None if inode.blob is None else inode.blob.known_sha256(),
         record=record,
     )
 

@@ -439,11 +439,18 @@ class Synchronizer:
             self._target.note_unchanged(pair.destination)
 
     def _is_copied(self, pair: Pair) -> bool:
-        return pair.target is not None and self._source.sha256(pair.source) == self._target.sha256(pair.target)
+        return pair.target is not None and self._has_same_content(pair.source, pair.target)
+
+    def _has_same_content(self, source: Item, target: Item) -> bool:
+        return _are_equal_digests(self._source.sha256(source), self._target.sha256(target))
 
     def _may_differ(self, source: Item, target: Item) -> bool:
         """Return whether two files of the same size need a closer look."""
-        if source.entry is not None and target.entry is not None and source.entry.sha256 != target.entry.sha256:
+        if (
+            source.entry is not None
+            and target.entry is not None
+            and not _are_equal_digests(source.entry.sha256, target.entry.sha256)
+        ):
             return True
         return _attributes_differ(source, target) or source.path in (self._options.selection or ())
 
@@ -451,7 +458,7 @@ class Synchronizer:
         """Synchronize a file whose counterpart has the same size but may have other content, attributes or mode."""
         source = pair.source
         if self._may_differ(source, target):
-            if self._source.sha256(source) != self._target.sha256(target):
+            if not self._has_same_content(source, target):
                 self._report("copy", source)
                 self._transfer(pair, False, progress)
                 return
@@ -627,6 +634,11 @@ class Synchronizer:
                 _add_with_ancestors(remaining, item.path)
         self.totals.counts["deleted"] += sum(item.path in removed for item in tops)
         return remaining
+
+
+def _are_equal_digests(first: bytes | None, second: bytes | None) -> bool:
+    """Return whether two digests prove equal content. A recovered part of an upload may have none."""
+    return first is not None and first == second
 
 
 def _attributes_differ(source: Item, target: Item) -> bool:

@@ -17,7 +17,7 @@ from callfs.fs.read import open_file, stat
 from callfs.fs.types import OpenFile
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
-from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
+from callfs.fs.write.spec import Source, WriteSpec, digests_of_copy
 from callfs.ids import key_number
 from callfs.metadata.commands import Written
 from callfs.metadata.storage.layout import location_of
@@ -132,7 +132,7 @@ async def _copy(
 
 
 async def copy_content(write: Write, opened: OpenFile, max_size: int) -> Written:
-    """Write and verify the content of an open file. The specification must have its size and its SHA-256."""
+    """Write and verify the content of an open file. The specification must have its size and its digests."""
     try:
         async with aclosing(write.chunks_of(opened, is_whole=True)) as body:
             return await write.store(Source(body, max_size))
@@ -173,6 +173,8 @@ def _may_copy_natively(context: FileContext, inode: Inode) -> bool:
     # A native copy is unverified, so it could inherit damage that another copy does not have.
     if not blob.stored_blobs() or blob.replicas or blob.shards or blob.id in damaged_ids(inode):
         return False
+    if blob.known_sha256() is None:
+        return False  # streaming computes it for the copy
     return ICopyingBackend.providedBy(context.own_backend(blob.placement))
 
 
@@ -200,7 +202,7 @@ def with_content_of(source: Inode, spec: WriteSpec) -> WriteSpec:
     return replace(
         spec,
         size=source.size,
-        digests=(ExpectedDigest("sha256", require_blob(source).sha256),),
+        digests=digests_of_copy(source),
         content_type=source.content_type,
         headers=of_content(source.headers),
         content_id=source.content_id,

@@ -243,4 +243,5 @@ def _describe(inode: Inode) -> Existing:
         return Existing(
             *entry, mark=mark, headers=headers, is_implicit=is_implicit(inode), sharing=own_sharing(inode)
         )
-    return Existing(*entry, inode.etag, inode.size, inode.blob.sha256, mark, inode.content_type, headers)
+    sha256 = inode.blob.known_sha256() or b""
+    return Existing(*entry, inode.etag, inode.size, sha256, mark, inode.content_type, headers)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import msgspec
 
 from callfs.metadata.commands import Written
-from callfs.model import NO_PRECONDITIONS, Preconditions
+from callfs.model import NO_PRECONDITIONS, Inode, Preconditions
 from callfs.sharing import Intent, is_private
 from callfs.storage.content.new_content import Coding as Coding
 
@@ -29,6 +29,12 @@ class ExpectedDigest:
     def error_details(self) -> dict[str, str]:
         """Return the details of the error that reports a mismatch."""
         return {}
+
+
+def digests_of_copy(source: Inode) -> tuple[ExpectedDigest, ...]:
+    """Return the digests that a file's copy must match. Without a SHA-256, only the source's reader verifies it."""
+    sha256 = None if source.blob is None else source.blob.known_sha256()
+    return () if sha256 is None else (ExpectedDigest("sha256", sha256),)
 
 
 class WriteSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

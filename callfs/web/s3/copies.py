@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from callfs.errors import ChecksumMismatch, PeerUnavailable, PreconditionFailed
 from callfs.fs.types import OpenFile
-from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
+from callfs.fs.write.spec import Source, WriteSpec, digests_of_copy
 from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.buckets.settings import has_default_encryption
@@ -197,7 +197,7 @@ async def _plan_copy(
     spec = WriteSpec(
         preconditions=attributes.write_conditions(request.headers),
         size=source.size,
-        digests=() if source.blob is None else (ExpectedDigest("sha256", source.blob.sha256),),
+        digests=digests_of_copy(source),
         content_type=new.content_type,
         headers=new.headers,
         mode=await mode_of_copy(request, name, source, path),

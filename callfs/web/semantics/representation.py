@@ -12,7 +12,6 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from callfs import paths
-from callfs.crc_digests import is_crc_digest
 from callfs.errors import BadRequest
 from callfs.fs.history_items import Item
 from callfs.metadata import user_attributes
@@ -20,6 +19,7 @@ from callfs.metadata.storage.layout import BUCKET, Layout, is_lost
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import (
     DEFAULT_CONTENT_TYPE,
+    BlobRef,
     ErasurePlacement,
     InlinePlacement,
     Inode,
@@ -60,15 +60,15 @@ Actions = Annotated[
 ]
 
 
-class EntryDetails(msgspec.Struct, frozen=True):
+class EntryDetails(msgspec.Struct, frozen=True, kw_only=True):
     """
     The attributes of a file that otherwise take a HEAD request.
 
-    :param sha256: the digest of the content, in hexadecimal.
+    :param sha256: the digest of the content, in hexadecimal. A recovered part of an upload may have none.
     :param headers: the stored headers, such as content-encoding.
     """
 
-    sha256: Annotated[str, documented(pattern="^[0-9a-f]{64}$", examples=["5f" * 32])]
+    sha256: Annotated[str, documented(pattern="^[0-9a-f]{64}$", examples=["5f" * 32])] | UnsetType = UNSET
     tags: dict[str, str]
     metadata: dict[str, str]
     headers: dict[str, str]
@@ -137,11 +137,17 @@ def details(inode: Inode, principal: Principal) -> EntryDetails | UnsetType:
         return UNSET
     stored = inode.headers or {}
     return EntryDetails(
-        inode.blob.sha256.hex(),
-        user_attributes.tags_in(stored),
-        user_attributes.metadata_in(stored),
-        {name: header_text(stored[name]) for name in map(str.lower, STORED_HEADERS) if name in stored},
+        sha256=sha256_field(inode.blob),
+        tags=user_attributes.tags_in(stored),
+        metadata=user_attributes.metadata_in(stored),
+        headers={name: header_text(stored[name]) for name in map(str.lower, STORED_HEADERS) if name in stored},
     )
+
+
+def sha256_field(blob: BlobRef) -> str | UnsetType:
+    """Return the SHA-256 of content in hexadecimal, if it is known."""
+    sha256 = blob.known_sha256()
+    return UNSET if sha256 is None else sha256.hex()
 
 
 def backend_and_instance(inode: Inode, instance_id: str) -> tuple[str, str] | None:
@@ -294,8 +300,8 @@ def file_headers(inode: Inode, instance_id: str) -> dict[str, str]:
     if (storage := backend_and_instance(inode, instance_id)) is not None:
         headers["X-CallFS-Backend"], headers["X-CallFS-Instance-ID"] = storage
     if inode.blob is not None:
-        if not is_crc_digest(inode.blob.sha256):  # a salvage can turn a part in the bucket into a file
-            headers["Repr-Digest"] = repr_digest(inode.blob.sha256)
+        if (sha256 := inode.blob.known_sha256()) is not None:
+            headers["Repr-Digest"] = repr_digest(sha256)
         if inode.blob.shards:
             headers |= tolerance_header(inode)
         if inode.headers and is_lost(inode):

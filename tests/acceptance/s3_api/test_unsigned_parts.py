@@ -4,13 +4,14 @@ import hashlib
 import shutil
 import sqlite3
 import sys
+import zlib
 from contextlib import closing
 
 import pytest
 from botocore.exceptions import BotoCoreError
 
 from callfs.backends.localfs.labels import read_label
-from callfs.crc_digests import is_crc_digest
+from callfs.crc_digests import NONCE_BYTES, crc_digest, is_crc_digest
 from callfs.offline.generation import generations
 from callfs.web.semantics.digests import repr_digest
 from tests.acceptance.readers.test_matrix import released_code as released_code
@@ -130,6 +131,41 @@ def test_a_part_without_its_upload_is_recovered_as_a_file(start_s3, option):
     paths = {each["size"]: each["path"] for each in entries}
     check_file(node, paths[len(SHORT)], SHORT)
     assert client.get(paths[len(SHORT) - 1]).json()["code"] == "CONTENT_LOST"
+
+
+@pytest.mark.slow
+def test_files_that_have_kept_a_crc_digest(start_s3, tmp_path):
+    node, other = start_s3({"erasure": {"enabled": True}}), SHORT[::-1]
+    bucket = new_bucket(s3_client(node))
+    files = {"whole/f": (SHORT, ""), "coded/f": (other, "erasure=true")}
+    for key, (content, query) in files.items():
+        assert node.client().put(f"/{bucket}/{key}", content, query).status == 201
+    node.terminate()
+    with closing(sqlite3.connect(node.database)) as database, database:
+        for content in (SHORT, other):
+            digests = crc_digest(bytes(NONCE_BYTES), zlib.crc32(content)), hashlib.sha256(content).digest()
+            assert database.execute("UPDATE blobs SET sha256 = ? WHERE sha256 = ?", digests).rowcount
+    client, s3 = node.start().client(), s3_client(node)
+
+    def run(*arguments):
+        result = callfs(*arguments, environment={"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": client.key})
+        assert result.returncode == 0, result.stderr
+
+    entries = client.request("GET", f"/v1/directories/{bucket}?recursive=true&details=true").json()["items"]
+    assert ["sha256" in each["details"] for each in entries if each["type"] == "file"] == [False, False]
+    manifest = client.request("GET", f"/v1/files/{bucket}/coded/f?manifest=true").json()
+    assert manifest.keys() & {"sha256", "shards"} == {"shards"}
+    run("get", "-r", f"/{bucket}", str(tmp_path / "got"))
+    run("cp", "-r", f"/{bucket}", "/copy")
+    for key, (content, _) in files.items():
+        assert (tmp_path / "got" / key).read_bytes() == content
+        check_file(node, f"/copy/{key}", content)
+        s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/{key}")
+        check_file(node, f"/{bucket}/copy", content)
+    for _ in range(2):  # the second export compares the existing files
+        succeeds(node, "export", str(tmp_path / "export"))
+    run("sync", f":/{bucket}/whole", f":/{bucket}/coded")
+    check_file(node, f"/{bucket}/coded/f", SHORT)
 
 
 @pytest.mark.full

@@ -17,7 +17,7 @@ from callfs.web.routing import Operation, route
 from callfs.web.schemas import BYTES
 from callfs.web.semantics import conditional, ranges
 from callfs.web.semantics.digests import repr_digest
-from callfs.web.semantics.representation import erasure_tolerance, shard_location, validators
+from callfs.web.semantics.representation import erasure_tolerance, sha256_field, shard_location, validators
 
 CODEC = "zfec"
 
@@ -46,14 +46,14 @@ class ShardEntry(msgspec.Struct, frozen=True):
     checksum: str
 
 
-class Manifest(msgspec.Struct, frozen=True):
+class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     """The information a client needs to fetch a file's shards and rebuild it. Only intact shards are listed."""
 
     path: str
     original_size: int
     erasure_profile: Profile
     codec: str
-    sha256: str
+    sha256: str | msgspec.UnsetType = msgspec.UNSET
     tolerance: int | None
     shards: list[ShardEntry]
 
@@ -78,7 +78,7 @@ def build_manifest(inode: Inode, base_url: str, instance_id: str) -> Manifest:
         original_size=blob.size,
         erasure_profile=Profile(placement.data_shards, placement.parity_shards, shard_size, placement.chunk_size),
         codec=CODEC,
-        sha256=blob.sha256.hex(),
+        sha256=sha256_field(blob),
         tolerance=erasure_tolerance(inode),
         shards=[
             ShardEntry(
