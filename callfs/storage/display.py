@@ -11,6 +11,7 @@ from callfs.metadata.buckets.multipart import is_resumable
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, Kind, item_path, retained_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode
+from callfs.runtime.written_file import PART_PREFIX
 
 _LABELS = {Kind.VERSION: "a noncurrent S3 version", Kind.UPLOAD: "in an unfinished S3 upload"}
 _PARTIAL_UPLOAD = "/partial-upload"
@@ -18,8 +19,12 @@ _PARTIAL_UPLOAD = "/partial-upload"
 
 
 async def former_path(metadata: IMetadataStore, path: str) -> str:
-    """Return the path that a retained file had before. Any other path is returned unchanged."""
-    return _within(await metadata.get(item_path(path)), path) if paths.is_hidden(path) else path
+    """
+    Return the path that a retained file had before. A path that is not hidden is returned unchanged.
+
+    A part of an upload never had a path. It gets its label instead, which a rebuild cannot take for one.
+    """
+    return _former(await metadata.get(item_path(path)), path) if paths.is_hidden(path) else path
 
 
 async def display_path(metadata: IMetadataStore, path: str) -> str:
@@ -34,6 +39,8 @@ async def display_path(metadata: IMetadataStore, path: str) -> str:
 
 def displayed(path: str, former: str) -> str:
     """Like :func:`display_path`, if the result of :func:`former_path` is known."""
+    if former.startswith(PART_PREFIX):
+        return f"{former.removeprefix(PART_PREFIX)}/{paths.name(path)} (in an unfinished upload)"
     return f"{former} (in the history, version {paths.name(item_path(path))})" if paths.is_hidden(path) else path
 
 
@@ -49,7 +56,13 @@ class ExportedPaths:
             return inode.path
         if inode.path == item_path(inode.path):
             self._item = inode  # all versions have the same length, so an item's entries directly follow it
-        return _within(self._item, inode.path)
+        return _former(self._item, inode.path)
+
+
+def _former(item: Inode | None, path: str) -> str:
+    if item is not None and item.path != path and retained_of(item).kind is Kind.UPLOAD:
+        return PART_PREFIX + _within(item, item.path)
+    return _within(item, path)
 
 
 def _within(item: Inode | None, path: str) -> str:

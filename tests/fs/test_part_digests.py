@@ -1,18 +1,28 @@
 """A part without a declared SHA-256 has only a CRC digest, and is protected like any other content."""
 
 import hashlib
+from unittest import mock
 
+from twisted.internet.defer import succeed
+
+from callfs.backends.localfs.labels import read_label
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.crc_digests import is_crc_digest
-from callfs.errors import BadRequest, ChecksumMismatch
+from callfs.errors import BadRequest, ChecksumMismatch, ContentLost
 from callfs.fs.buckets.multipart import MultipartUploads
-from callfs.fs.write.spec import ExpectedDigest
+from callfs.fs.write.publisher import Publisher
+from callfs.fs.write.spec import Coding, ExpectedDigest, WriteSpec
 from callfs.metadata.buckets.multipart import UploadState
 from callfs.metadata.features import Feature
 from callfs.metadata.system_attributes import ETAG
 from callfs.model import NO_PRECONDITIONS
+from callfs.runtime.periodic_job import PeriodicJob
 from callfs.storage.content import verified
 from callfs.storage.content.healing import heal
+from callfs.storage.display import ExportedPaths
+from callfs.storage.marks import mark
+from callfs.storage.settings import ErasureSettings
+from callfs.storage.shards.labels import label_shards
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import content
 from tests.fs.test_shared_uploads import body, plan
@@ -24,12 +34,14 @@ from tests.support.nodes import NodesCase
 
 DATA = content(CHUNK_BYTES + 1)
 OTHER = DATA[::-1]
+LABEL = "part of an upload to /bucket/f"
 LIMIT = 10 * CHUNK_BYTES
 
 
 class TestParts(NodesCase):
     async def setUp(self):
         self.roots = []
+        self.options = {"erasure": ErasureSettings(enabled=True)}
         await super().setUp()
         await self.put("/bucket/other")
         self.uploads = MultipartUploads(self.filesystem.context)
@@ -105,6 +117,7 @@ class TestParts(NodesCase):
             damaged, intact = await self.add(), await self.add(OTHER, 2)
         assert (count.bytes, len(damaged.blob.copies())) == (0, 2)
         flip(self.file_of(damaged), 0)
+        self.patch(PeriodicJob, "should_stop", lambda _: False)  # a job that was not started ends after one blob
         scrubbing = started(self.make_scrubber().verify_disk())
         while not scrubbing.called:
             await self.advance(0.01)
@@ -120,3 +133,39 @@ class TestParts(NodesCase):
         await self.refused(BadRequest, self.complete(listed))
         await self.add(with_fixed_crc(DATA))
         await self.completes_as(with_fixed_crc(DATA), listed)
+
+    async def test_a_file_with_a_crc_digest_is_verified_when_it_is_copied(self):
+        self.patch(verified, "MAX_BUILD_ON_READ_BYTES", 0)
+        session = self.filesystem.session(ALICE)
+        with mock.patch.object(Publisher, "needs_sha256", False):
+            source = (await session.write("/source", *as_write(chunks(DATA), LIMIT))).inode
+        assert is_crc_digest(source.blob.sha256)
+        copy = await session.copy_file("/source", "/copy", WriteSpec())
+        assert copy.inode.blob.sha256 == hashlib.sha256(DATA).digest()
+        flip(self.file_of(source), 0)
+        sidecar_path(self.file_of(source)).unlink()
+        await self.refused(ContentLost, session.copy_file("/source", "/damaged", WriteSpec()))
+
+    def labels_of(self, part):
+        files = [blob_path(root, each.id) for root in self.roots for each in part.blob.stored_blobs()]
+        return [read_label(str(file)).path for file in files if file.exists()]
+
+    async def test_shards_are_labeled_as_a_part(self):
+        part = await self.add(coding=Coding(data_shards=2, parity_shards=1))
+        peers = mock.Mock(blobs=lambda name: succeed(self.disks[name].inner))
+        await label_shards(self.context_of(backends={"localfs": self.backend.inner}, peers=peers), part)
+        assert self.labels_of(part) == [LABEL] * 3
+
+    async def test_a_repaired_copy_is_labeled_as_a_part(self):
+        await self.set_policy(survive=1)
+        part = await self.add()
+        await mark(self.context_of(), part, [part.blob.id])
+        flip(self.file_of(part), 0)
+        await self.reconcile()
+        repaired = await self.store.get(part.path)
+        assert part.blob.id not in repaired.blob.ids()
+        assert self.labels_of(repaired) == [LABEL] * 2
+
+    async def test_a_restore_gets_the_label_of_a_part(self):
+        exported = ExportedPaths()
+        assert [exported.former(each) for each in (self.upload.item, await self.add())] == ["/bucket/f", LABEL]

@@ -231,7 +231,9 @@ class TestSharedUploads(EngineCase):
     async def test_a_concatenation_with_an_unknown_outcome(self):
         self.id = (await self.uploads.create(ALICE, plan(2, "", concat="partial"))).id
         await self.add(0, b"01")
-        assert await former_path(self.store, (await self.first_part()).path) == "/partial-upload/00001"
+        assert (
+            await former_path(self.store, (await self.first_part()).path) == "part of an upload to /partial-upload"
+        )
         self.store.steps.fail("applied CompleteUpload", OutcomeUnknown("lost"))
         assert (await self.uploads.concatenate(ALICE, plan(2, concat="final;x"), [Part(self.id, 2)])).etag
         assert await self.content("/f") == b"01"
