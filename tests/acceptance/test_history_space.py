@@ -249,6 +249,18 @@ def test_garbage_goes_before_history(start, disk):
     assert metric(node, PURGED) == 0
 
 
+def test_a_refused_write_purges_nothing(start, disk):
+    node = start(blobs_on(disk), {"server": {"workers": 2}})
+    alice = node.client()
+    alice.stored("/live", SMALL)
+    discard(alice, "/old")
+    disk.fill(leave_bytes=MIB)
+    assert node.client("bob").put("/live", SMALL).status == 403
+    assert trash(alice) == ["/old"]
+    assert alice.put("/new", SMALL).status == 201
+    assert trash(alice) == []
+
+
 def test_the_job_keeps_a_margin_free(start, disk):
     node = start(blobs_on(disk))
     paths = [discard(node.client(), f"/{number}") for number in range(8)]

@@ -52,11 +52,12 @@ from callfs.runtime.durable_files import sync_path
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.hash_queue import HashQueue
 from callfs.runtime.threads import ThreadRunner
+from callfs.runtime.unadmitted import AdmissionRequired, may_reclaim
 
 _REMOVE_BATCH_SIZE = 1000
 
 _TOTAL_BUFFER_BYTES = 8 * 1024 * 1024
-"""Approximate limit on buffered data across all staged blobs. The threads can hold the same amount again."""
+"""Approximate limit on buffered data across all staged blobs. The threads can hold twice as much again."""
 _MAX_PRELOADED_BYTES = CHUNK_BYTES
 """The maximum size of a blob that is read when it is opened, if it is in the page cache."""
 _MIN_FLUSH_BYTES = 128 * 1024
@@ -143,14 +144,16 @@ class LocalBackend:
         if not is_blob_id(blob_id) or blob_id in self._staged:
             return fail(ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}"))
         file = StagedFile(self._disk, blob_id, len(data), (), sha256)
-        return self._commits.commit(file, [data]).addErrback(self._store_failed, file, data)
+        return self._commits.commit(file, [data]).addErrback(self._store_failed, file, data, may_reclaim())
 
     @returns_deferred
-    async def _store_failed(self, failure: Failure, file: StagedFile, data: bytes) -> CommittedBlob:
+    async def _store_failed(self, failure: Failure, file: StagedFile, data: bytes, reclaims: bool) -> CommittedBlob:
         """Retry if only space was lacking, and translate a disk error into the one that the caller sees."""
         try:
             if not isinstance(failure.value, ReservationRefused):
                 failure.raiseException()
+            if not reclaims:
+                raise AdmissionRequired(failure.value.message)
             return await self.space.retry(failure.value, lambda: self._commits.commit(file, [data]))
         except OSError as error:
             raise file.translate_error(error, "store") from error

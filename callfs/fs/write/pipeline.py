@@ -11,8 +11,9 @@ Steps 1 and 5 belong to a :class:`callfs.fs.write.publisher.Publisher`.
 
 A write cannot be interrupted once its content is complete. Content that is certain not to be published is deleted.
 
-Content that is already in memory skips steps 1 and 2 if its placement is easy to guess, which saves a query. A
-small body that is still arriving takes all steps, but is collected instead of streamed.
+Content that is already in memory skips steps 1 and 2 if its placement is easy to guess, which saves a query. If it
+then lacks space, it starts over, because only an admitted write may purge history. A small body that is still
+arriving takes all steps, but is collected instead of streamed.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from twisted.internet.defer import CancelledError
 
 from callfs.backends.interfaces import BlobDamaged, BlobMissing, ContentReader, Hasher, IBlobReader, prepare_read
 from callfs.backends.sidecars import CHUNK_BYTES, crc32
-from callfs.crc_digests import NONCE_BYTES, is_crc_digest
+from callfs.crc_digests import NONCE_BYTES
 from callfs.errors import (
     BadRequest,
     ChecksumMismatch,
@@ -60,6 +61,7 @@ from callfs.model import (
     LocalPlacement,
     Preconditions,
 )
+from callfs.runtime.unadmitted import AdmissionRequired, Unadmitted
 from callfs.runtime.written_file import set_written_path
 from callfs.storage.cluster_state import recent_root
 from callfs.storage.content.copy_blob import NewContent, iter_chunks, read_source
@@ -137,9 +139,9 @@ class Write:
                 publisher.check_options()
                 if not (publisher.may_be_plaintext or is_inline):  # inline content is checked when published
                     await publisher.check_encryption()
-                written = await context.background.run(
-                    self._store_inline(body) if is_inline else self._store_guess(body)
-                )
+                written = await context.background.run(self._store_unadmitted(body, is_inline))
+            except AdmissionRequired:
+                pass
             except (CancelledError, OutcomeUnknown, MetadataUnavailable):
                 raise
             except Exception as error:
@@ -251,6 +253,10 @@ class Write:
         self._source = replace(self._source, body=_prepend(prefix, chunks))
         return await self._store_as(plan)
 
+    async def _store_unadmitted(self, data: bytes, is_inline: bool) -> Written:
+        with Unadmitted():
+            return await (self._store_inline(data) if is_inline else self._store_guess(data))
+
     async def _store_inline(self, data: bytes) -> Written:
         """Store content as part of the command that publishes it."""
         context = self.context
@@ -338,10 +344,8 @@ class Write:
         reader, size, copied = opened.reader, opened.inode.size, 0
         await prepare_read(reader, 0, size)
         if isinstance(self._writer, CopyWriter):
-            digest = require_blob(opened.inode).sha256
-            copied = await self._writer.copy_from(
-                reader, digest if is_whole and not is_crc_digest(digest) else None
-            )
+            digest = require_blob(opened.inode).known_sha256()
+            copied = await self._writer.copy_from(reader, digest if is_whole else None)
             self._streamed_bytes += copied
         async for chunk in iter_chunks(reader, ByteRange(copied, size)):
             yield chunk

@@ -28,6 +28,7 @@ from callfs.metadata.decisions.history.unfinished import KeepUnfinished
 from callfs.metadata.decisions.tree.write_locks import TOO_MANY_LOCKS
 from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
 from callfs.runtime.ipc import Procedure
+from callfs.runtime.unadmitted import AdmissionRequired, may_reclaim
 
 R = TypeVar("R")
 
@@ -132,15 +133,17 @@ class SpaceRequests:
     def retrying(self, apply: Callable[[Command[R]], Deferred[R]]) -> Callable[[Command[R]], Deferred[R]]:
         """Return a function that applies commands, and repeats those that a full store has refused."""
 
-        def failed(failure: Failure, command: Command[R]) -> Deferred[R]:
+        def failed(failure: Failure, command: Command[R], reclaims: bool) -> Deferred[R]:
             error = failure.value
             if not isinstance(error, InsufficientStorage) or error.message == TOO_MANY_LOCKS or _is_upkeep(command):
                 return fail(failure)
             if isinstance(command, KeepUnfinished):  # it must not displace other history
                 return fail(failure)
+            if not reclaims:
+                return fail(AdmissionRequired(error.message))
             return self._retry(error, len(getattr(command, "content", None) or b""), lambda: apply(command))
 
-        return lambda command: apply(command).addErrback(failed, command)
+        return lambda command: apply(command).addErrback(failed, command, may_reclaim())
 
     @returns_deferred
     async def _retry(self, error: InsufficientStorage, size: int, apply: Callable[[], Awaitable[R]]) -> R:
