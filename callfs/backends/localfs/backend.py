@@ -57,7 +57,7 @@ from callfs.runtime.unadmitted import AdmissionRequired, may_reclaim
 _REMOVE_BATCH_SIZE = 1000
 
 _TOTAL_BUFFER_BYTES = 8 * 1024 * 1024
-"""Approximate limit on buffered data across all staged blobs. The threads can hold twice as much again."""
+"""Approximate limit on buffered data across all staged blobs. The threads can hold the same amount again."""
 _MAX_PRELOADED_BYTES = CHUNK_BYTES
 """The maximum size of a blob that is read when it is opened, if it is in the page cache."""
 _MIN_FLUSH_BYTES = 128 * 1024
