@@ -8,7 +8,7 @@ from twisted.internet.defer import fail, succeed
 
 from callfs.errors import InsufficientStorage, PermissionDenied, QuotaExceeded
 from callfs.jobs.purge.space_requests import Resource, SpaceRequests, Verdict
-from callfs.model import Quota
+from callfs.model import INLINE, Quota
 from callfs.runtime.unadmitted import Unadmitted, may_reclaim
 from callfs.storage.settings import EngineSettings
 from tests.backends.support import make_local
@@ -61,6 +61,26 @@ class TestFullStorage(HistoryCase):
     async def test_inline_content_and_a_full_store(self):
         self.fill_store()
         await self.check(bytes(10))
+
+    async def test_inline_content_that_finds_the_store_full_stays_inline(self):
+        """As a blob, it would purge history until the whole disk has its minimum of free space."""
+        apply, refused = self.store.apply, []
+
+        def apply_if_purged(command):
+            if self.purges:
+                return apply(command)
+            refused.append(command)
+            return fail(InsufficientStorage("full"))
+
+        self.store.apply = self.requests.retrying(apply_if_purged)
+        self.filesystem = self.make_filesystem(
+            backends={"localfs": self.disk},
+            settings=EngineSettings(instance_id=NODE, inline_max_size=16),
+            has_inline_space=lambda: not refused,
+            free_inline_space=self.requests.free_inline_space,
+        )
+        assert (await self.send(ALICE, bytes(10))).inode.blob.placement == INLINE
+        assert self.purges == 1
 
 
 def test_a_job_that_a_write_has_woken_may_reclaim_afterward():

@@ -203,7 +203,7 @@ class Write:
                 raise final_error
             return await self._buffer_and_store(chain)
         plan = await plan_blob(context, self._publisher.path, chain, request)
-        if not is_inline and _is_only_here(context, plan):
+        if (failed is None or not is_inline) and _is_only_here(context, plan):
             may_purge = failed is None or isinstance(failed, InsufficientStorage | ServiceUnavailable)
             if context.free_inline_space and fits_inline(context, request, existing) and may_purge:
                 return await self._buffer_and_store(chain, context.free_inline_space)
