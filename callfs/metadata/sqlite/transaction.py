@@ -105,6 +105,15 @@ class Transaction:
             EFFECTS[type(effect)](self._cache, effect)
         return decision.result
 
+    def check(self, command: Command[Any]) -> None:
+        """
+        Decide a command without applying it.
+
+        :raises callfs.errors.CallFSError: the command would be rejected.
+        """
+        if type(command) not in self._handlers:
+            self._decisions[type(command)](command, self._facts)
+
     def flush(self) -> None:
         """Execute the deferred writes. Call this before committing the transaction or releasing the savepoint."""
         self._cache.flush()

@@ -13,7 +13,7 @@ from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.internet.task import Clock, deferLater
 from twisted.trial.unittest import TestCase
 
-from callfs.errors import InsufficientStorage, InternalError, MetadataUnavailable, OutcomeUnknown
+from callfs.errors import InsufficientStorage, InternalError, MetadataUnavailable, OutcomeUnknown, PermissionDenied
 from callfs.metadata.sqlite.disk import DatabaseDisk
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.metadata.sqlite.writer import CommandWriter
@@ -381,6 +381,13 @@ class DiskTests(SqliteBinding, TestCase):
         assert "full (0 bytes free)" in refusal.message
         assert (await writer.submit(self.make.remove("/f"))).count == 1
         self.disk.free()
+
+    async def test_permissions_come_before_space(self) -> None:
+        """A refusal for space would start a purge of the history."""
+        self.disk.fill()
+        writer = await self.writer_on(self.disk, sqlite3.SQLITE_FULL)
+        await failure(writer.submit(self.make.put("/f")), InsufficientStorage)
+        await failure(writer.submit(self.make.put("/f", "bob")), PermissionDenied)
 
     async def test_room_in_the_database(self) -> None:
         """It is tried on a full disk; while the log can't grow all the same, the operator is told once."""
