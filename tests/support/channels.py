@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable
 from typing import Any
 
 from twisted.internet import reactor
@@ -33,8 +32,8 @@ class _Wire(StringTransport):
         super().__init__()
         self._target = target
 
-    def writeSequence(self, data: Iterable[bytes]) -> None:
-        self._target.dataReceived(b"".join(data))
+    def write(self, data: bytes) -> None:
+        self._target.dataReceived(data)
 
 
 def immediate_channels(of_main: IpcHandlers, of_worker: IpcHandlers) -> tuple[Channel, Channel]:
