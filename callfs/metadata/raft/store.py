@@ -9,10 +9,11 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from twisted.internet.defer import Deferred, fail
+from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from callfs.cluster.interfaces import Applied
-from callfs.errors import MetadataUnavailable
+from callfs.errors import InsufficientStorage, MetadataUnavailable, PermissionDenied
 from callfs.metadata.commands import (
     Activate,
     Command,
@@ -23,7 +24,7 @@ from callfs.metadata.commands import (
     TakeApart,
 )
 from callfs.metadata.export_format import Record
-from callfs.metadata.features import COMMAND_VERSION, Feature
+from callfs.metadata.features import COMMAND_VERSION, Feature, rules_of
 from callfs.metadata.interfaces import (
     IMetadataStore,
     ReplicationBacklog,
@@ -44,6 +45,7 @@ from callfs.metadata.sqlite.activation import is_activated
 from callfs.metadata.sqlite.disk import free_page_bytes
 from callfs.metadata.sqlite.readers import Readers
 from callfs.metadata.sqlite.rows import REMOVED
+from callfs.metadata.sqlite.transaction import Transaction
 from callfs.metadata.vacancies import REFILL_TIME
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import returns_deferred
@@ -180,7 +182,22 @@ class ReplicatedStore(StoreReads):
             result: R = decode_outcome(command, applied.result)
             return result
 
-        return proposed.addCallback(decode)
+        return proposed.addCallback(decode).addErrback(self._prefer_permission_error, command)
+
+    def _prefer_permission_error(self, failure: Failure, command: Command[R]) -> Deferred[R]:
+        """Check the permissions of a command that a full disk has kept from being decided."""
+        failure.trap(InsufficientStorage)
+
+        def check(readers: Readers) -> Deferred[PermissionDenied | None]:
+            return readers.threaded(_permission_error, command, rules_of(self.version))
+
+        async def refuse() -> R:
+            # A full node may be unable to catch up, so only a denial waits for a read barrier to confirm it.
+            if await self._read_with_retry(check) and (denied := await self._read(check)):
+                raise denied
+            failure.raiseException()
+
+        return Deferred.fromCoroutine(refuse())
 
     def get(self, path: str, seen_by: Principal | None = None) -> Deferred[Inode | None]:
         """Return the inode at a canonical path if it is visible."""
@@ -346,6 +363,11 @@ class RecentStore(ReplicatedStore):
 
 def _not_open() -> MetadataUnavailable:
     return MetadataUnavailable("the metadata store isn't open")
+
+
+def _permission_error(connection: Any, command: Command[Any], rules: int) -> PermissionDenied | None:
+    with queries.snapshot(connection):
+        return Transaction(connection, rules).permission_error(command)
 
 
 def _has_removed_trees(connection: Any) -> bool:

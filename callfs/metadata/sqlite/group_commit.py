@@ -13,7 +13,7 @@ from typing import Any
 
 from twisted.python.failure import Failure
 
-from callfs.errors import CallFSError, InternalError, OutcomeUnknown, PermissionDenied
+from callfs.errors import CallFSError, InternalError, OutcomeUnknown
 from callfs.metadata.commands import (
     Command,
     LockPath,
@@ -173,16 +173,9 @@ class GroupCommit:
             return indexes
         error = self._disk.disk_full_error()
         for index in rejected:
-            outcomes[index] = Failure(self._permission_error(commands[index]) or error)
+            denied = Transaction(self._connection, LATEST_RULES).permission_error(commands[index])
+            outcomes[index] = Failure(denied or error)
         return [index for index in indexes if outcomes[index] is None]
-
-    def _permission_error(self, command: Command[Any]) -> PermissionDenied | None:
-        """Return the error for a command that its user may not make. Unlike a lack of space, it starts no purge."""
-        try:
-            Transaction(self._connection, LATEST_RULES).check(command)
-        except Exception as error:
-            return error if isinstance(error, PermissionDenied) else None
-        return None
 
     def _commit(self, commands: Sequence[Command[Any]]) -> list[Outcome]:
         """

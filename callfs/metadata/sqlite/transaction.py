@@ -11,6 +11,7 @@ from types import MappingProxyType
 from typing import Any
 
 from callfs import paths
+from callfs.errors import PermissionDenied
 from callfs.metadata.commands import (
     ClearImport,
     Command,
@@ -105,14 +106,18 @@ class Transaction:
             EFFECTS[type(effect)](self._cache, effect)
         return decision.result
 
-    def check(self, command: Command[Any]) -> None:
+    def permission_error(self, command: Command[Any]) -> PermissionDenied | None:
         """
-        Decide a command without applying it.
+        Decide a command without applying it, and return the error if its user may not make it.
 
-        :raises callfs.errors.CallFSError: the command would be rejected.
+        A full store reports that error first, because a lack of space starts a purge of the history.
         """
-        if type(command) not in self._handlers:
-            self._decisions[type(command)](command, self._facts)
+        try:
+            if type(command) not in self._handlers:
+                self._decisions[type(command)](command, self._facts)
+        except Exception as error:
+            return error if isinstance(error, PermissionDenied) else None
+        return None
 
     def flush(self) -> None:
         """Execute the deferred writes. Call this before committing the transaction or releasing the savepoint."""

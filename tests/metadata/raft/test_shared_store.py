@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 from twisted.internet import reactor
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred, fail, gatherResults
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
-from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown
+from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown, PermissionDenied
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.raft.shared_store import SharedMembership, SharedReplicatedStore, SharedState
@@ -116,6 +116,15 @@ class TestOverTheChannel(SharedBinding, StoreTests, TestCase):
             log.refusal = refusal
             error = await failure(self.store.apply(self.make.create("/f")), type(refusal))
             assert vars(error) == vars(refusal)
+
+    async def test_permissions_come_before_space(self):
+        """A refusal for space would start a purge of the history. Neither a worker nor the main process sends one."""
+        await self.apply(self.make.create("/f"))
+        main = await SingleLogBinding.open_other(self)
+        self._log.propose = lambda *_, **__: fail(InsufficientStorage("the disk is full"))
+        for store in (main, self.store):
+            await failure(store.apply(self.make.put("/f")), InsufficientStorage)
+            await failure(store.apply(self.make.put("/f", "bob")), PermissionDenied)
 
     async def test_shared_questions(self) -> None:
         """All reads that wait share a question, but none has the answer to one from before it began."""
