@@ -118,7 +118,7 @@ class TestOverTheChannel(SharedBinding, StoreTests, TestCase):
             assert vars(error) == vars(refusal)
 
     async def test_permissions_come_before_space(self):
-        """A refusal for space would start a purge of the history. Neither a worker nor the main process sends one."""
+        """A refusal for space would start a purge of the history."""
         await self.apply(self.make.create("/f"))
         main = await SingleLogBinding.open_other(self)
         self._log.propose = lambda *_, **__: fail(InsufficientStorage("the disk is full"))
