@@ -10,6 +10,9 @@ live peers accepts a step of its clock once it has lasted as long as its size, o
 for which it was off is such a step. If its runs are too short for that, each believes what an earlier one has seen.
 
 All times in this module are in microseconds, and all witnesses are offsets from the uptime.
+
+A node that starts with a fast clock is in doubt for up to 20 seconds, or 35 on Raft. With only one peer, the doubt
+lasts until the clock is corrected. Credentials follow a corrected clock at once, unless it is behind the last run.
 """
 
 from __future__ import annotations

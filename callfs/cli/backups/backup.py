@@ -133,6 +133,13 @@ def backup(
 
     Run the command as the daemon's user. --verify needs no node or configuration, only any keys of the backups.
 
+    Calendar rules use the local time zone, and weeks start on Monday. --prune always keeps the newest verified
+    backup. --verify skips a backup whose key is missing or wrong, and then exits with status 2.
+
+    The JSON report has path, files, bytes, blobs, unread_blobs, omitted_s3_files, lost and removed_backups.
+    --offsite adds snapshot, sent_files, sent_bytes and removed_snapshots. With --verify, the list backups has each
+    one's path and intact.
+
     Exit status: 0 on success, 1 on failure or if the content of some files is missing or damaged, 2 on a usage or
     configuration error.
     """

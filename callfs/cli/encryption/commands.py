@@ -105,6 +105,8 @@ def enable(url: str | None, saved_copy: Path, except_disks: bool) -> None:
     All registered nodes must be running, with the same key file. Existing content changes only with rewrite. From
     now on the nodes need the key file to start, and versions without encryption refuse the store.
 
+    A backup that is running may fail, and must then be repeated.
+
     Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error or if a key is missing or wrong.
     """
     config: Config = load_configuration(config_path()).config

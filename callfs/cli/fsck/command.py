@@ -304,6 +304,12 @@ def fsck(
     blobs queued for deletion, and blobs less than an hour old. Other nodes' disks are not checked. A configured
     bucket is only read; the daemons find and delete its orphaned blobs automatically.
 
+    If the encryption settings are lost, a salvage, rebuild or adoption enables the newest key that was used, also
+    for the disks. A salvage cannot detect a changed value in an otherwise intact row, except in content.
+
+    An adoption downloads the unclaimed objects in the bucket and uploads them again. An upload that began before a
+    rewind and is still running may fail. An object has no path in its label if that exceeds about 1,400 bytes.
+
     Exit status: 0 if no problems were found or all were repaired, 1 on failure or if problems remain, 2 on a usage
     or configuration error.
     """

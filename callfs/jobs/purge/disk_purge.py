@@ -1,4 +1,9 @@
-"""Purges the ordinary history that has a copy or shard on this node's disk, while that disk is short of space."""
+"""
+Purges the ordinary history that has a copy or shard on this node's disk, while that disk is short of space.
+
+It acts only if a write or repair needs this disk, or if the other nodes have no room for new files. It skips
+content that a hard link, a clone or a btrfs snapshot also holds.
+"""
 
 from __future__ import annotations
 

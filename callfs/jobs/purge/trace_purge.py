@@ -7,6 +7,9 @@ summary instead, and fails. Rollbacks of other directories and to later times ar
 Traces have no index by user, so counting and merging each read all of them. A write therefore uses the last count
 if it can, and leaves the rest of a merge to background work. Nodes may do both concurrently: they choose the same
 oldest traces, and a second summary of a directory is merged like any other trace.
+
+The traces of a directory that no longer exists go to its nearest ancestor. If the store is short of space, the
+users with the most traces give up half at a time, before any history is purged.
 """
 
 from __future__ import annotations
