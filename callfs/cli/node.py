@@ -56,6 +56,8 @@ def safe_to_stop(
 
     ID defaults to the node of this configuration. The command stops nothing.
 
+    It uses the root directory's min-survive, so allow for a higher value in a subdirectory yourself.
+
     Exit status: 0 if it is safe, 1 on failure or if it is not (the reasons are listed), 2 on a usage or
     configuration error.
     """
@@ -251,6 +253,8 @@ def forget_command(url: str | None, instance: str, force: bool) -> None:
 
     Send the command to another node. It is rejected while files still have copies on the node, and for a minute
     after the node's last heartbeat, because a running node would register itself again.
+
+    If an upload during the drain has left a file on the node, start the node and drain it again.
 
     Exit status: 0 if the node was forgotten, 1 if the request was rejected or failed, 2 on a usage or configuration
     error.

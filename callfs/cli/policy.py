@@ -130,6 +130,10 @@ def set_command(
     Subdirectories inherit each field unless they set it. Existing files follow a storage policy in the background.
     A quota limits the directory and all its subdirectories together. Firm retention cannot be ended early: a
     reduction takes effect only after the old keep has passed.
+
+    --survive is 0 to 7, and 1 in a new store. --min-survive defaults to 1, and never exceeds it. With Z zones,
+    including those that are down, they are limited to Z - 1 and Z - 2. A copy in S3 survives the loss of all zones.
+    --shards-from defaults to 16MiB. --s3-after is checked at least daily, and ignores modification times.
     """
     with _directory("set", path, server) as (client, directory):
         values = (survive, min_survive, shards, shards_from, s3_after)
@@ -157,6 +161,8 @@ def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, se
 
     The fields are keep, overwrites, firm, survive, min-survive, shards, shards-from, s3-after, quota, quota-files,
     others-may-create, may-publish and sharing.
+
+    Existing files keep their replicas and shards, unless an ancestor sets another value.
     """
     with _directory("unset", path, server) as (client, directory):
         known = (*HISTORY_FIELDS, *FIELDS, *QUOTA_FIELDS, *ACCESS_FIELDS)

@@ -34,6 +34,9 @@ def status_command(url: str | None, as_json: bool) -> None:
     """
     Show the files that wait for a replica or a repair, grouped by the node that does the work.
 
+    A failed replica is retried at least every 10 minutes. Repairs leave a tenth of each disk, at most 20 GiB, free
+    for uploads.
+
     Exit status: 0 if every file has its replicas, 1 on failure, if a repair is failing (it will be retried) or if
     files lack redundancy, 2 on a usage or configuration error.
     """

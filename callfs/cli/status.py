@@ -61,6 +61,9 @@ def status(
 
     A store without redundancy passes only if it has a recent backup on another disk.
 
+    Another partition or volume of the same disk does not count, nor does tmpfs or a container's overlay. A cluster
+    needs a cluster backup, or one of every node. Clocks are compared between nodes, not with a time server.
+
     Exit status: 0 if no action is needed, 1 if there is a problem or the answer is unknown, 2 on a usage or
     configuration error, 3 if there is no such alarm to acknowledge, 4 if the server denies access. With
     --test-notification, --backup-failed or --daemon-failed, 1 means that a receiver was not reached.

@@ -1,4 +1,9 @@
-"""Tracks whether the log and state are writable, and holds reserved space so that deletes work on a full disk."""
+"""
+Tracks whether the log and state are writable, and holds reserved space so that deletes work on a full disk.
+
+If another program takes the reserve too, the node gives up leadership, and is not ready once it falls behind. A
+node without space for the snapshot that it needs refuses all changes.
+"""
 
 from __future__ import annotations
 

@@ -163,13 +163,13 @@ class ClusterMetrics:
         )
         self._lag = Gauge(
             "callfs_raft_peer_lag_entries",
-            "Entries that a peer lags behind; reported by the leader.",
+            "Entries that a peer lags behind; reported by the leader. Alert if it does not decrease.",
             ["peer"],
             registry=registry,
         )
         self._connected = Gauge(
             "callfs_raft_peer_connected",
-            "1 while there is an authenticated connection to the peer.",
+            "1 while there is an authenticated connection to the peer. Alert if it is 0.",
             ["peer"],
             registry=registry,
         )
@@ -182,7 +182,8 @@ class ClusterMetrics:
         )
         self._refused = Counter(
             "callfs_raft_connections_refused_total",
-            "Connections between peers that were refused or dropped.",
+            "Connections between peers that were refused or dropped. Alert if it rises with the reason secret, "
+            "certificate, cluster, node or twin.",
             ["reason"],
             registry=registry,
         )

@@ -118,6 +118,8 @@ def join_command(
 
     Encryption keys are never transferred. If the cluster is encrypted, copy its key file to this machine first.
 
+    With --replace, a node that still has its configuration needs no token.
+
     Exit status: 0 if the node is a member, 1 if the join was rejected or failed, 2 on a usage or configuration
     error or if an encryption key is missing or wrong.
     """
@@ -194,6 +196,8 @@ def remove_command(url: str | None, node: str) -> None:
     Permanently remove NODE from the cluster, whether or not it is running.
 
     To return, the node must join again with an empty raft.data_dir. Removing a node twice changes nothing.
+
+    The command moves no content. It is refused if the rest would have no quorum, so remove dead nodes first.
 
     Exit status: 0 if the node is no longer a member, 1 if the removal was rejected or failed, 2 on a usage or
     configuration error.

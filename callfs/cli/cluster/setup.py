@@ -127,6 +127,10 @@ def init_command(
     runs the node in the foreground if there is none. It never replaces a store that holds data. On a node that is
     already set up, it only starts the node.
 
+    The configuration loses its comments, and the previous file is saved as config.yaml.single-node. The files
+    cluster-ca.crt, cluster-ca.key, cluster-node.crt and cluster-node.key are beside it. The CA lasts 30 years. If
+    the command fails, fix the cause and run it again.
+
     Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
     """
     if token_file == "-":  # noqa: S105 - a file name

@@ -111,6 +111,9 @@ def scrub_command(url: str | None) -> None:
     Each node looks for missing blobs, and verifies all others at erasure.scrub_rate. The command does not wait;
     'callfs redundancy status' shows the damage as it is found.
 
+    A node first completes its current pass, and logs scrub_finished after each. A diskless node scrubs only if it
+    holds the maintenance lease.
+
     Exit status: 0 if all nodes have started, 1 on failure, 2 on a usage or configuration error.
     """
     config: Config = load_configuration(config_path()).config

@@ -28,6 +28,9 @@ def rebalance(url: str | None, dry_run: bool) -> None:
     Nodes do this automatically, with pauses; the command starts it now and does not wait. Pinned files and files
     without a policy stay where they are, so less may move than shown.
 
+    A disk is done once it is within five points. Rebalancing runs about hourly, pauses while a node is down, and
+    never lowers a file's redundancy.
+
     Exit status: 0 on success, 1 on failure or if a node is down, 2 on a usage or configuration error.
     """
     config: Config = load_configuration(config_path()).config

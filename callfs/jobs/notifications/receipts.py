@@ -1,4 +1,9 @@
-"""What each receiver has been told, and the file that keeps it. Times are in seconds since the epoch."""
+"""
+What each receiver has been told, and the file that keeps it. Times are in seconds since the epoch.
+
+The file is ``.notifications`` in the data directory, or else in ``$LOGS_DIRECTORY`` or ``$RUNTIME_DIRECTORY``. A
+daemon that can write it nowhere does not report a failed start. Diskless nodes use the metadata store.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The services that look for evidence of a rewind, and advance the witnesses."""
+"""
+The services that look for evidence of a rewind, and advance the witnesses.
+
+The witnesses advance every ten seconds, which costs the cluster at most two S3 requests each time. CallFS's own
+restores and migrations raise no alarm, but a return to the old store does.
+"""
 
 from __future__ import annotations
 

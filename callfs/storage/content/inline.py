@@ -3,6 +3,9 @@ Access to inline content, which the metadata store holds for small files.
 
 The content is in a table that only downloads read, which also holds the chunk checksums of erasure-coded files. The
 command that changes the inode also writes, replaces or removes it, so it never becomes garbage and has no replica.
+
+With Raft, each node writes inline content four times, every snapshot includes it, and up to 64 MiB of the log is
+held in memory.
 """
 
 from __future__ import annotations

@@ -134,6 +134,10 @@ class StatusResource:
 
         Assesses the redundancy and runs the checks of callfs doctor on every node. This takes at most 20 seconds.
         The status is 200 whatever the verdict is.
+
+        Each assessment makes a test write on every node, so poll with cached=true. During a metadata outage, only
+        keys in the configuration are accepted, and only the responding node is checked. A backup that omits content
+        in S3 prevents the backup alarm, but does not count for last_backup_at.
         """
         assess = self._recent if _CACHED.of(request) else self._assess
         fields = (await assess()).as_json()
