@@ -60,7 +60,15 @@ def _print(hook: Webhook) -> None:
 @server_options
 @json_option
 def add(url: str, path: str, server: str, as_json: bool) -> None:
-    """Post all later changes to URL, and print the secret that signs them. It is shown only once."""
+    """
+    Post all later changes to URL, and print the secret that signs them. It is shown only once.
+
+    Each change is one POST. Its JSON body has the kind in `type`, a `timestamp`, and the change in `data`. The
+    types `test` and `reset` have only `kind`, `path` and `time` in `data`.
+
+    A failed message is retried indefinitely, with delays from a second to an hour, and after a restart. Retry-After
+    extends the delay up to a day. Status 410 disables the webhook.
+    """
     with connected("webhook add", server) as client:
         hook = client.add_webhook(url, path)
         if as_json:
@@ -127,7 +135,12 @@ def enable(name: str, server: str) -> None:
 @server_options
 @json_report()
 def skip(name: str, server: str) -> None:
-    """Drop the message that the receiver keeps rejecting, so that the later ones are sent."""
+    """
+    Drop the message that the receiver keeps rejecting, so that the later ones are sent.
+
+    The receiver is not notified, and a `reset` cannot be skipped. If the connection is lost, check `callfs webhook
+    list` before you repeat the command, because it could drop the next message.
+    """
     with connected("webhook skip", server) as client:
         hook = _find(client, name)
         skipped = client.skip_webhook_message(hook.id)

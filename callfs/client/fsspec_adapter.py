@@ -58,6 +58,16 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     A path has the form ``SERVER/PATH``. The server ``default`` is that of :func:`callfs.client.connect` without a
     name. Further options are defaults for writes.
+
+    Writes accept ``private``, ``content_type``, ``tags`` and ``metadata``. A file opens in the mode ``r``, ``w``,
+    ``x`` or ``a``. Nothing is written if it is never closed, or is closed while an exception is being handled. An
+    append rewrites the whole file, and concurrent appends are all kept.
+
+    Paths are not percent-encoded. A path with ``*``, ``?`` or ``[`` is a pattern, except for the part that names an
+    existing entry. A recursive operation fails at an unreadable directory.
+
+    Between two servers, copies work but moves do not. Copies get their readers as with ``callfs cp``, and the
+    logger ``callfs.client`` has the notices. A pickled instance contains no key, so each Dask worker needs a login.
     """
 
     protocol = "callfs"

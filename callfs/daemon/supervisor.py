@@ -3,6 +3,8 @@ Status notifications to systemd. They have no effect unless the daemon's unit ha
 
 systemd considers the daemon started once it is ready, shows what it is waiting for in ``systemctl status``, and
 restarts it if its heartbeats stop (``WatchdogSec=``). See sd_notify(3).
+
+No library is used: systemd-python is a C extension, and sdnotify would replace only a few lines.
 """
 
 from __future__ import annotations

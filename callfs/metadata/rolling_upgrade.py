@@ -9,6 +9,9 @@ Everything else is refused. That is the default, so a new command needs no code 
 
 Callers still have two duties. The caller of a write sets the mtime afterward if the returned inode lacks it. And
 because a command cannot move content, a write must keep the placement of the file that it replaces until format 3.
+
+Ask the store for its level with ``supports`` or ``require`` only if code must know it before it applies anything.
+``tests/test_architecture.py`` lists the modules that do.
 """
 
 from __future__ import annotations

@@ -15,6 +15,10 @@ Worker processes forward the requests for any other resource to the main process
 
 The path is extracted from the raw request target, decoded once by
 :func:`callfs.paths.from_url`, and passed to the route as :attr:`Request.path <callfs.web.messages.Request.path>`.
+
+``Access.ADMIN`` and a ``precheck`` run before the body is read. Declare a limit with ``Meta``, or with
+``documented`` if a lower layer enforces it. Return a struct, ``None`` for 204, or a ``Response``. The docstrings of
+the method and its structs are published, and so is a struct's name unless it starts with an underscore.
 """
 
 from __future__ import annotations

@@ -49,9 +49,11 @@ class TestPython:
     """tuspy."""
 
     def test_example(self, daemon: Daemon, alice: Client, film: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        """The guide's lines store a file."""
+        """An upload with a path in its metadata stores a file."""
         monkeypatch.chdir(film.parent)
-        exec(block("rest", language="python"), {"base": daemon.origin, "key": daemon.keys["alice"]})
+        client = TusClient(f"{daemon.origin}/v1/uploads", headers=alice.authorization())
+        metadata = {"path": "/films/from-python.mp4", "filetype": "video/mp4"}
+        client.uploader("film.mp4", metadata=metadata, chunk_size=32 * 1024 * 1024).upload()
         assert alice.content("/films/from-python.mp4") == CONTENT
 
     def test_interrupted(self, daemon: Daemon, alice: Client, line: TcpSwitch, home: str, film: Path) -> None:

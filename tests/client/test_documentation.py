@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from callfs.client import Client
 from tests.support.daemon import Daemon
 from tests.support.manual import blocks
 
@@ -23,6 +24,16 @@ def test_examples(daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     names: dict[str, object] = {}
     for each in blocks("python"):
         exec(each, names)
+
+
+@pytest.mark.parametrize("transport", ["http"], indirect=True)
+def test_private_files_stay_private(daemon: Daemon, home: str, tmp_path: Path) -> None:
+    """A private file stays private when it is overwritten or downloaded."""
+    with Client(daemon.origin, daemon.keys["alice"]) as files:
+        files.write(f"{home}/secret", b"secret", private=True)
+        assert files.write(f"{home}/secret", b"secret", readers="keep").readers == "private"
+        files.download(f"{home}/secret", tmp_path / "secret")
+    assert (tmp_path / "secret").stat().st_mode & 0o777 == 0o600
 
 
 def test_no_server_is_imported() -> None:

@@ -9,6 +9,40 @@ from tests.support.manual import block, blocks, fill, shown
 GENERATED_KEY = "3f9c1a7e" * 8
 """A key that is also valid base64, which rclone takes for an obscured password unless it is told otherwise."""
 
+LINK_REQUESTS = r"""
+TOKEN=$(call -X POST -d '{"path": "/papers/2026/greeting.txt", "expiry_seconds": 600}' $BASE/v1/links/generate |
+    sed -n 's/.*"token":"\([^"]*\)".*/\1/p')
+curl -sSI $BASE/download/$TOKEN           # HEAD does not count as a use
+curl -sS $BASE/download/$TOKEN            # the file
+curl -sS $BASE/download/$TOKEN            # 410 LINK_USED
+call -X POST -d '{"path": "/papers", "kind": "download", "expiry_seconds": 600, "max_uses": 5}' \
+    $BASE/v1/links/generate
+TOKEN=$(call -X POST -d '{"path": "/papers", "kind": "download", "expiry_seconds": 604800, "max_uses": 0}' \
+    $BASE/v1/links/generate | sed -n 's/.*"token":"\([^"]*\)".*/\1/p')
+curl -sS $BASE/download/$TOKEN/2026/                          # a listing
+curl -sS $BASE/download/$TOKEN/2026/greeting.txt              # a file
+curl -sS "$BASE/download/$TOKEN/2026/?archive=zip" > 2026.zip
+call $BASE/v1/links                       # your links, with their IDs
+ID=$(call $BASE/v1/links | sed -n 's/.*"id":"\([^"]*\)".*/\1/p')
+call -X POST $BASE/v1/links/$ID/address   # its URL again
+call -X DELETE $BASE/v1/links/$ID         # revoke one
+"""
+
+TUS_REQUESTS = r"""
+head -c 3000000 /dev/urandom > film.mp4
+SIZE=$(stat -c %s film.mp4)
+WHERE=$(printf /films/film.mp4 | base64 -w0)
+URL=$(call -i -X POST -H "Upload-Length: $SIZE" -H "Upload-Metadata: path $WHERE" $BASE/v1/uploads |
+    tr -d '\r' | sed -n 's/^location: //Ip')
+TYPE='Content-Type: application/offset+octet-stream'
+send() { call -i -X PATCH -H "$TYPE" -H "Upload-Offset: $1" -T - $BASE$URL; }
+head -c 1000000 film.mp4 | send 0
+OFFSET=$(call -I $BASE$URL | tr -d '\r' | sed -n 's/^upload-offset: //Ip')
+tail -c +$((OFFSET + 1)) film.mp4 | send $OFFSET
+call -I $BASE/v1/files/films/film.mp4
+call $BASE/v1/uploads
+"""
+
 
 def error_codes(output):
     return re.findall(r'\{"code":"([A-Z_]+)"', output)
@@ -38,11 +72,12 @@ def test_rest_api(node):
         *blocks("rest", section="Avoid overwriting other changes"),
         *blocks("rest", section="Create and list directories"),
         *blocks("rest", section="Copy, move and change attributes"),
-        *blocks("rest", section="Preview who gains or loses access"),
-        *blocks("rest", section="List recent files"),
+        """call -d '{"operation": "make_private", "entries": [{"source": "/papers"}]}' $BASE/v1/readers/preview""",
+        "call $BASE/v1/recent/",
         block("policies", "requires a bucket"),
         *blocks("rest", section="Download a ZIP archive"),
         *blocks("rest", section="Create share links"),
+        LINK_REQUESTS,
         *blocks("rest", section="Delete files"),
     ]
     assert error_codes("".join(node.run(each) for each in examples)) == [
@@ -58,9 +93,8 @@ def test_rest_api(node):
 
 
 def test_uploads(node):
-    for each in blocks("rest", language="", section="Resume large uploads"):
-        node.run(each)
-        assert not error_codes(node.output)
+    node.run(TUS_REQUESTS)
+    assert not error_codes(node.output)
     assert node.client().content("/films/film.mp4") == node.path("film.mp4").read_bytes()
 
 

@@ -1,6 +1,8 @@
 """
 A circuit breaker that suspends calls to a failing peer for a while, then probes it with a single trial call.
 
+pybreaker is not used, because it does not work with Deferreds.
+
 =========  =========================  ===============  ============================  ===================
 State      Is a call allowed?         On success       On failure                    On cancellation
 =========  =========================  ===============  ============================  ===================

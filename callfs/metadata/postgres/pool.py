@@ -4,6 +4,8 @@ The connection pool of the PostgreSQL store, with one thread per connection.
 Each unit of work is an :class:`Attempt`, which the reactor thread may abandon at any time. An attempt that has not
 started never runs. A running attempt has its connection aborted, which ends it immediately even if the server is
 unresponsive. A connection that was aborted, broke or leads to a read-only server is not reused.
+
+``psycopg_pool`` and ``adbapi`` are not used, because they do not abort abandoned operations.
 """
 
 from __future__ import annotations

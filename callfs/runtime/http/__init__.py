@@ -1,6 +1,8 @@
 """
 The HTTP/1 client for S3 and for other nodes. It wraps Twisted's agent and streams bodies in both directions.
 
+treq wraps the same agent, but would leave back-pressure and aborts to the caller.
+
 ====================  ==========================================
 ``client.py``         Sends requests over a connection pool
 ``connections.py``    Opens and aborts connections

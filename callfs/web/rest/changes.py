@@ -98,6 +98,10 @@ class ChangeResource:
         Read or wait for the changes at and below a path.
 
         The path need not exist. The caller sees only changes in directories that they may list.
+
+        A cursor works on every node. Keep wait below the timeout of any proxy. If a move replaces an entry, its
+        deletion comes first. A rescan usually means that a directory entered your view, that its permissions
+        changed, or that an ancestor was moved or deleted. Its path may no longer be readable.
         """
         seconds = _parse_wait(request.parameters.get(_WAIT.name, "0"))
         limit, given, feed = _LIMIT.of(request), _CURSOR.of(request), self._feed

@@ -1,6 +1,8 @@
 """
 HTTP semantics (RFC 9110) and related formats, implemented as pure functions.
 
+Werkzeug would replace only the parsing of ranges, conditions and CORS, and change the responses to malformed input.
+
 =========================  ==========================================================
 ``conditional.py``         Conditional requests
 ``ranges.py``              ``Range`` and ``multipart/byteranges``

@@ -96,7 +96,11 @@ class UploadResource:
         body=BYTES,
     )
     async def create(self, request: Request) -> Response:
-        """Create a resumable upload (tus 1.0)."""
+        """
+        Create a resumable upload (tus 1.0).
+
+        If the disks are encrypted, the upload's last request takes longer and briefly needs twice the space.
+        """
         return await tus_response(request, self._local.create(request, self._remote))
 
     @route(

@@ -65,7 +65,10 @@ ENTRY = RouteEntry(
             errors=(400, 403, 412),
             headers=write_options.WEBSOCKET.honors,
             summary="Download or upload a file over a WebSocket",
-            description="Requires a WebSocket upgrade. Any other request refers to an ordinary file below /ws.",
+            description="Requires a WebSocket upgrade. Any other request refers to an ordinary file below /ws. "
+            "A download arrives in binary messages of 64 KiB. To resume the same version, send offset and "
+            "If-Match, or in a browser compare the ETag before and after. An upload with size is confirmed by "
+            "the text ok:SIZE. Without size, close with code 1000 and wait for the server's reply.",
         ),
     ),
 )

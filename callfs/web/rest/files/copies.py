@@ -127,6 +127,10 @@ class CopyResource:
         Start to copy files and directories into a directory.
 
         The copy continues without the client. An entry that cannot be copied is skipped and named in the result.
+
+        A directory appears only when its copy has ended, except with in_place, with only the level append, or in a
+        versioned bucket. Private content always makes a replaced file private. The copy fails if its key or session
+        ends. If its node stops, its state becomes interrupted: check current, and copy the rest again.
         """
         settings = Settings(
             readers=write_options.BACKGROUND_COPY.parse(request.headers).readers,

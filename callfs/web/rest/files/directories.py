@@ -145,6 +145,8 @@ class DirectoryResource:
         List a directory in pages.
 
         With Accept: application/x-ndjson, all entries are streamed, one per line.
+
+        Entries are sorted by path in byte order. Pagination is stable under concurrent writes.
         """
         recursive, max_entries = _RECURSIVE.of(request), LIMIT.of(request)
         max_depth = _max_depth(_MAX_DEPTH.of(request)) if recursive else None

@@ -82,6 +82,9 @@ class ReaderResource:
         Show who would gain or lose access by a move, a copy or making entries private.
 
         Nothing is changed. An entry that is missing or hidden has no effect on the result.
+
+        Group memberships are not looked up, so a listed reader may also have access in another way. Links to
+        entries inside a moved directory are not listed.
         """
         _check_options(body)
         directory = paths.canonical(body.directory or paths.ROOT)

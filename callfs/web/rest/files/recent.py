@@ -64,7 +64,12 @@ class RecentResource:
     @route(router, "/v1/recent/{path}", parameters=(_LIMIT, _OTHER_HOMES, ACTIONS))
     @Operation("listRecent", "directories", errors=(400, 403, 404))
     async def recent(self, request: Request) -> RecentFiles:
-        """List the readable files below a directory that were most recently added or changed."""
+        """
+        List the readable files below a directory that were most recently added or changed.
+
+        A restore counts as a change, but a rename does not. The files come from the change feed. If that has too
+        few and the directory is small, older files are added by their creation and modification times.
+        """
         session, with_actions = self._filesystem.session(request.principal), ACTIONS.of(request)
         found = await session.recent(request.path, _LIMIT.of(request), _OTHER_HOMES.of(request))
         actions = await session.actions(found.page) if with_actions else {}

@@ -125,7 +125,12 @@ class FileResource:
         returns={**BYTES, JSON: (list[Entry], Any)},
     )
     async def read(self, request: Request) -> Response:
-        """Read a file, or list a directory."""
+        """
+        Read a file, or list a directory.
+
+        The X-CallFS headers have the entry's attributes, and Repr-Digest has a file's SHA-256. X-CallFS-Lost marks
+        a file that is known to have no intact content.
+        """
         as_attachment = False
         if request.parameters:
             as_attachment = parse_boolean("download", request.query("download"))
@@ -304,7 +309,13 @@ class FileResource:
         headers=write_options.CONDITIONS,
     )
     async def delete(self, request: Request) -> Response:
-        """Delete a file, an empty directory, or with ``recursive`` a whole tree."""
+        """
+        Delete a file, an empty directory, or with ``recursive`` a whole tree.
+
+        A recursive deletion requires permission to delete everything in the tree. For an entry in the trash,
+        X-CallFS-Retained-At and X-CallFS-Retained-Until give the period. X-CallFS-Retained-Unless-Full lists the
+        shortages for which it can be purged earlier: disk and quota.
+        """
         item = await self._filesystem.session(request.principal).remove(
             request.path,
             recursive=parse_boolean("recursive", request.query("recursive")),

@@ -82,6 +82,9 @@ class SearchResource:
         Search below a directory by name, size, date and tag.
 
         A request examines a limited number of entries. Follow next_cursor even if a page is empty.
+
+        That limit is 100,000 entries, or 10,000 with Redis. A word also matches inside a longer one. Words ignore
+        character width and the vowel points of Hebrew and Arabic, and treat ß as ss and ø as o.
         """
         with_actions = ACTIONS.of(request)
         page = await self._filesystem.session(request.principal).search(
