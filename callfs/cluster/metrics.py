@@ -197,17 +197,22 @@ class ClusterMetrics:
             registry=registry,
         )
         self._disk_full = Gauge(
-            "callfs_raft_disk_full", "1 while the node's metadata disk is full.", registry=registry
+            "callfs_raft_disk_full",
+            "1 while the node's metadata disk is full. Alert if it is 1.",
+            registry=registry,
         )
         self._elections = Counter(
             "callfs_raft_elections_total", "Elections started by this node.", registry=registry
         )
         self._leader_changes = Counter(
-            "callfs_raft_leader_changes_total", "Leader changes seen by this node.", registry=registry
+            "callfs_raft_leader_changes_total",
+            "Leader changes seen by this node. Alert if it keeps rising: disks or the network are slow, or the "
+            "election timeout is too short.",
+            registry=registry,
         )
         self._log_seconds = Histogram(
             "callfs_raft_log_write_duration_seconds",
-            "Time to make a batch of log writes durable, including fsync.",
+            "Time to make a batch of log writes durable, including fsync. Alert if it exceeds 50 ms.",
             buckets=LOG_BUCKETS,
             registry=registry,
         )

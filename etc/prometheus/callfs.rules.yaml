@@ -24,7 +24,37 @@ groups:
           description: "Request /health/ready to see which component is unavailable, and callfs doctor to diagnose it."
 
       - alert: CallFSAlarm
-        # The severity label comes from the metric. Every node reports the cluster's alarms.
+        # The severity label comes from the metric. Every node reports the cluster's alarms. Their names are:
+        #   array            A btrfs, md or ZFS array is degraded.
+        #   backup           A backup has failed or is overdue, its disk is filling up, or a store without
+        #                    redundancy has none on another disk.
+        #   bucket_content   Over half of the objects are missing from S3. None is rebuilt, in case the bucket is
+        #                    wrong.
+        #   certificate      The node cannot get or renew its automatic certificate.
+        #   clock            A node's clock is wrong or in doubt.
+        #   clock_skew       The clocks of two nodes differ by more than 5 seconds.
+        #   content_denied   The daemon's user may not read some blobs.
+        #   corruption       Stored content failed its checksum within the last three days, even if it has been
+        #                    repaired.
+        #   duplicate_id     Two running nodes without a disk have had the same instance_id for about a minute.
+        #   encryption_key   The key file is unreadable or lacks a key, so the node could not start again.
+        #   firm_retention   Firm retention has been turned off or shortened, and the change has yet to take effect.
+        #   heartbeat_url    Calls to the outside monitor have failed for five minutes.
+        #   inline_damaged   A small file is damaged on a node, and cannot be repaired yet.
+        #   most_nodes_lost  Repair is suspended, because a node cannot reach most of the others.
+        #   no_cow           A btrfs array cannot repair the node's files.
+        #   notification     One of notifications.urls is invalid, or did not get the last message.
+        #   rewind*          PostgreSQL or Redis has lost acknowledged commits.
+        #   s3_outage        S3 does not respond.
+        #   scrub_overdue    A pass of the scrubber takes far longer than its interval.
+        #   shared_machine   In a cluster of several machines, nodes share a machine but not a zone.
+        #   sweep_*          The orphan sweep of a backend is suspended.
+        #   sync_behind      A copy from another site lags or cannot be completed. Only directories with firm
+        #                    retention and the syncs of administrators count.
+        #   witness_*        The witness in a backend cannot be read or written.
+        #   *_purge          History was purged early within the last three days. The prefix is the reason: disk,
+        #                    metadata, quota or lost.
+        #   *_purge_paused   Space is short, but an early purge would free nothing.
         expr: max by (job, name, severity) (callfs_alarm) > 0
         for: 5m
         annotations:

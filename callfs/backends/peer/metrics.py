@@ -21,7 +21,10 @@ class PeerMetrics:
             "callfs_peer_requests_total", "Calls to other nodes.", ["peer", "operation"], registry=registry
         )
         self._failures = Counter(
-            "callfs_peer_failures_total", "Calls to other nodes that failed.", ["peer", "reason"], registry=registry
+            "callfs_peer_failures_total",
+            "Calls to other nodes that failed. Alert if it rises with the reason credentials, identity or tls.",
+            ["peer", "reason"],
+            registry=registry,
         )
         self._breakers = Gauge(
             "callfs_peer_breaker_state",

@@ -310,6 +310,8 @@ def fsck(
     An adoption downloads the unclaimed objects in the bucket and uploads them again. An upload that began before a
     rewind and is still running may fail. An object has no path in its label if that exceeds about 1,400 bytes.
 
+    Copies on other nodes count as intact unless they are marked as damaged.
+
     Exit status: 0 if no problems were found or all were repaired, 1 on failure or if problems remain, 2 on a usage
     or configuration error.
     """
