@@ -19,7 +19,7 @@ _log = Logger()
 @returns_deferred
 async def create_buckets(config: Config, filesystem: Filesystem) -> None:
     """
-    Create the missing buckets. An existing bucket is never changed.
+    Create the missing buckets for the root user or the first administrator. An existing bucket is never changed.
 
     :raises StartupError: a file has the name of a bucket.
     """

@@ -96,7 +96,7 @@ _LOCK = "/run/callfs-setup.lock"
     "--no-notifications", is_flag=True, help="Send no notifications or heartbeats, as in a trial restore."
 )
 @click.option("--sftp/--no-sftp", default=None, help="Whether to serve SFTP, on port 2022.")
-@click.option("--s3/--no-s3", default=None, help="Whether to serve the S3 API, on port 9000.")
+@click.option("--s3/--no-s3", default=None, help="Whether to serve the S3 API, on port 9000, or 9443 of a proxy.")
 @click.option(
     "--restore",
     metavar="BACKUP",
@@ -123,6 +123,10 @@ def setup(**given: Any) -> None:
 
     Run it again to change an answer. Keys, data and other settings are kept, and encryption is never disabled. If
     the service does not start or the CA refuses, the previous configuration is restored.
+
+    The files of --cert-file and --key-file are used in place, so reload the service after a renewal. An empty
+    --notify-file or --heartbeat-file removes that setting. The recovery file never needs an update, because its key
+    opens the current settings in each backup. Backups keep these encrypted even if you disable encryption.
 
     On a new machine, --restore verifies a backup, restores it with its settings, starts the server and resumes the
     backups. It never replaces a store that has files or users. If it is interrupted, run it again.

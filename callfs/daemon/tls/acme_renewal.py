@@ -1,4 +1,9 @@
-"""Automatic HTTPS in the main process: listens for challenges, and orders a certificate whenever one is due."""
+"""
+Automatic HTTPS in the main process: listens for challenges, and orders a certificate whenever one is due.
+
+The node asks the CA at least daily when to renew, and so replaces a certificate that is about to be revoked. It
+never uses an HTTP proxy. A process that cannot read a new certificate keeps the old one, and retries every minute.
+"""
 
 from __future__ import annotations
 

@@ -32,8 +32,9 @@ class Finding(Struct):
     :param alarm: its name in the metric callfs_alarm, if it has one.
     :param advisory: whether callfs doctor succeeds in spite of it.
     :param needs_action: whether it makes callfs status fail, and causes a notification.
-    :param details: only with the subject server.acme_domains: state, reason, failed_at, expires_at and
-        next_attempt_at.
+    :param details: only with the subject server.acme_domains. Its state is pending, valid or failed. After a
+        failure, reason is listen, dns, connection, wrong_server, rate_limit, ca_unreachable or other. failed_at,
+        expires_at and next_attempt_at are times or null. The last is null during an order.
     """
 
     severity: Literal["critical", "unknown", "warning", "info", "ok"]

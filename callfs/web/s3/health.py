@@ -1,4 +1,9 @@
-"""MinIO's health checks, which ``mc ready`` and many Compose files request on the S3 port."""
+"""
+MinIO's health checks, which ``mc ready`` and many Compose files request on the S3 port.
+
+``live`` succeeds while the process runs. ``ready`` and ``cluster/read`` return 503 unless the node is ready, and
+``cluster`` also needs a writable default backend. If a bucket is named ``minio``, the paths are its keys instead.
+"""
 
 from __future__ import annotations
 
