@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from contextlib import contextmanager
 
 import pytest
 
-from tests.manual.test_quick_starts import follow
+from tests.manual.test_quick_starts import check_backup_target, follow
 from tests.manual.test_setup_restore import reinstall
 from tests.support.loop_disks import loop_disks
-from tests.support.manual import block, blocks, shown
+from tests.support.manual import block, shown
 from tests.support.pebble import Pebble
 
 pytestmark = pytest.mark.timeout(300)
@@ -49,16 +50,14 @@ def backup_disk(machine, tmp_path):
         yield
 
 
-def test_home_server(machine, pebble, backup_disk):
-    """The group reaches the photos with a password and over WebDAV, and others only through the link."""
-    node = machine.fork_commands()
+def post(node, route, **body):
+    return json.loads(node.run(f"curl -fsS -d '{json.dumps(body)}' {URL}/v1/{route}"))
+
+
+def set_up(node, pebble):
     node.run("mkdir -p /mnt/usb")
     node.run("systemctl enable --now callfs")  # as the package does
-    commands = blocks("home-server")[: blocks("home-server").index(block("home-server", "callfs import"))]
-    assert commands[0] == block("home-server", section="Set up the server")
-    assert len("".join(commands).splitlines()) <= 5
-    assert all(re.fullmatch(r"callfs [^;&|<>]+\n", each) for each in commands)
-    setup, add_people, share = commands
+    setup = block("home-server", section="Set up the server")
     answers = ["files.example.org", "acme", "admin@example.org", PASSWORD, PASSWORD, "/mnt/backup/callfs"]
     answers += ["y", "n", "/mnt/usb/callfs.recovery", "", "", "", "n", "n", "y"]
     session = node.run(f"on-terminal {setup}", typed="\n".join(answers))
@@ -67,46 +66,89 @@ def test_home_server(machine, pebble, backup_disk):
     assert re.search(r"terms of service: \S+\nContinue", session)
     assert (PASSWORD in session, pebble.orders()) == (False, 1)
     assert re.findall(r"Warning: (\S+)", session) == ["/mnt/usb/callfs.recovery"], "that is no separate disk"
-    output = node.run(f"on-terminal {add_people}", typed=f"{PASSWORD}\n" * 6)
-    key = re.search(r"^alice (\S+)$", output, re.MULTILINE)[1]
-    node.run(share)
+    post(node, "login", user="admin", password=PASSWORD)
 
+
+def invite_the_family(node):
+    """Return the session that Alice gets for her invitation."""
+    follow(node, "home-server", block("home-server", "user invite"))
+    token = re.search(r"token=(\S+)", node.output)[1]
     assert node.run("callfs user list").count("restricted") == 3
-    for name in ("admin", "alice"):
-        node.run(f"""curl -fsS -d '{{"user": "{name}", "password": "{PASSWORD}"}}' {URL}/v1/login""")
-    node.run(f"(export HOME=/laptop; {block('home-server', 'callfs login')})", typed=key)
-    node.run("for text in draft final; do echo $text | HOME=/laptop callfs put - /home/alice/notes; done")
-    assert len(node.run("callfs versions /home/alice/notes --json").splitlines()) == 1
+    return post(node, "login/invitation/accept", token=token, password=PASSWORD)["key"]
 
+
+def share_photos(node, session):
+    """Return the grandparents' link. Neither they nor the group can read a private photo."""
+    node.run(block("home-server", "callfs mkdir"))
+    as_alice = f"curl -fsS -H 'Authorization: Bearer {session}' {URL}/v1/files/family/photos"
     node.run("mkdir /srv/photos; cd /srv/photos; echo cat > cat.jpg; echo dog > dog.jpg; chmod 600 dog.jpg; cd")
     follow(node, "home-server", block("home-server", "callfs import"))
     follow(node, "home-server", block("home-server", "callfs share"))
     link = node.output.split()[0]
-    assert node.run(f"curl -fsS -u alice:{key} {URL}/dav/family/photos/cat.jpg {link}/cat.jpg") == "cat\ncat\n"
+    assert node.run(f"{as_alice}/cat.jpg; curl -fsS {link}/cat.jpg") == "cat\ncat\n"
     assert node.run(f"curl -fsS {link}/dog.jpg") == "dog\n", "its local mode does not count"
     node.run("callfs chmod o-r /family/photos/dog.jpg")
     assert node.attempt(f"curl -fsS {link}/dog.jpg")
     assert "download link to /family/photos from admin" in node.run("callfs access /family/photos/cat.jpg")
-    assert node.attempt(f"curl -fsS -u alice:{key} {URL}/dav/family/photos/dog.jpg")
+    assert node.attempt(f"{as_alice}/dog.jpg")
     node.run("callfs chmod -R o+r /family/photos")
-    assert node.run(f"curl -fsS -u alice:{key} {URL}/dav/family/photos/dog.jpg") == "dog\n"
+    assert node.run(f"{as_alice}/dog.jpg") == "dog\n"
     assert "other users     none" in node.run("callfs access /family/photos")
+    return link
+
+
+def connect_a_phone(node, session):
+    """Upload a photo over WebDAV with a key for Alice's home. Return the phone's request for that photo."""
+    login = f"CALLFS_CLIENT_URL={URL} CALLFS_CLIENT_KEY={session}"
+    key = node.run(f"{login} callfs key create --path /home/alice --label phone").strip()
+    request = f"curl -fsS -u alice:{key} {URL}/dav/home/alice/beach.jpg"
+    node.run(f"for count in 10 100000; do seq $count > beach.jpg; {request} -T beach.jpg; done")
+    assert len(node.run("callfs versions /home/alice/beach.jpg --json").splitlines()) == 1
+    assert node.attempt(f"curl -fsS -u alice:{key} {URL}/dav/family/photos/cat.jpg")
+    return request
+
+
+def get_a_photo_back(node, request):
+    """The photo returns from the trash, and then from a backup that is not the newest."""
+    node.run(f"{request} -X DELETE")
+    follow(node, "home-server", block("home-server", "trash restore"))
+    node.run(f"{request} | cmp - beach.jpg")
 
     assert "UnitFileState=enabled" in node.run("systemctl show --property=UnitFileState callfs-backup.timer")
-    node.run("seq 100000 | callfs put - /family/numbers\n" + block("backup", "systemctl start"))
+    node.run(block("backup", "systemctl start"))
+    node.run(f"{request} -X DELETE; callfs trash empty /home/alice --yes")
     node.run("systemctl start callfs-backup")
     node.run("runuser -u callfs -- callfs backup --config /etc/callfs/config.yaml /mnt/backup/callfs")
     assert len(node.run("ls -d /mnt/backup/callfs/2*").split()) == 4, "a backup removed one of the same day"
-    node.run("callfs rm /family/numbers; callfs restore /mnt/backup/callfs --path /family/numbers")
-    node.run("callfs cat /family/numbers | cmp - <(seq 100000); callfs status")
-    assert node.run("callfs setup").startswith("Nothing to change.")
+    node.run(block("home-server", "--search"))
+    node.run(f"{request} | cmp - beach.jpg; callfs status")
 
-    link = node.run("callfs share /family/numbers").split()[0]
+
+def replace_the_machine(node):
     node.run("systemctl start callfs-backup")
     reinstall(node)
-    node.run("on-terminal " + block("recovery", "--restore /mnt/backup"), typed="\ny\n")
-    node.run(f"curl -fsS {link} | cmp - <(seq 100000); callfs status; callfs whoami")
+    restore = block("home-server", "--restore")
+    assert restore == block("recovery", "--restore /mnt/backup")
+    node.run(f"on-terminal {restore}", typed="\ny\n")
+    node.run("callfs status; callfs whoami")
     assert node.run("find /mnt/backup/callfs /var/lib/callfs ! -user callfs") == ""
+
+
+def test_home_server(machine, pebble, backup_disk):
+    """A family follows the guide. The password, the phone's key and the link outlive the machine."""
+    node = machine.fork_commands()
+    set_up(node, pebble)
+    session = invite_the_family(node)
+    link = share_photos(node, session)
+    request = connect_a_phone(node, session)
+    get_a_photo_back(node, request)
+    assert node.run("callfs setup").startswith("Nothing to change.")
+    check_backup_target(node)
+
+    replace_the_machine(node)
+    post(node, "login", user="alice", password=PASSWORD)
+    node.run(f"{request} | cmp - beach.jpg")
+    assert node.run(f"curl -fsS {link}/cat.jpg") == "cat\n"
     assert pebble.orders() == 1, "the restore did not bring the certificate"
 
     node.run("umount /mnt/backup")

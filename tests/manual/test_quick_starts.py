@@ -15,7 +15,7 @@ URL = "https://files.example.org:8443"
 
 def general(text):
     """Replace the numbers, sizes, IDs and tokens, which differ in each run."""
-    return re.sub(r"(?<=/download/)\S+|(?<=snapshot )\w+|[\d.]+( \w?i?B)?", "_", text)
+    return re.sub(r"(?<=/download/)\S+|(?<=token=)\S+|[\d.]+( \w?i?B)?", "_", text)
 
 
 def follow(machine, page, commands, typed=""):
@@ -51,25 +51,27 @@ def test_application_backend(node):
     assert node.run(link) == shown("application", link)
 
 
-def test_backup_target(https_node):
-    """One machine is both the server and the client. The snapshot returns, and the stolen key is useless."""
-    node = https_node.fork_commands()
+def check_backup_target(node):
+    """
+    Follow the guide for a backup target. The snapshot returns, and the stolen key is useless.
+
+    :param node: the home guide's server, which is also the laptop.
+    """
     node.run("mkdir Documents; seq 100000 > Documents/numbers")
-    settings, add_user, protect, back_up, restore, note, attack, roll_back, find, revoke, recover = blocks(
-        "backup-target"
-    )
-    node.configure(settings)
-    node.run(add_user + protect)
-    assert "restricted" in node.run("callfs user list")
-    follow(node, "backup-target", back_up)
-    node.run(restore + note + attack)
-    assert node.run("restic --cacert server.crt --no-lock list snapshots") == ""
+    enable, protect, back_up, note, attack, roll_back, find, revoke, recover = blocks("backup-target")
+    assert shown("backup-target", enable) in node.run(enable)
+    node.run(protect)
+    assert re.search(r"laptop .*\brestricted", node.run("callfs user list"))
+    node.run(back_up + "diff -r Documents restored/Documents")
+    node.run(note + attack)
+    assert node.run("restic --no-lock list snapshots") == ""
     assert node.attempt("callfs trash empty /laptop --yes")
 
     follow(node, "backup-target", roll_back)
     newer = node.run(find)
     assert newer.startswith("/laptop/index/")
     node.run(f"callfs rm {' '.join(newer.split())}\n{revoke}")
-    assert node.attempt("restic --cacert server.crt --no-lock list snapshots")
+    assert node.attempt("restic --no-lock list snapshots")
     follow(node, "backup-target", recover)
     node.run("diff -r Documents recovered/Documents")
+    node.run("unset AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY RESTIC_REPOSITORY RESTIC_PASSWORD")

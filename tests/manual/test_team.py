@@ -12,27 +12,30 @@ __all__ = ["https_node"]
 
 pytestmark = pytest.mark.timeout(300)
 
+RECOMMENDED_POLICY = "callfs policy set / --overwrites --sharing explicit"
+
 
 def add_people(machine):
     """Add the guide's users, and save each one's key in ``keys``."""
-    output = machine.run(block("home-server", "user add alice"), typed="correct horse battery\n" * 3)
+    output = machine.run(block("home-server", "user add alice").partition(">")[0])
     for name, key in map(str.split, output.splitlines()):
         machine.write(f"keys/{name}", key)
 
 
 def test_set_up_a_team(new_machine):
-    """The guide runs on three Raft nodes. Its user has no configuration, and checks the result on another node."""
+    """A share, a limited key and a removal take effect on another Raft node. The user has no configuration."""
     machine = new_machine()
-    machine.run("export CALLFS_AUTH__RESTRICT_NEW_USERS=true")
+    machine.run("export CALLFS_AUTH__RESTRICT_NEW_USERS=true CALLFS_LIMITS__PROTECT_FRESH_HISTORY=true")
     start_on_one_machine(machine)
     machine.fork_commands()
     configuration = machine.read("node-1/config.yaml")
     machine.run('echo "$KEY" | callfs login "$BASE"')
+    machine.run(RECOMMENDED_POLICY)
     add_people(machine)
     machine.run(block("home-server", "callfs mkdir"))
-    machine.run(block("home-server", "key create") + "mv ci.key keys/ci")
-    access = block("home-server", "callfs access")
-    assert machine.run(access) == shown("home-server", access)
+    machine.run("callfs user add ci; callfs grant /family ci write")
+    machine.run("callfs key create --user ci --path /family --level read --expires 30d > keys/ci")
+    assert "user:ci         write   grant on /family" in machine.run("callfs access /family")
 
     machine.run("BASE=https://127.0.0.3:8443")
     machine.run('as() { CALLFS_CLIENT_URL=$BASE CALLFS_CLIENT_KEY=$(cat keys/$1) callfs "${@:2}"; }')
@@ -40,10 +43,10 @@ def test_set_up_a_team(new_machine):
     output = machine.run("as ci cat /family/plan.txt; as bob tree /")
     assert "final" in output
     assert ("bob" in output, "alice" in output) == (True, False)
-    assert len(machine.attempt("as bob ls /home/alice; as ci rm /family/plan.txt")) == 2
+    assert len(machine.attempt("as bob ls /home/alice; as ci rm /family/plan.txt; as ci ls /home/ci")) == 3
     machine.run("for name in alice bob erin; do echo $name | as $name put - /home/$name/notes; done")
     machine.run("echo notes | as erin put - /family/erins")
-    machine.run(block("home-server", "user remove"))
+    machine.run("callfs user remove erin")
     assert machine.attempt("as erin ls /family")
     machine.run("as bob rm /family/erins")
     machine.run("as bob trash restore /family/erins")
@@ -57,6 +60,7 @@ def test_a_working_day(https_node):
     node = https_node.fork_commands()
     node.configure(block("home-server", "restrict_new_users"))
     node.run("systemctl reload callfs")
+    node.run(RECOMMENDED_POLICY)
     add_people(node)
     node.run(block("home-server", "callfs mkdir"))
     keys = {name: node.read(f"keys/{name}").strip() for name in ("alice", "bob", "erin")}
@@ -73,13 +77,15 @@ def test_a_working_day(https_node):
     for name, key in keys.items():
         on_computer_of(name, f"echo {key} | callfs login --ca-file /etc/callfs/server.crt {URL}")
     on_computer_of("alice", fill(block("clients", "rclone mount"), key=keys["alice"]).partition("rclone sync")[0])
-    on_computer_of("alice", block("home-server", "Monday"))
+    on_computer_of("alice", "echo Monday: paint the fence > plan.txt; callfs put plan.txt /family/")
     morning = plan()
     node.run("MORNING=$(date -u +%Y-%m-%dT%H:%M:%S.%6NZ)")
 
-    on_computer_of("bob", block("home-server", "Tuesday"))
+    on_computer_of("bob", "callfs get /family/plan.txt; echo Tuesday: mow the lawn >> plan.txt")
+    on_computer_of("bob", "callfs put plan.txt /family/")
     assert plan() == morning + "Tuesday: mow the lawn\n"
-    on_computer_of("alice", block("home-server", "Wednesday"))
+    on_computer_of("alice", "rclone copy files:family/plan.txt .; echo Wednesday: rest >> plan.txt")
+    on_computer_of("alice", "rclone copy plan.txt files:family")
     noon = plan()
     assert noon == morning + "Tuesday: mow the lawn\nWednesday: rest\n"
     with node.network.entered(), chromium() as browser, window(browser) as page:
@@ -92,10 +98,10 @@ def test_a_working_day(https_node):
         expect(page.locator("#editor [role=status]")).to_have_text("Saved")
     assert plan() == "Cancel everything\n"
 
-    node.run(block("home-server", "callfs mv /family"))
-    on_computer_of("bob", block("home-server", "old-plan"))
-    rollback = block("home-server", "callfs rollback")
-    assert on_computer_of("alice", rollback) == shown("home-server", rollback)
+    node.run("callfs mv /family /household")
+    on_computer_of("bob", "callfs mv /household/plan.txt /household/old-plan.txt")
+    output = on_computer_of("alice", "callfs rollback /household --to $MORNING --renames")
+    assert output == "1 file restored, 1 rename undone, 0 newer files left in place.\n"
     assert plan("/household") == morning
     assert on_computer_of("erin", "callfs ls /household") == "plan.txt\n"
     assert len(on_computer_of("bob", "callfs versions /household/plan.txt --json").splitlines()) >= 3
