@@ -107,7 +107,7 @@ def test_one_node(host):
 
 
 def application_service(secret):
-    text = block("containers", "CALLFS_BUCKETS").replace("${S3_SECRET_KEY}", secret)
+    text = block("minio", "CALLFS_BUCKETS").replace("${S3_SECRET_KEY}", secret)
     return yaml.safe_load(text)["services"]["minio"]
 
 
@@ -126,7 +126,9 @@ def test_s3_for_an_application(host):
     application = host.create(SERVICE).wait_healthy()
     fetch = "import urllib.request as u; print(u.urlopen('http://minio:9000/assets/a').read())"
     assert application.exec("python3", "-c", fetch).stdout == "b'content'\n"
-    assert first.client(None, 9000).request("GET", "/assets").status == 403
+    first.client(old).stored("/uploads/a", b"content")
+    for path in ("/assets", "/uploads/a"):
+        assert first.client(None, 9000).request("GET", path).status == 403
     assert (preflight(first), preflight(application)) == (200, 403)
     assert first.exec("callfs", "config", "validate").stderr == ""
     assert not re.search(rf'{old}|API key|"level": ?"(warn|error|critical)', first.log)

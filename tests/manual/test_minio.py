@@ -1,14 +1,15 @@
-"""The page "Move from MinIO". The blocks that need MinIO or ``mc`` run in the full tier."""
+"""
+The page "Move from MinIO". The blocks that need MinIO or ``mc`` run in the full tier.
+
+``test_containers.py`` runs its Compose service.
+"""
 
 import json
 import shlex
-from contextlib import closing
 
 import pytest
-import yaml
 
 from callfs.cli.config import new_key
-from tests.support.containers import Host
 from tests.support.manual import block
 from tests.support.minio import OFFLINE, program
 
@@ -24,20 +25,6 @@ def moved(machine):
     machine.wait_for("curl -fs $NEW_URL/minio/health/ready")
     machine.run(block("minio", "callfs login"))
     return machine
-
-
-def test_compose_service(tmp_path, needs_root):
-    text = block("minio", "CALLFS_BUCKETS").replace("${S3_SECRET_KEY}", secret := new_key())
-    with closing(Host(tmp_path, addresses=1)) as host:
-        container = host.create(yaml.safe_load(text)["services"]["minio"], "minio").wait_healthy()
-        for path in ("/assets/a", "/uploads/a"):
-            container.client(secret).stored(path, b"1")
-        anonymous = container.client(None, 9000)
-        assert [anonymous.request("GET", path).status for path in ("/assets/a", "/assets", "/uploads/a")] == [
-            200,
-            403,
-            403,
-        ]
 
 
 def test_administration(moved):
