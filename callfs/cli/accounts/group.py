@@ -28,7 +28,7 @@ def group() -> None:
 @click.argument("users", nargs=-1, metavar="[USER]...")
 @server_options
 def add(name: str, users: tuple[str, ...], server: str) -> None:
-    """Create the group NAME if it does not exist, and add each USER to it."""
+    """Create the group NAME if it does not exist, and add each USER to it. Groups cannot be nested."""
     with connected("group add", server) as client:
         print_warning(client.add_to_group(name, users))
 
@@ -38,7 +38,11 @@ def add(name: str, users: tuple[str, ...], server: str) -> None:
 @click.argument("users", nargs=-1, metavar="[USER]...")
 @server_options
 def remove(name: str, users: tuple[str, ...], server: str) -> None:
-    """Remove each USER from the group NAME. Without a USER, remove the group itself."""
+    """
+    Remove each USER from the group NAME. Without a USER, remove the group itself.
+
+    The grants of a removed group stay, and apply again if you reuse its name.
+    """
     with connected("group remove", server) as client:
         if users:
             client.remove_from_group(name, users)

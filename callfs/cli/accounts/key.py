@@ -113,7 +113,12 @@ def create(
     server: str,
     as_json: bool,
 ) -> None:
-    """Create an API key and print it. It is shown only once, and never allows more than its user may do."""
+    """
+    Create an API key and print it. It is shown only once, and never allows more than its user may do.
+
+    An S3 key works only with the S3 API, and an SSH key only with SFTP. Several users can have the same SSH key. To
+    change its limits, revoke it and register it again.
+    """
     with report_failures("key create"):
         if s3 and ssh is not None:
             raise UsageFailure("specify either --s3 or --ssh, not both")

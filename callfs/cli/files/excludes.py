@@ -18,7 +18,8 @@ class Excludes:
     A set of patterns in the style of rsync.
 
     A pattern matches the end of a path, or the whole path if it starts with a slash. With a trailing slash it
-    matches only directories.
+    matches only directories. Patterns are case-sensitive, but on a case-insensitive disk they protect an entry from
+    deletion in any case.
 
     :raises UsageFailure: a pattern is invalid.
     """

@@ -225,6 +225,8 @@ def access(path: str | None, user: str | None, as_json: bool) -> None:
     Show who can do what with a file or directory, and why. Without PATH, list what is shared with you.
 
     The grants and links of deleted entries follow. For a removed user, it shows what the name would inherit.
+
+    Keys and presigned URLs are not listed, because they never exceed their user's access.
     """
     with report_failures("access"):
         remote = parse(path or "/")

@@ -97,7 +97,13 @@ def list_command(path: str, all_kinds: bool, version: str | None, purged: bool, 
 )
 @json_option
 def restore(path: str, version: str | None, target: str | None, overwrite: bool, as_json: bool) -> None:
-    """Restore a deleted file or directory, or an entry inside a deleted directory."""
+    """
+    Restore a deleted file or directory, or an entry inside a deleted directory.
+
+    The exit status is 1 if a link, grant or ACL no longer leads to the restored files. That happens if an entry
+    returns without its deleted directory or as a copy, or had public access that cannot be restored. Share it again
+    in that case.
+    """
     with _connected("trash restore", path) as (client, remote, failures):
         destination = None if target is None else _destination(remote, parse(target))
         if version is None and (newest := next(client.history(remote.path, kinds=_TRASH_KINDS), None)):
@@ -202,6 +208,9 @@ def empty(path: str, version: str | None, yes: bool, as_json: bool) -> None:
 
     Without it, you can take back your own upload: if PATH itself is in the trash and you wrote all of its versions,
     it becomes private. The exit status still says that it was not deleted.
+
+    To take back a directory, you must own and have written everything that is or was in it, and it must have no
+    grants for others. Taking back ends your links, and does not work in a bucket with S3 versioning.
     """
     with _connected("trash empty", path) as (client, remote, failures):
         subject = "the trash and all old versions at and below" if version is None else f"version {version} of"
@@ -241,6 +250,9 @@ def versions(
     List the earlier versions of a file, newest first, or download or restore one.
 
     A restore keeps the content that it replaces as another version.
+
+    An earlier version of a deleted file is restored as a new file. The links and the other versions stay with the
+    deleted one.
     """
     with _connected("versions", path) as (client, remote, failures):
         if get_version is None and output is not None:
@@ -367,6 +379,10 @@ def rollback(path: str, time: datetime, renames: bool, dry_run: bool, verbose: b
     Newer files stay in place, and the replaced content goes into the history. The exit status is 1 if an entry is
     not as it was, a link, grant or ACL no longer leads to it, or the history may be incomplete. The command can be
     repeated.
+
+    With --renames, a newer file that is in the way goes to the trash, and any other entry is renamed to
+    NAME.displaced-1. Nothing is restored into a newer private directory that would lock out the former readers,
+    unless it replaces a private one.
     """
     with _connected("rollback", path) as (client, remote, failures):
         counts = Counter[str]()

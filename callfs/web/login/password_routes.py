@@ -108,7 +108,12 @@ class PasswordResource:
     @route(router, "/v1/me/confirmation", methods=("POST",))
     @Operation("confirmIdentity", "sign-in", "It is confirmed.", errors=(403, 409, 429), description=TLS_RULE)
     async def confirm(self, request: Request, body: _Proof) -> None:
-        """Prove the caller's identity again, so that a session of the web UI can create keys for five minutes."""
+        """
+        Prove the caller's identity again, so that a session of the web UI can create keys for five minutes.
+
+        Adding or inviting a user, setting a password without the current one, turning off the second factor and
+        replacing recovery codes need this too. Wrong answers count as failed sign-ins.
+        """
         principal = request.principal
         if not is_session(principal.key_id or ""):
             raise BadRequest("this is an API key, not a session; it needs no confirmation")
