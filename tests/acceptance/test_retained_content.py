@@ -11,7 +11,6 @@ from tests.acceptance.test_backup import command
 from tests.acceptance.test_cluster_recovery import CODED, PLAIN, running, shard_labels, succeeds
 from tests.acceptance.test_quotas import run
 from tests.support.daemon import callfs
-from tests.support.manual import block
 
 FILES = {"/d/inline": b"i", "/d/old": b"o" * 102_400, "/d/tree/sub/f": b"t" * 204_800, "/firm/f": b"f" * 307_200}
 ITEMS = ("/d/inline", "/d/old", "/d/tree", "/firm/f")
@@ -51,7 +50,7 @@ def restore_and_compare(node):
 
 
 def test_sizes(node):
-    assert run(node, block("users", "du / /d")).splitlines() == [
+    assert run(node, "callfs du / /d").splitlines() == [
         " 100.0 KiB         1 file  /  (history: 600.0 KiB in 4 files, 300.0 KiB firm)",
         " 100.0 KiB         1 file  /d  (history: 300.0 KiB in 3 files)",
     ]

@@ -101,15 +101,26 @@ def test_uploads(node):
 def test_command_line(node):
     node.fork_commands()
     assert "--verify" in node.run(block("cli"))
-    outputs = {each: node.run(each) for each in blocks("commands")}
+    password = "correct horse battery\n"
+    node.run("callfs policy set / --sharing explicit --overwrites")
+    key = node.run("callfs user add alice --restricted --password", typed=password).strip()
+    login, *examples = blocks("commands")
+    assert node.run(login, typed=password).startswith("alice on ")
+    with_output = block("commands", "callfs sync"), block("commands", "callfs tag")
+    for each in examples:
+        node.run(each)
+        if each in with_output:
+            assert shown("commands", each) in node.output
     assert node.read("here/spring/1.jpg") == "one\n"
-    tagging = block("commands", "callfs tag")
-    assert outputs[tagging].endswith(shown("commands", tagging))
 
-    node.client().stored("/album/two.jpg")
+    node.run('callfs login "$BASE" --name work', typed=key)
+    node.run("callfs sync :/home/alice/mirror work:/home/alice/second")
+    node.run("callfs sync --delete work:/home/alice/second copy; diff -r photos copy")
+    node.run("callfs --server work tree /home/alice; callfs key list --server work; callfs upload list")
+
     for each in blocks("links"):
         assert node.run(each)
-    assert node.client().request("GET", "/v1/links").json()["links"] == []
+    assert node.client(key).request("GET", "/v1/links").json()["links"] == []
 
 
 def test_search(node):
@@ -134,12 +145,13 @@ def test_rclone(machine):
         return machine.output.count("Copied (")
 
     assert transfers(commands) == 12
-    assert transfers("rclone sync photos files:photos; rclone sync --checksum photos files:photos") == 0
+    sync = "rclone sync photos files:home/alice/photos"
+    assert transfers(f"{sync}; {sync} --checksum") == 0
     machine.write("photos/d3/f 11 & é.txt", "same length")
-    assert transfers("rclone sync --checksum photos files:photos") == 1
+    assert transfers(f"{sync} --checksum") == 1
     machine.run(f"mkdir -p /mnt/files\n{mount} &")
-    machine.wait_for("test -d /mnt/files/photos")
-    machine.run("diff -r photos /mnt/files/photos; umount /mnt/files")
+    machine.wait_for("test -d /mnt/files/home/alice/photos")
+    machine.run("diff -r photos /mnt/files/home/alice/photos; umount /mnt/files")
 
 
 def test_sftp(machine):

@@ -52,8 +52,9 @@ def test_users(node):
     assert "disabled" in node.run(block("users", "callfs user set bob"))
     assert "admin bob" in node.run(block("users", "callfs group add"))
     assert "CI job" in node.run(block("users", "callfs key list"))
-    assert "AWS_SECRET_ACCESS_KEY=" in node.run(block("users", "callfs key create --s3"))
-    assert "SHA256:" in node.run(block("users", "callfs key create --ssh"))
+    assert "AWS_SECRET_ACCESS_KEY=" in node.run("callfs key create --s3 --user bob --path /home/bob")
+    node.run("ssh-keygen -q -t ed25519 -N '' -f scanner")
+    assert "SHA256:" in node.run("callfs key create --ssh scanner.pub --user bob --path /home/bob --level append")
 
 
 def test_self_signed_certificate(machine):

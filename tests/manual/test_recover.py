@@ -52,7 +52,11 @@ def test_recover_from_a_mistake(node):
     node.run("callfs policy set /projects --keep 30d --overwrites")
     follow(node, blocks("history", section="Restore an earlier version"))
     node.run(RECORDS + RANSOMWARE)
+    assert "would be: 1000 files restored" in node.run("callfs rollback /projects --to $BEFORE --dry-run 2>&1")
     follow(node, blocks("history", section="Roll a directory back"))
+    assert not node.path("projects/data/RANSOM.txt").exists()
+    node.run("callfs mv /projects/data/1000.txt /projects/data/1000.txt.locked")
+    assert "1 rename undone" in node.run("callfs rollback /projects --to $BEFORE --renames 2>&1")
     assert [node.read(f"projects/data/{n}.txt") for n in range(1, 1001)] == [
         f"record {n}\n" for n in range(1, 1001)
     ]
@@ -62,11 +66,15 @@ def test_recover_from_a_mistake(node):
 @pytest.mark.full
 def test_history(node):
     assert re.search(r"keep +7d +/\n", node.run("callfs policy show /"))
-    node.run(block("history", section="Restore a part of a directory"))
+    node.run("callfs rm -r /projects/report")
+    node.run("VERSION=$(callfs trash ls /projects/report --json | jq -r .version)")
+    assert "summary.txt" in node.run("callfs trash ls /projects/report --version $VERSION")
+    node.run("callfs trash restore /projects/report/summary.txt --to /projects/")
     assert node.client().content("/projects/summary.txt") == b"Summary\n"
     assert re.search(r"keep +30d +/projects\n", node.run(block("history", section="Choose what to keep")))
     node.run("echo Oops | callfs put - /projects/plan.txt")
-    node.run(block("history", "--output"))
+    node.run("VERSION=$(callfs versions /projects/plan.txt --json | jq -rs '.[0].version')")
+    node.run("callfs versions /projects/plan.txt --get $VERSION --output old-plan.txt")
     assert node.read("old-plan.txt") == "The real plan\n"
     node.run(block("history", section="Delete permanently"))
     node.run(block("history", "--firm"))

@@ -18,7 +18,8 @@ def test_sign_in(machine):
     machine.run(block("users", "callfs user passwd"))
     credentials = json.dumps({"user": "dana", "password": "correct horse battery"}).encode()
     assert machine.client(None).request("POST", "/v1/login", credentials).status == 201
-    assert machine.run(block("users", "callfs user invite")).count("/#invitation?token=erin.") == 2
+    assert machine.run(block("users", "callfs user invite")).count("/#invitation?token=erin.") == 1
+    machine.run("callfs user invite erin --expires 12h; callfs user invite erin --revoke")
     assert "dana has no second factor" in machine.run(block("users", "callfs user second-factor"))
     assert "DEVICE" in machine.run(block("users", "callfs user sessions"))
     assert "https://id.example.org/realms/staff  248289761001" in machine.run(block("users", "user identity"))
