@@ -33,6 +33,10 @@ def invite(name: str, seconds: int | None, revoke: bool, server: str) -> None:
 
     Add the user first with `callfs user add`. A new link replaces the previous one. The link also helps a user who
     has forgotten their password.
+
+    The old password works until the link is used, and a second factor is still required. The link ends when the
+    password is set or removed, the user is disabled, or all their sessions are ended. If its sender is a stored
+    user, it works only while they are an administrator.
     """
     with connected("user invite", server) as client:
         if revoke:
@@ -57,6 +61,9 @@ def second_factor(name: str, reset: bool, server: str) -> None:
     Show whether the user NAME has a second factor, or reset it for a user who has lost it.
 
     Users set up their second factor on the account page of the web UI.
+
+    After five wrong codes in a row, all nodes refuse the app's codes for 30 seconds. Each further wrong code
+    doubles the delay, up to an hour, until a code is correct. Recovery codes work during the delay.
     """
     with connected("user second-factor", server) as client:
         if reset:
