@@ -8,6 +8,8 @@ import sys
 
 def main() -> None:
     """Run the command line. A container runs ``healthcheck`` every few seconds, so it first tries a shortcut."""
+    if sys.platform == "win32":
+        sys.exit("callfs does not run on Windows. Run it in WSL, or use the server's web UI, WebDAV or SFTP.")
     if "healthcheck" in sys.argv[1:4]:
         from callfs.quick_healthcheck import is_ready
 

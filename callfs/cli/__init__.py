@@ -35,7 +35,7 @@ from click.shell_completion import CompletionItem
 
 from callfs import __version__
 from callfs.cli import files
-from callfs.cli.options import config_option, selected_server, server_option
+from callfs.cli.options import USAGE_STATUS, config_option, selected_server, server_option
 from callfs.cli.output import os_error_text
 from callfs.runtime.imports import frozen_imports
 
@@ -75,6 +75,8 @@ COMMANDS = {
     "tls": ("callfs.cli.tls", "tls", "Create a self-signed certificate for HTTPS."),
 }
 """The node commands. Each maps to its module, its attribute name in that module, and its summary in the help."""
+_PORTABLE = {*files.COMMANDS, "user", "group", "key", "policy", "webhook", "status", "completion"}
+"""The commands that need only a login and POSIX. The others are for a node, which needs Linux."""
 
 _EVERYDAY = {
     "Work with files on any server": (
@@ -168,6 +170,23 @@ def _add_completers(command: click.Command, name: str) -> None:
         _add_completers(each, f"{name} {subname}")
 
 
+def _needs_linux(name: str) -> click.Command:
+    """Return a substitute for a node command that refuses any arguments. The real one may fail to import."""
+
+    @click.command(name, add_help_option=False, context_settings={"ignore_unknown_options": True})
+    @click.argument("arguments", nargs=-1)
+    def refuse(arguments: tuple[str, ...]) -> None:
+        click.echo(f"callfs {name} needs Linux; run it on the server. The file commands work here.", err=True)
+        if name == "restore":
+            from callfs.cli.files.undo import history_hint
+
+            is_path = len(arguments) == 1 and not arguments[0].startswith("-")
+            click.echo(history_hint(arguments[0] if is_path else ""), err=True)
+        sys.exit(USAGE_STATUS)
+
+    return refuse
+
+
 class LazyGroup(click.Group):
     """A group whose commands are imported when they are called."""
 
@@ -180,6 +199,8 @@ class LazyGroup(click.Group):
         found = COMMANDS.get(cmd_name) or files.COMMANDS.get(cmd_name)
         if found is None:
             return None
+        if cmd_name not in _PORTABLE and sys.platform != "linux":
+            return _needs_linux(cmd_name)
         module, name, _ = found
         if module not in sys.modules:
             with frozen_imports():

@@ -70,6 +70,8 @@ def mount_of(path: str, mountinfo: Path = MOUNTED) -> Mount | None:
 
 
 def _mount_id(path: str) -> int | None:
+    if not hasattr(os, "O_PATH"):  # the file commands also run on macOS
+        return None
     with suppress(OSError):
         descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)
         match = _MOUNT_ID.search(_read(Path(f"/proc/self/fdinfo/{descriptor}")))

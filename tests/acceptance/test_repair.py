@@ -121,7 +121,9 @@ def test_a_file_that_no_backup_has_is_named_and_removed_only_on_request(node, ad
     for field in ("instance_id", "store_id"):
         (other / "backup.json").write_text(json.dumps(manifest | {field: "other"}))
         assert repair(node, "--remove-lost", str(other), status=1)["removed"] == []
-    assert repair(node, "--remove-lost")["removed"] == [{"path": "/new"}]
+    result = repair(node, "--remove-lost")
+    assert result["removed"] == [{"path": "/new"}]
+    assert result["messages"][:2] == ["removed /new", "Permanently removed 1 lost file, as listed above."]
     succeeds(node, "backup", str(backups))
     assert advice(admin, " lost:") == advice(admin, "failed") == []
     for route in ("verify", "lost", "content", "recover"):

@@ -95,6 +95,7 @@ class _Repair:
         self._daemon = daemon
         self._search = search
         self._repaired = 0
+        self._removed = 0
         self._failed = 0
         self._not_found = 0
 
@@ -118,7 +119,10 @@ class _Repair:
             click.echo(printable(f"Warning: {gap}"), err=True)
         for file in remaining:
             self._recover(file, removes and not self._search.gaps)
-        click.echo(f"Repaired {count_text(self._repaired, 'file')}.")
+        if self._repaired or not self._removed:
+            click.echo(f"Repaired {count_text(self._repaired, 'file')}.")
+        if self._removed:
+            click.echo(f"Permanently removed {count_text(self._removed, 'lost file')}, as listed above.")
         if self._failed:
             raise DaemonFailure(
                 f"{count_text(self._failed, 'file')} not repaired, as listed above. {self._advice()}"
@@ -160,6 +164,7 @@ class _Repair:
         if is_repaired:
             self._report_repaired(file)
         elif removes:
+            self._removed += 1
             record_item("removed", path=file.path)
             click.echo(printable(f"removed {file.path}"))
         else:

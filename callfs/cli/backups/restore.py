@@ -15,6 +15,7 @@ from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.cluster.unused_store import is_unstarted_cluster, remove_unused
 from callfs.cli.exporting.command import data_dir_option, path_option
 from callfs.cli.exporting.from_backup import restore_path
+from callfs.cli.files.undo import history_hint
 from callfs.cli.fsck.command import Options, Storage, check_all, list_unclaimed, select_storage
 from callfs.cli.json_report import json_report, record
 from callfs.cli.keys import command_keys, has_key_file_option, key_file_option
@@ -31,9 +32,11 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.generation import (
     BLOBS,
     CLUSTER,
+    MANIFEST,
     About,
     NoBackup,
     future_date_warnings,
+    generations,
     other_store_warnings,
     read_identity,
     read_manifest,
@@ -53,6 +56,16 @@ from callfs.runtime.quantities import count_text
 from callfs.storage.placement.rules import S3_BACKEND
 
 _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=False, force=False, backend="localfs")
+
+
+class _BackupDirectory(click.Path):
+    """The argument DIR, which users can mistake for the path of the file that they want back."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            return super().convert(value, param, ctx)
+        except click.BadParameter as error:
+            self.fail(f"{error.message} DIR is a backup on this machine.\n{history_hint(str(value))}", param, ctx)
 
 
 @click.command()
@@ -87,7 +100,7 @@ _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=Fa
     help="Whether to add the secrets in the backup to the configuration file. This is the default only after "
     "'callfs cluster init --no-start'.",
 )
-@click.argument("folder", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument("folder", metavar="DIR", type=_BackupDirectory(exists=True, file_okay=False, path_type=Path))
 @json_report()
 def restore(
     folder: Path,
@@ -103,6 +116,8 @@ def restore(
 ) -> None:
     """
     Restore this node, or some files, from the backup DIR or from the newest backup in DIR.
+
+    A recently deleted or overwritten file needs no backup: see 'callfs trash restore' and 'callfs versions'.
 
     --path restores one file or directory into the running node, with its owners, modes, times and attributes. --to
     writes that path, or all files, to a local directory instead and overwrites nothing. It reads content that is
@@ -136,7 +151,14 @@ def restore(
         return
     if data_dirs:
         raise click.UsageError("--data-dir requires --path or --to")
-    loaded = load_configuration(config_path(), warn=False)
+    try:
+        loaded = load_configuration(config_path(), warn=False)
+    except SystemExit:
+        # This machine is no node. A path such as /home/NAME can exist both here and on the server.
+        with suppress(OSError):
+            if not ((folder / MANIFEST).is_file() or generations(folder)):
+                click.echo(f"There is no backup in {folder}.\n{history_hint(str(folder))}", err=True)
+        raise
     options = RestoreOptions(deep, frozenset(() if nodes is None else nodes.split(",")), bucket_lost)
     keys = command_keys(loaded.config)
 

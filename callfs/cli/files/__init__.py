@@ -9,6 +9,7 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``change.py``          ``callfs cp``, ``mv``, ``rm`` and ``mkdir``
 ``history.py``         ``callfs trash``, ``versions`` and ``rollback``
 ``undo.py``            Prints how to undo a deletion
+``home_hint.py``       Names the user's home after a refused write
 ``attributes.py``      ``callfs chmod``, ``chown`` and ``tag``
 ``find.py``            ``callfs find``
 ``grants.py``          ``callfs grant``, ``revoke`` and ``access``

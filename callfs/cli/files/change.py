@@ -12,6 +12,7 @@ from callfs.cli.files.common import implied_option, jobs_option
 from callfs.cli.files.copiers import RemoteCopier
 from callfs.cli.files.failures import FORCE_HINT, STATUS_HELP, Failures, UsageFailure, hint, report_failures
 from callfs.cli.files.grants import parse_grant
+from callfs.cli.files.home_hint import suggest_home_if_denied
 from callfs.cli.files.remote_paths import RemotePath, Servers, check_unique_names, is_remote, parse, require_target
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.server_copies import copy_on_server
@@ -156,6 +157,7 @@ def _pairs(
 ) -> list[tuple[RemotePath, RemotePath]]:
     """Pair each source with its destination path."""
     target = parse(last)
+    suggest_home_if_denied(failures, servers, target)
     _note_local_paths(servers, sources, last, failures)
     matches = servers.glob_all(sources, failures)
     if servers.is_directory(target):
@@ -218,7 +220,9 @@ def mkdir(paths: tuple[str, ...], share_with: tuple[str, ...]) -> None:
     with report_failures("mkdir") as failures:
         grants = dict(map(parse_grant, share_with))
         servers = Servers()
-        for remote in [parse(text) for text in paths]:
+        remotes = [parse(text) for text in paths]
+        suggest_home_if_denied(failures, servers, *remotes)
+        for remote in remotes:
             with failures.continuing(remote.path):
                 if grants:
                     servers.client(remote).create_share(remote.path, grants)

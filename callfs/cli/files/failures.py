@@ -7,6 +7,7 @@ import ssl
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from typing import NoReturn
 
 import click
 
@@ -163,11 +164,14 @@ class Failures:
     The errors of a command that continues after a failure.
 
     :param command: the command as the user types it, without ``callfs``.
+    :ivar advise_on_denial: prints advice after the last error, if a server has denied permission.
     """
 
     def __init__(self, command: str) -> None:
         self._command = command
         self._statuses: set[int] = set()
+        self._was_denied = False
+        self.advise_on_denial: Callable[[], None] | None = None
 
     def add(self, error: Exception, label: str = "") -> None:
         """
@@ -178,6 +182,13 @@ class Failures:
         self.note(error_line(error, label))
         record_error(format_error(error), label)
         self._statuses.add(exit_status_for(error))
+        self._was_denied |= isinstance(error, PermissionDenied)
+
+    def exit(self) -> NoReturn:
+        """Print the advice that applies to all errors, and exit with their status."""
+        if self._was_denied and self.advise_on_denial is not None:
+            self.advise_on_denial()
+        sys.exit(self.status)
 
     def continuing(self, label: str = "") -> AbstractContextManager[None]:
         """Add an error in the block and continue after it, unless the error is fatal."""
@@ -214,4 +225,4 @@ def report_failures(command: str) -> Iterator[Failures]:
     except EXPECTED_ERRORS as error:
         failures.add(error)
     if failures:
-        sys.exit(failures.status)
+        failures.exit()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
+import sys
 import threading
 import time
 from collections.abc import Collection
@@ -72,13 +73,16 @@ def _distrust(paths: Collection[str]) -> None:
             try:
                 if stat.S_ISREG(os.fstat(descriptor).st_mode):
                     os.utime(descriptor, (0, 0))
-                    os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+                    if hasattr(os, "posix_fadvise"):  # macOS lacks it
+                        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
             finally:
                 os.close(descriptor)
 
 
 def _sync_file_system(path: str) -> bool:
     """Sync the whole file system of a path. Return false if that would not be reliable there."""
+    if sys.platform != "linux":
+        return False
     # ctypes would slow down the start of every file command.
     from callfs.backends.localfs.syncfs import SyncfsFlusher
 

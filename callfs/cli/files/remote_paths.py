@@ -156,9 +156,9 @@ class Servers:
         """Make later calls look up again which ancestors are private."""
         self._is_private.clear()
 
-    def target_tree(self, remote: RemotePath, *, details: bool = False) -> RemoteTree:
+    def target_tree(self, remote: RemotePath, *, details: bool = False, checksums: bool = False) -> RemoteTree:
         """Return a tree to copy into. It need not exist yet."""
-        tree = RemoteTree(self.client(remote), remote.path, remote.server, details=details)
+        tree = RemoteTree(self.client(remote), remote.path, remote.server, details=details, checksums=checksums)
         # A write creates the missing ancestors, or reports the error itself.
         with suppress(FileNotFound, NotADirectory, PermissionDenied, InvalidPath):
             for path in self._private_ancestors(remote):

@@ -40,12 +40,15 @@ class RemoteTree(Tree):
 
     :param root: the absolute path of the root. A trailing slash requires it to be a directory.
     :param details: whether listed files have their checksums, tags and other attributes.
+    :param checksums: whether listings ask for checksums, which saves :meth:`sha256` a request for each file.
     :ivar retained: the deletions that can be undone.
     :ivar private_directories: the absolute paths of the directories that were found or made private.
     :ivar new_private_directories: those of them that this tree created.
     """
 
-    def __init__(self, client: Client, root: str, server: str = "", *, details: bool = False) -> None:
+    def __init__(
+        self, client: Client, root: str, server: str = "", *, details: bool = False, checksums: bool = False
+    ) -> None:
         self.client = client
         self.server = server
         self.retained: list[Retention] = []
@@ -57,6 +60,7 @@ class RemoteTree(Tree):
         self._sharing = cache(client._sharing)
         self._root = root
         self._details = details
+        self._lists_details = details or checksums
         self._looked_up: dict[str, Item | None] = {}
         # A leading ".." is kept, so that the server rejects it.
         normalized = posixpath.normpath(root.lstrip("/"))
@@ -139,7 +143,7 @@ class RemoteTree(Tree):
             self._prefetch(path)
         if path in self._cached:
             return self._cached.pop(path)
-        return self._items(path, self.client.list(self.locate(path), details=self._details))
+        return self._items(path, self.client.list(self.locate(path), details=self._lists_details))
 
     def lookup(self, directory: str, names: Collection[str]) -> Sequence[Item]:
         paths = [join(directory, name) for name in sorted(names)]
@@ -161,7 +165,9 @@ class RemoteTree(Tree):
             return Item(path, Kind.UNKNOWN, private=isinstance(error, PermissionDenied))
 
     def _prefetch(self, path: str) -> None:
-        entries = self.client.list(self.locate(path), recursive=True, max_depth=MAX_DEPTH, details=self._details)
+        entries = self.client.list(
+            self.locate(path), recursive=True, max_depth=MAX_DEPTH, details=self._lists_details
+        )
         items: list[Item] = []
         top_depth, depth, is_complete = join(path, "").count("/"), 0, False
         # Each incomplete directory costs a request. In a deep tree, further pages are cheaper.

@@ -40,6 +40,7 @@ class SyncOptions:
 
     :param delete: whether to delete target entries that are not in the source or that have a conflicting type.
     :param allow_empty: whether to delete even if the source contains no files.
+    :param checksum: whether to compare the checksums even of files with the same size and modification time.
     :param dry_run: whether to only report what would be done.
     :param report_root: whether the copy of the source's root is reported like that of any other entry.
     :param skip_unchanged: whether to leave identical files alone instead of copying them.
@@ -61,6 +62,7 @@ class SyncOptions:
 
     delete: bool = False
     allow_empty: bool = False
+    checksum: bool = False
     dry_run: bool = False
     report_root: bool = False
     skip_unchanged: bool = True
@@ -446,6 +448,8 @@ class Synchronizer:
 
     def _may_differ(self, source: Item, target: Item) -> bool:
         """Return whether two files of the same size need a closer look."""
+        if self._options.checksum:
+            return True
         if (
             source.entry is not None
             and target.entry is not None

@@ -14,6 +14,7 @@ from callfs.cli.files.common import F, implied_option, jobs_option, printable
 from callfs.cli.files.copiers import Downloader, Uploader
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import STATUS_HELP, NameCollision, UsageFailure, hint, report_failures
+from callfs.cli.files.home_hint import suggest_home_if_denied
 from callfs.cli.files.local_tree import LocalTree, fold
 from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.files.remote_paths import (
@@ -216,6 +217,7 @@ def put(
             raise UsageFailure("--private cannot be combined with --default-modes")
         remote = parse(target)
         servers = Servers()
+        suggest_home_if_denied(failures, servers, remote)
         client = servers.client(remote)
         target_is_directory = servers.is_directory(remote)
         if len(sources) > 1 and not target_is_directory:

@@ -56,6 +56,16 @@ def removal_hints(deleted: Sequence[tuple[RemotePath, Retention]]) -> list[str]:
     return hints
 
 
+def history_hint(path: str) -> str:
+    """Return the commands that recover a path, as the user has typed it, without a backup."""
+    word = quoted(RemotePath("", path or "PATH"))
+    return (
+        f"To get a deleted file or directory back from the trash: callfs trash restore {word}\n"
+        f"To list the earlier versions of a file: callfs versions {word}\n"
+        f"To restore one of them: callfs versions {word} --restore ID"
+    )
+
+
 def rollback_hint(directory: RemotePath, retentions: Iterable[Retention]) -> str:
     """Return the hint for many deletions below a directory. It uses the server's clock."""
     retentions = list(retentions)

@@ -11,6 +11,7 @@ from callfs.cli.files.common import jobs_option, json_option, print_json, printa
 from callfs.cli.files.copiers import Uploader
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
+from callfs.cli.files.home_hint import suggest_home_if_denied
 from callfs.cli.files.local_tree import LocalTree
 from callfs.cli.files.remote_paths import RemotePath, Servers, is_remote, parse
 from callfs.cli.files.remote_tree import RemoteTree
@@ -32,6 +33,7 @@ from callfs.runtime.disk_check import forget_disk, require_disk
 @click.argument("target")
 @click.option("--delete", is_flag=True, help="Delete entries in TARGET that are not in SOURCE.")
 @click.option("--allow-empty", is_flag=True, help="With --delete: delete even if SOURCE contains no files.")
+@click.option("--checksum", is_flag=True, help="Also compare the content of files with the same size and time.")
 @click.option("--watch", is_flag=True, help="Keep running, and apply the changes of SOURCE as they happen.")
 @click.option(
     "--forget",
@@ -60,6 +62,7 @@ def sync(
     target: str,
     delete: bool,
     allow_empty: bool,
+    checksum: bool,
     watch: bool,
     forget: bool,
     excludes: tuple[str, ...],
@@ -79,6 +82,10 @@ def sync(
     are compared. Between servers, checksums are always compared, and types, tags and metadata are copied too.
     A file that the target knows to be damaged is copied again. Deletions happen last, and only if there were no
     errors.
+
+    --checksum reads those local files too, and compares them with the SHA-256 that the server has recorded. A file
+    that differs or has no recorded checksum is copied from SOURCE, even if SOURCE has the damaged one, so try
+    --dry-run first. With --watch, all files are compared at the start, and then those that change in SOURCE.
 
     With --watch, SOURCE must be on a server. The command waits out outages, and a restart continues where it
     stopped. With --delete, it also repeats moves instead of copying their content again.
@@ -100,6 +107,7 @@ def sync(
         options = SyncOptions(
             delete=delete,
             allow_empty=allow_empty,
+            checksum=checksum,
             dry_run=dry_run,
             keep_private=not default_modes,
             keep_readers=not is_remote(source),
@@ -111,11 +119,14 @@ def sync(
         report = (_report_json if as_json else _report) if verbose or dry_run or as_json else None
         for local in (each for each in (source, target) if not is_remote(each) and not forget):
             require_disk(local, remember=not dry_run)
+        servers = Servers()
+        if is_remote(target):
+            suggest_home_if_denied(failures, servers, parse(target))
         if not is_remote(source):
-            totals = _upload(source, parse(target), options, jobs, report, failures)
+            totals = _upload(servers, source, parse(target), options, jobs, report, failures)
         else:
             place = parse(target) if is_remote(target) else target
-            task = Task(Servers(), parse(source), place, options, jobs, report, share)
+            task = Task(servers, parse(source), place, options, jobs, report, share)
             if forget:
                 _forget(task, target, failures)
                 return
@@ -128,9 +139,15 @@ def sync(
 
 
 def _upload(
-    source: str, remote: RemotePath, options: SyncOptions, jobs: int, report: Report | None, failures: Failures
+    servers: Servers,
+    source: str,
+    remote: RemotePath,
+    options: SyncOptions,
+    jobs: int,
+    report: Report | None,
+    failures: Failures,
 ) -> SyncTotals:
-    tree = Servers().target_tree(remote)
+    tree = servers.target_tree(remote, checksums=options.checksum)
     with _undo_hint(remote, tree), TransferPool(jobs, failures) as pool:
         copier = Uploader(LocalTree(source, is_source=True), tree, pool.note)
         root = copier.source.stat("")

@@ -77,7 +77,7 @@ def start_watching(task: Task, failures: Failures) -> Follower:
         with TransferPool(1, failures) as pool:  # this creates the target, as private as the source
             task.start(task.target_tree(), pool, Selection({"": False}))
         if pool.has_errors:
-            raise SystemExit(failures.status)
+            failures.exit()
     store.save(state, take_over=True)
     if task.options.delete and (warning := _protection_warning(task)):
         failures.note(f"warning: {warning}")

@@ -74,7 +74,10 @@ class Task:
         :param lookups: the threads that look up the selected paths in the source, which may be far away.
         """
         source = RemoteTree(
-            self.servers.client(self.source), self.source.path, details=isinstance(target, RemoteTree)
+            self.servers.client(self.source),
+            self.source.path,
+            details=isinstance(target, RemoteTree),
+            checksums=self.options.checksum,
         )
         root = source.stat("")
         if not root.is_directory:

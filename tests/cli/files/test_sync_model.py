@@ -6,7 +6,7 @@ import itertools
 import os
 import random
 import unicodedata
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -79,28 +79,28 @@ class Expectation:
         return result
 
 
-def write_local(path: Path, node: Model | bytes) -> None:
+def write_local(path: Path, node: Model | bytes, times: Iterator[int] = _times) -> None:
     if isinstance(node, bytes):
         path.write_bytes(node)
-        os.utime(path, (next(_times),) * 2)
+        os.utime(path, (next(times),) * 2)
         return
     path.mkdir()
     for name, child in node.items():
-        write_local(path / name, child)
+        write_local(path / name, child, times)
 
 
 def read_local(path: Path) -> Model:
     return {each.name: read_local(each) if each.is_dir() else each.read_bytes() for each in path.iterdir()}
 
 
-def write_remote(files: Client, path: str, node: Model | bytes) -> None:
+def write_remote(files: Client, path: str, node: Model | bytes, times: Iterator[int] = _times) -> None:
     if isinstance(node, bytes):
         files.write(path, node)
-        files.change(path, mtime=from_microseconds(next(_times) * 1_000_000))
+        files.change(path, mtime=from_microseconds(next(times) * 1_000_000))
         return
     files.mkdir(path)
     for name, child in node.items():
-        write_remote(files, f"{path}/{name}", child)
+        write_remote(files, f"{path}/{name}", child, times)
 
 
 def read_remote(files: Client, path: str) -> Model:
@@ -123,13 +123,17 @@ def test_against_the_model(
         source, target = generate(rng, key) | {"f": b"f"}, generate(rng, key)
         delete, exclude = rng.random() < 0.8, rng.random() < 0.4
         local, remote = base / str(seed), f"{home}/{seed}"
-        write_local(local, source if upwards else target)
-        write_remote(files, remote, target if upwards else source)
+        checksum = seed % 3 == 2
+        times = itertools.repeat(next(_times)) if checksum else _times
+        if checksum:
+            target["f"] = b"g"
+        write_local(local, source if upwards else target, times)
+        write_remote(files, remote, target if upwards else source, times)
         model = Expectation(key, delete, exclude)
         expected = model.merge(source, target, False)
         if delete and not model.fails:
             expected = model.merge(source, target, True)
-        arguments = ["sync", *["--delete"] * delete, *["--exclude=*.tmp"] * exclude]
+        arguments = ["sync", *["--delete"] * delete, *["--exclude=*.tmp"] * exclude, *["--checksum"] * checksum]
         arguments += [str(local), f":{remote}"] if upwards else [f":{remote}", str(local)]
         for options, wanted in ((["--dry-run"], target), ([], expected)):
             ran = run(*arguments, *options, status=None)

@@ -117,6 +117,45 @@ def test_a_run_finds_other_content_of_the_same_size_and_time(run, files, site):
     assert files.read(f"{site.copy}/file") == b"new"
 
 
+def damage(path):
+    """Change a file's content, but neither its size nor its time."""
+    status = path.stat()
+    path.write_bytes(bytes(status.st_size))
+    os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
+@pytest.mark.parametrize("upwards", [False, True])
+def test_checksum_copies_only_other_content(run, files, site, folder, monkeypatch, upwards):
+    site.write("same")
+    run("sync", site.pair[0], "copy")
+    damage(folder / "copy/keep")
+    pair = ("copy", site.pair[0]) if upwards else (site.pair[0], "copy")
+    assert run("sync", *pair).stdout.startswith("0 files copied")
+    lookups = []
+    after_request(monkeypatch, lambda request: "/same" in request.target, lambda: lookups.append("same"))
+    assert run("sync", "--checksum", *pair).stdout == "1 file copied (4 B), 0 deleted, 1 unchanged.\n"
+    assert not lookups, "the listing has the checksums"
+    expected = bytes(4) if upwards else b"keep"
+    assert files.read(f"{site.main}/keep") == (folder / "copy/keep").read_bytes() == expected
+
+
+def test_checksum_copies_a_file_that_has_none(run, site, monkeypatch):
+    pairs = [(site.pair[0], "copy"), ("copy", site.pair[0]), site.pair]
+    for pair in pairs:
+        run("sync", *pair)
+        assert run("sync", "--checksum", *pair).stdout.startswith("0 files copied")
+    monkeypatch.setattr("callfs.cli.files.remote_tree.RemoteTree.sha256", lambda *_: None)
+    for pair in pairs:
+        assert run("sync", "--checksum", *pair).stdout.startswith("1 file copied")
+
+
+def test_checksum_applies_to_a_restarted_watch(site, folder):
+    site.follow(folder / "copy").close()
+    damage(folder / "copy/keep")
+    site.follow(folder / "copy", checksum=True)
+    assert (folder / "copy/keep").read_bytes() == b"keep"
+
+
 @pytest.mark.parametrize("options", [(), ("--watch",)])
 @pytest.mark.parametrize(("source", "target"), [("", ""), ("", "/inside"), ("/d", "")])
 def test_overlapping_trees_are_refused_under_any_url(run, daemon, site, options, source, target):
