@@ -13,6 +13,7 @@ from typing import Any
 from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.config.parsers import InvalidJson, InvalidYaml, KeyPath, parse_json, parse_yaml
 from callfs.config.sources import ConfigurationError, Problem, UnreadableFile, type_name
+from callfs.runtime.quantities import size_text
 
 DEFAULT_FILE_NAMES = ("config.yaml", "config.yml", "config.json")
 SYSTEM_FILE = Path("/etc/callfs/config.yaml")
@@ -102,7 +103,7 @@ def read_text(path: Path) -> str:
     except OSError as error:
         raise UnreadableFile(_reason(error)) from None
     if len(content) > MAX_FILE_BYTES:
-        raise UnreadableFile(f"it is larger than {MAX_FILE_BYTES} bytes")
+        raise UnreadableFile(f"it is larger than {size_text(MAX_FILE_BYTES)}")
     if b"\0" in content[:2] and not content.startswith(codecs.BOM_UTF32_BE):
         raise UnreadableFile("it is UTF-16 without a byte order mark: save it as UTF-8")
     try:

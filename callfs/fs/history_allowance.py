@@ -29,6 +29,7 @@ from callfs.metadata.quotas import MAX_LIMIT, NO_QUOTA, NOTHING, Totals, charged
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_part
 from callfs.model import Inode, Level, Principal, Quota
 from callfs.permissions import OTHERS_MAY_READ
+from callfs.runtime.quantities import amount_text, excess_text
 
 
 class Grace(msgspec.Struct, frozen=True):
@@ -173,7 +174,7 @@ async def check_restore(context: FileContext, principal: Principal, entry: Inode
         used, growth = getattr(totals.charged, unit), min(getattr(size, unit), getattr(totals.ordinary, unit))
         if growth and used + growth > _ceiling(unit, limit, grace):
             raise QuotaExceeded(
-                f"the quota of the user {principal.user} would be exceeded more than twice: {used} of {limit} "
-                f"{unit} are in use, and the restore needs {growth} more; delete files, or ask an administrator "
-                "to raise it"
+                f"the quota of the user {principal.user} would be exceeded more than twice: with "
+                f"{amount_text(used, unit)} in use, restoring {amount_text(growth, unit)} goes "
+                f"{excess_text(used + growth, limit, unit)}; delete files, or ask an administrator to raise it"
             )

@@ -21,6 +21,7 @@ from callfs.metadata.decisions.tree.quotas import write_demands
 from callfs.metadata.features import Feature, require
 from callfs.metadata.quotas import NO_QUOTA, NOTHING, USER_PREFIX, Totals, limits_of, own_quota, user_account
 from callfs.model import FIRM_ID, HISTORY_ID, Inode, Level, Principal, Quota
+from callfs.runtime.quantities import excess_text
 
 MAX_HISTORY_ITEMS = 2000
 _TREES_PER_READ = 100
@@ -66,7 +67,7 @@ class Space(NamedTuple):
 def _excess_text(totals: Totals, quota: Quota) -> str:
     limits = limits_of(quota).items()
     return ", ".join(
-        f"{used} of {limit} {unit}" for unit, limit in limits if (used := getattr(totals, unit)) > limit
+        excess_text(used, limit, unit) for unit, limit in limits if (used := getattr(totals, unit)) > limit
     )
 
 

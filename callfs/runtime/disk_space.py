@@ -9,6 +9,8 @@ from collections.abc import Callable
 from enum import Enum
 from pathlib import Path
 
+from callfs.runtime.quantities import size_text
+
 _DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 _PROBE_BYTES = 64 * 1024
 """Size of a probe write. It exceeds the largest step by which SQLite extends a file, which is 32 KiB."""
@@ -17,8 +19,6 @@ _QUOTA_THRESHOLD_BYTES = 64 << 20
 """If a write fails for lack of space while more than this is free, the cause is a quota."""
 
 _GAUGE_SECONDS = 1.0
-_KIBIBYTE = 1024
-_UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
 
 class DiskState(Enum):
@@ -77,13 +77,9 @@ def describe_free_space(directory: Path) -> str:
     """
     Describe the free space for a disk-full message, such as ``12.5 MiB free``. Mention a quota if plenty is free.
     """
-    size: float = free_bytes(directory)
+    size = free_bytes(directory)
     is_quota = size > _QUOTA_THRESHOLD_BYTES
-    unit = 0
-    while size >= _KIBIBYTE and unit < len(_UNITS) - 1:
-        size /= _KIBIBYTE
-        unit += 1
-    text = f"{size:.1f}".removesuffix(".0") + f" {_UNITS[unit]} free"
+    text = f"{size_text(size)} free"
     return f"{text} on the disk, so a quota is used up" if is_quota else text
 
 

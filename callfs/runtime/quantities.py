@@ -99,12 +99,22 @@ def text_from_bytes(size: int) -> str:
     return str(size)
 
 
-def size_text(size: int) -> str:
+def size_text(size: float) -> str:
     """Format a byte count in human-readable form, such as ``3.2 GiB``."""
     for power, unit in reversed(tuple(enumerate(_UNITS, start=1))):
-        if size >= 1024**power:
+        if round(size / 1024 ** (power - 1), 1) >= 1024:
             return f"{size / 1024**power:.1f} {unit}"
     return f"{size} B"
+
+
+def amount_text(amount: int, unit: str) -> str:
+    """Format an amount in one of the units of a quota, ``bytes`` or ``files``."""
+    return size_text(amount) if unit == "bytes" else count_text(amount, "file")
+
+
+def excess_text(amount: int, limit: int, unit: str) -> str:
+    """Describe an amount above a limit by their difference, because both may round to the same text."""
+    return f"{amount_text(amount - limit, unit)} over the limit of {amount_text(limit, unit)}"
 
 
 def count_text(count: int, singular: str, plural: str = "") -> str:

@@ -21,6 +21,7 @@ from callfs.errors import BadRequest, FileNotFound, PayloadTooLarge, PermissionD
 from callfs.fs.session import Session
 from callfs.fs.write.spec import MAX_COLLECTED_BYTES, Coding, ExpectedDigest, Source, WriteSpec
 from callfs.model import MAX_SHARDS, Preconditions
+from callfs.runtime.quantities import size_text
 from callfs.sharing import Intent
 from callfs.web.bodies import reject_form
 from callfs.web.messages import Request
@@ -378,7 +379,7 @@ def source_of(request: Request, max_bytes: int) -> Source:
     reject_form(request)
     body = request.body
     if body.declared_length is not None and body.declared_length > max_bytes:
-        raise PayloadTooLarge(f"the body exceeds the limit of {max_bytes} bytes")
+        raise PayloadTooLarge(f"the body exceeds the limit of {size_text(max_bytes)}")
     buffered = body.read_if_buffered(MAX_COLLECTED_BYTES)
     if buffered is not None:
         return Source(buffered, max_bytes, body.declared_length, may_collect=True)

@@ -137,11 +137,13 @@ def test_a_quota_below_the_usage_warns(start_daemon):
         node.client().stored(f"/d/{name}", bytes(100))
     assert ", unless a disk fills up. " in run(node, "callfs rm /d/a", user="alice")
     assert "Warning" not in run(node, "callfs user set alice --quota 200B")
-    assert "with the history (200 of 150 bytes)" in run(node, "callfs user set alice --quota 150B")
-    assert "alice (100 of 10 bytes): new files are refused" in run(node, "callfs user set alice --quota 10B")
+    assert "with the history (50 B over the limit of 150 B)" in run(node, "callfs user set alice --quota 150B")
+    assert "alice (90 B over the limit of 10 B): new files are refused" in run(
+        node, "callfs user set alice --quota 10B"
+    )
     assert "Warning" not in run(node, "callfs policy set /d --quota 100B")
     for option in ("--dry-run", ""):
-        assert "/d (100 of 10 bytes)" in run(node, f"callfs policy set /d --quota 10B {option}")
+        assert "/d (90 B over the limit of 10 B)" in run(node, f"callfs policy set /d --quota 10B {option}")
     run(node, "callfs policy unset /d quota")
     assert ", unless your quota or a disk fills up. " in run(node, "callfs rm /d/b", user="alice")
     run(node, "callfs trash restore /d/b", user="alice")

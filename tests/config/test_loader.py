@@ -88,7 +88,7 @@ class TestFindingTheFile:
 
     def test_huge_file(self, folder: Folder) -> None:
         """A file of absurd size isn't read into memory."""
-        assert "larger than 1048576 bytes" in folder.problem("#" * (1024 * 1024 + 1))
+        assert "larger than 1.0 MiB" in folder.problem("#" * (1024 * 1024 + 1))
 
 
 class TestPrecedence:

@@ -35,8 +35,8 @@ UNUSUAL_SPECS = (
 )
 REASONS = (
     "quota of the directory",
-    "bytes are in use",
-    "files are in use",
+    "B in use",
+    "files in use",
     "which are protected",
     "is locked",
     "versioning is suspended",
@@ -156,7 +156,10 @@ class TestMultipart(EarlyCase):
         first, second = await self.begin("/dave/a", 12), await self.begin("/dave/b", 5)
         assert (await self.usage.of_user(DAVE, "dave")).history.firm == Totals(2, 17)
         await self.write("/dave/c", 1, self.user)
-        assert "3 of 3 files" in (await self.refused(QuotaExceeded, self.write("/dave/d", 1, self.user))).message
+        assert (
+            "1 file over the limit of 3 files"
+            in (await self.refused(QuotaExceeded, self.write("/dave/d", 1, self.user))).message
+        )
         await self.refused(QuotaExceeded, self.complete(first, replace(DAVE, quota=Quota(files=2))))
         for begun in (first, second):
             await self.complete(begun, self.user)

@@ -49,7 +49,7 @@ class BoundTests:
         await other.write("/elsewhere", *as_write(bytes(5000)))
         await self.limit("/q", bytes=3)
         await self.write("/q/c", 1)
-        assert "3 of 3 bytes" in (await self.refused(QuotaExceeded, self.write("/q/d", 1))).message
+        assert "1 B over the limit of 3 B" in (await self.refused(QuotaExceeded, self.write("/q/d", 1))).message
 
 
 class TestBounds(BoundTests, QuotaCase):

@@ -35,11 +35,17 @@ class TestQuotas(QuotaCase):
         await self.limit("/q", bytes=100)
         await self.write("/q/deep/a", 60)
         error = await self.refused(QuotaExceeded, self.write("/q/b", 60))
-        assert "directory /q would be exceeded: 60 of 100 bytes are in use" in error.message
+        assert "directory /q would be exceeded: with 60 B in use" in error.message
         await self.write("/q/b", 40)
         await self.filesystem.session(ALICE).remove("/q/deep", recursive=True)
         await self.write("/q/c", 60)
         await self.nothing_left()
+
+    async def test_rounded_sizes_still_explain_the_refusal(self):
+        await self.limit("/q", bytes=2048)
+        await self.write("/q/a", 1024)
+        error = await self.refused(QuotaExceeded, self.write("/q/b", 1025))
+        assert "with 1.0 KiB in use, adding 1.0 KiB goes 1 B over the limit of 2.0 KiB" in error.message
 
     async def test_every_ancestor_applies_to_everyone(self):
         await self.limit("/q", files=2)
@@ -47,7 +53,10 @@ class TestQuotas(QuotaCase):
         await self.refused(QuotaExceeded, self.write("/q/sub/a", 11, ADMIN))
         for name in "ab":
             await self.write(f"/q/sub/{name}", 1)
-        assert "2 of 2 files" in (await self.refused(QuotaExceeded, self.write("/q/sub/c", 0))).message
+        assert (
+            "1 file over the limit of 2 files"
+            in (await self.refused(QuotaExceeded, self.write("/q/sub/c", 0))).message
+        )
 
     async def test_an_overwrite_counts_its_growth(self):
         await self.limit("/q", bytes=100, files=1)

@@ -40,7 +40,7 @@ def test_a_full_disk_is_told_from_a_read_only_one(disk: SmallDisk) -> None:
     assert disk_state(disk.inside) is DiskState.WRITABLE
     disk.fill()
     assert disk_state(disk.inside) is DiskState.FULL
-    assert describe_free_space(disk.inside) == "0 bytes free"
+    assert describe_free_space(disk.inside) == "0 B free"
     disk.free()
     disk.make_read_only()
     assert disk_state(disk.inside) is DiskState.READ_ONLY

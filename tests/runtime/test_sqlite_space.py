@@ -19,7 +19,7 @@ def test_what_is_in_the_way_is_named(tmp_path: Path) -> None:
     try:
         assert diagnose_directory(disk.inside) is None
         disk.fill()
-        assert diagnose_directory(disk.inside) == f"the disk of {disk.inside} is full (0 bytes free)"
+        assert diagnose_directory(disk.inside) == f"the disk of {disk.inside} is full (0 B free)"
         disk.free()
         disk.make_read_only()
         assert diagnose_directory(disk.inside) == f"the file system of {disk.inside} is read-only"

@@ -18,6 +18,7 @@ from callfs.backends.localfs.disk import FreeSpace
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.disk_space import DiskState, disk_state, refuses_writes
 from callfs.runtime.periodic_job import PeriodicJob
+from callfs.runtime.quantities import size_text
 from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.metrics import Metrics
 
@@ -136,10 +137,12 @@ class DiskWatch(Service):
     def _log_change(self, status: _DiskStatus) -> None:
         write: Callable[..., None] = self._log.error if status.problem else self._log.info
         write(
-            "{problem}: {folder} has {free_bytes} bytes free, server.min_free_bytes is {min_free_bytes}",
+            "{problem}: {folder} has {free} free, server.min_free_bytes is {min_free}",
             event="disk_refuses_uploads" if status.problem else "disk_takes_uploads",
             problem=status.problem or "the disk accepts uploads again",
             folder=self._space.directory,
+            free=size_text(status.free_bytes),
+            min_free=size_text(self._space.min_free_bytes),
             free_bytes=status.free_bytes,
             min_free_bytes=self._space.min_free_bytes,
         )

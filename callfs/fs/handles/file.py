@@ -46,6 +46,7 @@ from callfs.metadata.decisions.tree.deliveries import stamp_of
 from callfs.metadata.system_attributes import RENAMED_FROM
 from callfs.model import FILE_MODE, Inode, Preconditions
 from callfs.permissions import OTHERS_MAY_READ
+from callfs.runtime.quantities import size_text
 from callfs.sharing import closed, is_private
 from callfs.storage.content.new_content import CopiesPlan
 
@@ -360,7 +361,9 @@ class File:
     async def _check_change(self, size: int) -> None:
         """Check that the file may change and have a size. An outage postpones the checks that need the store."""
         if size > self._state.max_size:
-            raise PayloadTooLarge(f"{self.path} would exceed the limit of {self._state.max_size} bytes for a file")
+            raise PayloadTooLarge(
+                f"{self.path} would exceed the limit of {size_text(self._state.max_size)} for a file"
+            )
         on_disk = 0 if self.upload.is_resumed else self._staged.disk_bytes  # it must fit wherever its start did
         needed = max(size, on_disk and on_disk + self._stored_bytes)
         if needed <= self._allowed_bytes:

@@ -20,6 +20,7 @@ from callfs.metadata.history.items import retained_of
 from callfs.metadata.upload_marks import mark_name
 from callfs.model import FILE_MODE, MAX_INLINE_BYTES, Inode, Preconditions
 from callfs.runtime.deferreds import Signal, with_timeout
+from callfs.runtime.quantities import size_text
 from callfs.storage.placement.rules import LOCAL_BACKEND
 
 _WAIT_SECONDS = 5.0
@@ -80,11 +81,12 @@ class Unfinished:
             with suppress(CallFSError):  # the client then starts over
                 await self.upload.note_kept(self.path, self.target, self.mode, item)
             _log.warn(
-                "the upload of {user} to {path} was not finished ({reason}); {bytes} bytes are in the trash as "
+                "the upload of {user} to {path} was not finished ({reason}); {amount} are in the trash as "
                 "{kept_as}",
                 event="upload_unfinished",
                 kept_as=retained_of(item).path,
                 bytes=item.size,
+                amount=size_text(item.size),
                 **fields,
             )
         finally:

@@ -18,6 +18,7 @@ from callfs.errors import (
     ResourceLocked,
     RetryableError,
 )
+from callfs.runtime.quantities import size_text
 
 TRANSIENT_ERRORS = (RetryableError, OutcomeUnknown, InternalError, InsufficientStorage, QuotaExceeded)
 """Errors that a later attempt may overcome, so the upload's data is kept."""
@@ -35,7 +36,7 @@ def with_unfinished_uploads(error: QuotaExceeded) -> QuotaExceeded:
 
 def length_exceeded(remaining: int) -> PayloadTooLarge:
     """Return the error for a body that exceeds the upload's declared length."""
-    return PayloadTooLarge(f"the body exceeds the remaining {remaining} bytes of this upload")
+    return PayloadTooLarge(f"the body exceeds the remaining {size_text(remaining)} of this upload")
 
 
 def not_yet_published(error: CallFSError | None = None) -> ResourceLocked:

@@ -8,6 +8,7 @@ from callfs.errors import BadRequest, PayloadTooLarge
 from callfs.fs.write.spec import WriteSpec
 from callfs.model import Level, Principal
 from callfs.paths import ROOT, is_within
+from callfs.runtime.quantities import size_text
 
 PARTIAL = "partial"
 
@@ -79,7 +80,7 @@ def with_length(plan: UploadPlan, length: int, offset: int) -> UploadPlan:
             raise BadRequest(f"the upload's length is {plan.length} and cannot be changed")
         return plan
     if length > plan.length:
-        raise PayloadTooLarge(f"the upload exceeds the limit of {plan.length} bytes")
+        raise PayloadTooLarge(f"the upload exceeds the limit of {size_text(plan.length)}")
     if length < offset:
         raise BadRequest(f"the upload already has {offset} bytes")
     return msgspec.structs.replace(plan, length=length, deferred=False)

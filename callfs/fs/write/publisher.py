@@ -37,6 +37,7 @@ from callfs.model import (
     Principal,
 )
 from callfs.permissions import OTHERS_MAY_READ, Access
+from callfs.runtime.quantities import size_text
 from callfs.storage.content.new_content import (
     check_placement,
 )
@@ -183,7 +184,7 @@ class Publisher:
     def check_limit(self, size: int) -> None:
         """Refuse content that is larger than its source allows."""
         if size > self.max_size:
-            raise PayloadTooLarge(f"the body exceeds the limit of {self.max_size} bytes")
+            raise PayloadTooLarge(f"the body exceeds the limit of {size_text(self.max_size)}")
 
     async def check_sender(self) -> None:
         """Check the sender again when the content has arrived."""

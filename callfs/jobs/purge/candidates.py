@@ -25,6 +25,7 @@ from callfs.metadata.history.periods import NEVER
 from callfs.metadata.quotas import charged_user
 from callfs.model import HISTORY_ID, Inode
 from callfs.paths import ELLIPSIS, is_too_long, name
+from callfs.runtime.quantities import size_text
 from callfs.storage.context import StorageContext, microseconds
 from callfs.storage.tree_walk import with_deep_descendants
 
@@ -261,11 +262,12 @@ class Candidates:
         """Log what has been purged since the last report, if anything."""
         if self._unreported_files:
             _log.warn(
-                "purged {files} files ({bytes} bytes) from the history early, to free {reason} space",
+                "purged {files} files ({amount}) from the history early, to free {reason} space",
                 event="history_purged_early",
                 reason=self._reason,
                 files=self._unreported_files,
                 bytes=self._unreported_bytes,
+                amount=size_text(self._unreported_bytes),
                 **fields,
             )
         self._unreported_files = self._unreported_bytes = 0

@@ -21,6 +21,7 @@ from callfs.errors import (
 from callfs.metadata.storage.layout import location_of, placement_at
 from callfs.model import BlobPlacement, BlobRef, ErasurePlacement, Inode, S3Placement, Shard
 from callfs.runtime.deferreds import returns_deferred, with_timeout
+from callfs.runtime.quantities import size_text
 from callfs.storage.context import StorageContext, do_nothing
 from callfs.storage.erasure.interfaces import CodedBlob
 from callfs.storage.erasure.reader import (
@@ -59,7 +60,7 @@ async def begin_coded(
     :raises callfs.errors.CallFSError: as for :meth:`callfs.storage.shards.staged_shards.StagedShards.stage`.
     """
     if declared_size is not None and declared_size > placement.max_size:
-        raise PayloadTooLarge(f"the maximum file size for this shard layout is {placement.max_size} bytes")
+        raise PayloadTooLarge(f"the maximum file size for this shard layout is {size_text(placement.max_size)}")
     placements = [placement_at(location) for location in targets.locations]
     release_slot = await _acquire_s3_slot(context) if S3Placement() in placements else do_nothing
     shard_size = None if declared_size is None else Stripes(placement, declared_size).shard_size

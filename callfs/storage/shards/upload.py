@@ -12,6 +12,7 @@ from callfs.backends.shared_digest import SharedDigest, new_sha256
 from callfs.errors import PayloadTooLarge
 from callfs.model import ErasurePlacement, Shard
 from callfs.runtime.deferreds import returns_deferred, shielded
+from callfs.runtime.quantities import size_text
 from callfs.runtime.threads import JobRunner
 from callfs.storage.erasure.codec import encode
 from callfs.storage.erasure.interfaces import CodedBlob
@@ -196,4 +197,4 @@ class CodedUpload:
         if self._is_finished:
             raise ValueError("this blob was committed or aborted")
         if self._size > self._max_bytes:
-            raise PayloadTooLarge(f"the maximum file size for this shard layout is {self._max_bytes} bytes")
+            raise PayloadTooLarge(f"the maximum file size for this shard layout is {size_text(self._max_bytes)}")

@@ -23,6 +23,7 @@ from callfs.errors import AuthenticationFailed, ServiceUnavailable
 from callfs.runtime.http.connections import Connections
 from callfs.runtime.http.errors import explain, was_cancelled
 from callfs.runtime.http.treq_agent import TreqAgent
+from callfs.runtime.quantities import size_text
 from callfs.web.login import id_tokens
 from callfs.web.login.claims import USER_INFO_FAILED, is_complete, with_user_info
 
@@ -179,7 +180,7 @@ class Provider:
         except TimeoutError:
             raise _unavailable(url, f"no complete response within {TIMEOUT_SECONDS:g} s") from None
         except _TooLarge:
-            raise _unavailable(url, f"the response is larger than {MAX_RESPONSE_BYTES} bytes") from None
+            raise _unavailable(url, f"the response is larger than {size_text(MAX_RESPONSE_BYTES)}") from None
         except Exception as error:
             if was_cancelled(error):
                 raise CancelledError from error

@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 from callfs.errors import S3_CODE
 from callfs.fs.write.spec import MAX_COLLECTED_BYTES, ExpectedDigest, Source, WriteSpec
 from callfs.metadata.system_attributes import CHECKSUM, ETAG
+from callfs.runtime.quantities import size_text
 from callfs.runtime.threads import JobRunner
 from callfs.web.s3 import checksums, xml
 from callfs.web.s3.checksums import FULL_OBJECT, HASHERS, Checksum
@@ -147,7 +148,7 @@ async def _collect(payload: Payload, max_bytes: int) -> bytes:
                     "OperationAborted", "your permissions changed while the request was being sent; retry"
                 )
             return bytes(collected)
-    raise S3Error("MaxMessageLengthExceeded", f"the body is longer than {max_bytes} bytes")
+    raise S3Error("MaxMessageLengthExceeded", f"the body is longer than {size_text(max_bytes)}")
 
 
 async def read_body(request: S3Request, max_bytes: int, has_checksum: bool = True) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import AsyncIterable, AsyncIterator
 
+from callfs.runtime.quantities import size_text
 from callfs.web.s3.errors import S3Error
 
 MAX_FIELD_BYTES = 20 * 1024
@@ -108,7 +109,7 @@ class FormReader:
     def _spend(self, count: int) -> None:
         self._budget -= count
         if self._budget < 0:
-            message = f"the form's fields other than the file are longer than {MAX_FIELD_BYTES} bytes"
+            message = f"the form's fields other than the file are longer than {size_text(MAX_FIELD_BYTES)}"
             raise S3Error("MaxPostPreDataLengthExceededError", message)
 
     async def _fill(self) -> None:

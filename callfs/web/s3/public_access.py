@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from callfs.model import Inode, Level
 from callfs.publishing import AccessBlock, Ownership, publication_of
+from callfs.runtime.quantities import size_text
 from callfs.web.messages import Response
 from callfs.web.s3.content import SMALL_BYTES, read_body
 from callfs.web.s3.errors import S3Error, invalid_argument
@@ -41,7 +42,7 @@ async def put_bucket_policy(request: S3Request) -> Response:
         data = await read_body(request, MAX_BYTES)
     except S3Error as error:
         if error.s3_code == "MaxMessageLengthExceeded":
-            raise malformed_policy(f"it exceeds the maximum size of {MAX_BYTES} bytes") from None
+            raise malformed_policy(f"it exceeds the maximum size of {size_text(MAX_BYTES)}") from None
         raise
     policy = parse_policy(data, request.bucket)
     await request.fs.publishing.set_policy(request.principal, bucket, policy)

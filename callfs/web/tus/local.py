@@ -24,6 +24,7 @@ from callfs.fs.write.spec import ExpectedDigest
 from callfs.ids import TokenBytes, new_content_id
 from callfs.metadata.history.items import is_version
 from callfs.model import Preconditions, Principal
+from callfs.runtime.quantities import size_text
 from callfs.web import write_options
 from callfs.web.bodies import has_empty_body
 from callfs.web.messages import Body, Request, Response
@@ -265,7 +266,7 @@ class LocalUploads:
         path = "" if concat == PARTIAL else tus.destination_path(metadata)
         request.audit.path = path or None
         if length is not None and length > self._max_upload_bytes:
-            raise PayloadTooLarge(f"the upload exceeds the limit of {self._max_upload_bytes} bytes")
+            raise PayloadTooLarge(f"the upload exceeds the limit of {size_text(self._max_upload_bytes)}")
         if path:
             spec = await write_options.TUS.read(request, self._filesystem.session(request.principal), path)
         else:

@@ -29,6 +29,7 @@ from twisted.python.failure import Failure
 from txaio import tx
 from zope.interface import implementer
 
+from callfs.runtime.quantities import size_text
 from callfs.runtime.tcp import bytes_acked, underlying_socket, underlying_transport
 from callfs.web.server.http.idle_timer import MIN_READ_RATE, IdleTimer, SlowReaderTimer
 from callfs.web.websocket.backpressure import WriteFlowControl
@@ -204,7 +205,7 @@ class TransferConnection(WebSocketServerProtocol):
         """Reject an oversized message before its payload arrives."""
         self._message_bytes += length
         if self._message_bytes > MAX_MESSAGE_BYTES:
-            self.finish(MESSAGE_TOO_BIG, f"a message may have at most {MAX_MESSAGE_BYTES} bytes")
+            self.finish(MESSAGE_TOO_BIG, f"a message may have at most {size_text(MAX_MESSAGE_BYTES)}")
 
     def onMessageFrameData(self, payload: bytes) -> None:
         """Pass payload data to the transfer."""

@@ -175,7 +175,7 @@ def test_full(tmp_path: Path) -> None:
         used.unlock()
         new = root_folder(disk.inside / "new")
         new.lock()
-        with pytest.raises(RootUnusable, match="its disk is full, 0 bytes free"):
+        with pytest.raises(RootUnusable, match="its disk is full, 0 B free"):
             new.adopt(STORE)
         new.unlock()
     finally:

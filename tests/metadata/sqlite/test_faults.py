@@ -109,7 +109,7 @@ for number in range(300):
     try:
         await store.apply(make.create("/new"))
     except Exception as error:
-        assert type(error).__name__ == "InsufficientStorage" and "full (0 bytes free)" in error.message, error
+        assert type(error).__name__ == "InsufficientStorage" and "full (0 B free)" in error.message, error
     else:
         raise AssertionError(f"there was room after removal {number}")
 assert len(await store.walk("/d")) == 100

@@ -378,7 +378,7 @@ class DiskTests(SqliteBinding, TestCase):
         self.disk.fill()
         writer = await self.writer_on(self.disk, sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_IOERR_WRITE)
         refusal = await failure(writer.submit(self.make.create("/g")), InsufficientStorage)
-        assert "full (0 bytes free)" in refusal.message
+        assert "full (0 B free)" in refusal.message
         assert (await writer.submit(self.make.remove("/f"))).count == 1
         self.disk.free()
 

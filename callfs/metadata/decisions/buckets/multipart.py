@@ -56,6 +56,7 @@ from callfs.metadata.storage.policy import NO_SHARDS, policy_of, with_policy
 from callfs.metadata.system_attributes import RESUMABLE, RETAINED, with_attribute
 from callfs.model import FILE_MODE, FIRM_ID, ROOT_USER, Inode, InodeType, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ
+from callfs.runtime.quantities import size_text
 
 
 def add_upload(facts: Facts, directory: Inode, bucket: Inode, expires_at: int) -> tuple[Inode, list[Effect]]:
@@ -165,7 +166,7 @@ def put_part(command: PutPart, facts: Facts) -> Decision:
 def check_total(size: int, max_total: int) -> None:
     """Check the total size of an upload's parts."""
     if size > max_total:
-        raise PayloadTooLarge(f"the parts of the upload exceed the limit of {max_total} bytes")
+        raise PayloadTooLarge(f"the parts of the upload exceed the limit of {size_text(max_total)}")
 
 
 def complete_upload(command: CompleteUpload, facts: Facts) -> Decision:

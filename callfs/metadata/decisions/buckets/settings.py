@@ -17,6 +17,7 @@ from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_ent
 from callfs.metadata.records import MAX_VALUE_BYTES, DropRecords, key_range
 from callfs.metadata.system_attributes import SETTINGS, with_attribute
 from callfs.model import Inode
+from callfs.runtime.quantities import size_text
 
 MAX_SETTING_BYTES = MAX_VALUE_BYTES - 16
 
@@ -29,7 +30,7 @@ def set_bucket_setting(command: SetBucketSetting, facts: Facts) -> Decision:
     effects: list[Effect] = [DropRecords(*key_range(BUCKET_SETTINGS.prefix + name))]
     if command.value is not None:
         if len(command.value) > MAX_SETTING_BYTES:
-            raise BadRequest(f"the {command.name} configuration needs more than {MAX_SETTING_BYTES} bytes")
+            raise BadRequest(f"the {command.name} configuration needs more than {size_text(MAX_SETTING_BYTES)}")
         old = BUCKET_SETTINGS.get(facts, name)
         effects = [BUCKET_SETTINGS.create(name, command.value) if old is None else old.replace(command.value)]
         names.add(command.name)

@@ -19,6 +19,7 @@ from callfs.metadata.history.policy import rule_of
 from callfs.metadata.quotas import NOTHING, Totals, Usage, charged_to, quotas_along, user_account, writer_of
 from callfs.model import Inode, Level, Principal, Quota
 from callfs.permissions import Access
+from callfs.runtime.quantities import amount_text, excess_text
 
 NEEDED_ACCOUNTS = "needed_accounts"
 """The detail of a ``Conflict`` that maps each needed account to the path of its quota, if any."""
@@ -124,7 +125,10 @@ def check_demands(principal: Principal, demands: Sequence[Demand], usage: Usage)
         for unit in Totals.__struct_fields__:
             limit, total, growth = (getattr(each, unit) for each in (demand.quota, used, demand.growth))
             if limit is not None and growth > 0 and total + growth > limit:
-                figures = f": {total} of {limit} {unit} are in use, and the request needs {growth} more"
+                figures = (
+                    f": with {amount_text(total, unit)} in use, adding {amount_text(growth, unit)} goes "
+                    f"{excess_text(total + growth, limit, unit)}"
+                )
                 raise _exceeded(principal, demand, figures if demand.is_visible_to(principal) else "")
 
 

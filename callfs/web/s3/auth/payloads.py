@@ -6,6 +6,7 @@ import re
 from collections.abc import AsyncIterator, Mapping
 from types import MappingProxyType
 
+from callfs.runtime.quantities import size_text
 from callfs.web.s3.auth.chunked import MAX_TRAILER_BYTES, ChunkDecoder, SignatureChain
 from callfs.web.s3.auth.claims import Claim
 from callfs.web.s3.auth.signature_v4 import PAYLOAD_HEADER, UNSIGNED_PAYLOAD
@@ -102,7 +103,7 @@ class HashedPayload(PlainPayload):
                     break
             else:
                 return cls(body, bytes(data))
-        raise missing_payload_header(f"a body that is aws-chunked or longer than {MAX_UNDECLARED_BYTES} bytes")
+        raise missing_payload_header(f"a body that is aws-chunked or longer than {size_text(MAX_UNDECLARED_BYTES)}")
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         if self.data:

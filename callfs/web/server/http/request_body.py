@@ -9,6 +9,7 @@ from typing import Protocol
 from twisted.internet.defer import CancelledError, Deferred
 
 from callfs.errors import CallFSError, Conflict, PayloadTooLarge
+from callfs.runtime.quantities import size_text
 from callfs.web.messages import Sender
 
 HIGH_WATER_BYTES = 1024 * 1024
@@ -144,7 +145,7 @@ class BodyStream:
         return self._pop_chunk() if self._chunks else b""
 
     async def read(self, max_bytes: int) -> bytes:
-        too_large = PayloadTooLarge(f"the body is longer than {max_bytes} bytes")
+        too_large = PayloadTooLarge(f"the body is longer than {size_text(max_bytes)}")
         if self.declared_length is not None and self.declared_length > max_bytes:
             raise too_large
         chunks = []
