@@ -1,5 +1,4 @@
-# Prometheus alert rules. Add this file to rule_files. Each alert says what to check; see the operator's guide for
-# details.
+# Prometheus alert rules. Add this file to rule_files. Each alert says what to check.
 
 groups:
   - name: callfs

@@ -1,4 +1,4 @@
-"""The configuration of Caddy and nginx for a node behind them. The manual's page on HTTPS explains each line."""
+"""The configuration of Caddy and nginx for a node behind them. The manual's page on HTTPS has the same."""
 
 from __future__ import annotations
 
