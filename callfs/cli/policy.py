@@ -131,8 +131,10 @@ def set_command(
     A quota limits the directory and all its subdirectories together. Firm retention cannot be ended early: a
     reduction takes effect only after the old keep has passed.
 
-    --survive is 0 to 7, and 1 in a new store. --min-survive defaults to 1, and never exceeds it. With Z zones,
-    including those that are down, they are limited to Z - 1 and Z - 2. A copy in S3 survives the loss of all zones.
+    --survive is 0 to 7, and 1 in a new store. --min-survive defaults to 1, and never exceeds --survive. With Z
+    zones, including those that are down, they are limited to Z - 1 and Z - 2, so that writes continue while a zone
+    is down. A copy in S3 survives the loss of all zones.
+
     --shards-from defaults to 16MiB. --s3-after is checked at least daily, and ignores modification times.
     """
     with _directory("set", path, server) as (client, directory):

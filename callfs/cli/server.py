@@ -27,7 +27,8 @@ def server() -> None:
     """
     Run the daemon in the foreground until SIGTERM or SIGINT.
 
-    The log goes to standard output. SIGHUP reloads the keys, the limits, and the log level and format.
+    The log goes to standard output. SIGHUP reloads the certificates, the sections auth, limits, webhooks and
+    notifications, and all log settings except audit_path.
 
     Exit status: 0 after a graceful shutdown, 1 if the daemon could not start or had to stop, 2 on a configuration
     error, or if an encryption key is missing or wrong.

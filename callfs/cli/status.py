@@ -59,10 +59,11 @@ def status(
     The command uses the server from `callfs login`, which needs an administrator's key, or else this node's
     configuration. With a configuration, it also checks the machine while the daemon is down.
 
-    A store without redundancy passes only if it has a recent backup on another disk.
+    A store without redundancy passes only if it has a recent backup on another disk. Another partition or volume of
+    the same disk does not count, nor does tmpfs or a container's overlay. A cluster needs a cluster backup, or one
+    of every node. A failed backup by hand or from cron is noticed only in the directory of a recorded backup.
 
-    Another partition or volume of the same disk does not count, nor does tmpfs or a container's overlay. A cluster
-    needs a cluster backup, or one of every node. Clocks are compared between nodes, not with a time server.
+    Clocks are compared between nodes, not with a time server. Only `callfs doctor` checks the persistence of Redis.
 
     Exit status: 0 if no action is needed, 1 if there is a problem or the answer is unknown, 2 on a usage or
     configuration error, 3 if there is no such alarm to acknowledge, 4 if the server denies access. With

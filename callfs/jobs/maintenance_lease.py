@@ -5,6 +5,9 @@ The lease only avoids duplicate work, so each job must be safe if two nodes run 
 and a node that is cut off from the store considers itself the holder until it learns otherwise.
 
 A Raft cluster uses the lease only if it has a bucket. A holder that cannot reach the bucket gives way.
+
+Shared state means the metadata store and the bucket; each node maintains its own disk. Another node takes over two
+seconds after the holder stops, or about 20 seconds after a crash, and continues from its stored progress.
 """
 
 from __future__ import annotations

@@ -220,7 +220,8 @@ class Metrics(MetricRegistry):
             "callfs_webhooks_disabled", "Webhooks that their receivers disabled with status 410."
         )
         self._usage_lag = self._gauge(
-            "callfs_usage_lag_seconds", "Age of the oldest change that the stored usage totals do not include."
+            "callfs_usage_lag_seconds",
+            "Age of the oldest change that the stored usage totals do not include. It is normally below 10.",
         )
         self._usage_recounting = self._gauge(
             "callfs_usage_recounting", "1 while the usage is being recounted and quotas are inactive."

@@ -56,7 +56,8 @@ def identity(name: str, subject: str | None, remove: bool, server: str) -> None:
     """
     Let the person with the ID SUBJECT at the OpenID Connect provider sign in as the user NAME.
 
-    Without SUBJECT, print the provider and the subject of the user's identity.
+    Changing the identity ends the user's sessions. Without SUBJECT, print the provider and the subject of the
+    user's identity.
     """
     with connected("user identity", server) as client:
         if remove and subject is not None:

@@ -115,26 +115,26 @@ def backup(
     Each backup is self-contained: it has all metadata and the content on this node's disk, verified against their
     SHA-256. Content that the previous backup already has is hard-linked instead of copied. If DIR is on the same
     disk as the data directory, the content is hard-linked from there too; such a backup protects against mistakes,
-    but not against the loss of the disk. The parent of DIR must exist.
+    but not against damage or the loss of the disk. The parent of DIR must exist.
 
     With --verify-every, a backup reads only the new content and a rotating share of the rest. It still reads
-    everything the first time, after damage was found, and if DIR has no hard links.
+    everything the first time, after damage was found, and if DIR has moved to another disk or has no hard links.
 
     With several nodes, use --cluster on one of them. It saves one copy or enough shards of every file, from
     whichever nodes are available, and pauses garbage collection meanwhile. It never hard-links from a data
     directory.
 
     A backup is kept if any --keep option selects it. Without such an option, the daily, weekly and monthly rules of
-    the previous backup in DIR still apply. An old backup is also kept while it is the last one that has a file
-    intact. Backups of other metadata stores are never removed. Old backups are removed after the new one is
+    the previous backup in DIR still apply. Dates are local, and weeks start on Monday.
+
+    An old backup is also kept while it is the last one that has a file intact, and --prune keeps the newest
+    verified one. Backups of other metadata stores are never removed. Old backups are removed after the new one is
     complete, or before if the disk is full.
 
     While encryption is enabled, all content and metadata in the backup are encrypted. The key file is never saved.
 
-    Run the command as the daemon's user. --verify needs no node or configuration, only any keys of the backups.
-
-    Calendar rules use the local time zone, and weeks start on Monday. --prune always keeps the newest verified
-    backup. --verify skips a backup whose key is missing or wrong, and then exits with status 2.
+    Run the command as the daemon's user. --verify needs no node or configuration, only any keys of the backups. It
+    skips a backup whose key is missing or wrong, and then exits with status 2.
 
     The JSON report has path, files, bytes, blobs, unread_blobs, omitted_s3_files, lost and removed_backups.
     --offsite adds snapshot, sent_files, sent_bytes and removed_snapshots. With --verify, the list backups has each

@@ -57,6 +57,11 @@ def repair(folders: Sequence[Path], deep: bool, remove_lost: bool, no_backup: bo
     command also repairs renamed files, old versions and the trash, on all nodes. Nothing else about a file changes.
     A file that still has an intact copy on another node is repaired automatically instead.
 
+    --remove-lost removes nothing if a backup was not searched, such as another node's or, without DIR, those
+    off-site. It keeps a file whose copy cannot be checked.
+
+    The JSON report has the lists repaired, removed and failed.
+
     Exit status: 0 if no lost file remains, 1 on failure or if some do (they are listed), 2 on a usage or
     configuration error.
     """

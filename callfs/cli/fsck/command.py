@@ -269,7 +269,7 @@ class Findings:
 @click.option(
     "--serve-disk",
     is_flag=True,
-    help="Serve this stopped node's disk to --rebuild-metadata on another node, and exit when that has finished.",
+    help="Serve this stopped node's disk to 'fsck --node' on another node, and exit when that has finished.",
 )
 @click.option(
     "--recount",
@@ -301,16 +301,15 @@ def fsck(
     reports orphaned blobs and inconsistencies in the database itself.
 
     The check can run while the daemon is running, unless an option modifies data. It ignores uploads in progress,
-    blobs queued for deletion, and blobs less than an hour old. Other nodes' disks are not checked. A configured
-    bucket is only read; the daemons find and delete its orphaned blobs automatically.
+    blobs queued for deletion, and blobs less than an hour old. Other nodes' disks are not checked, so their copies
+    count as intact unless they are marked as damaged. The check only reads a bucket; the daemons find and delete
+    its orphaned blobs automatically.
 
-    If the encryption settings are lost, a salvage, rebuild or adoption enables the newest key that was used, also
-    for the disks. A salvage cannot detect a changed value in an otherwise intact row, except in content.
+    If the encryption settings are lost, --salvage, --rebuild-metadata and --adopt-unclaimed enable the newest key
+    that was used, also for the disks.
 
-    An adoption downloads the unclaimed objects in the bucket and uploads them again. An upload that began before a
-    rewind and is still running may fail. An object has no path in its label if that exceeds about 1,400 bytes.
-
-    Copies on other nodes count as intact unless they are marked as damaged.
+    --adopt-unclaimed downloads the bucket's unclaimed objects and uploads them again. A client's upload that began
+    before the failover may then fail.
 
     Exit status: 0 if no problems were found or all were repaired, 1 on failure or if problems remain, 2 on a usage
     or configuration error.

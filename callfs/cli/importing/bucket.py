@@ -2,6 +2,9 @@
 A prefix of an S3 bucket as a source. Keys are divided into directories at their slashes.
 
 The listing does not use botocore's paginator, which ends silently at a truncated page without a token.
+
+An object's time comes from rclone's ``mtime`` metadata, or else from its upload. One that was uploaded again with
+the same ``mtime`` is compared by content. Compressed objects stay compressed.
 """
 
 from __future__ import annotations

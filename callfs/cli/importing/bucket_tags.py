@@ -3,6 +3,8 @@ Reads the tags of objects, with a request only for those that may have some.
 
 A response without a count of tags proves nothing at first. Amazon omits the count for a client that may not read
 tags, and other servers never send it.
+
+If the server refuses the tags of the first 20 objects and has shown no others, tags are omitted with only a note.
 """
 
 from __future__ import annotations

@@ -60,20 +60,20 @@ def import_command(
       s3://BUCKET/PREFIX   with the usual AWS_* variables
       https://HOST/PATH    a CallFS server, with its key in CALLFS_IMPORT_API_KEY
 
+    Missing content types are derived from extensions.
+
     Run the command again to resume an interrupted import, or to copy what has changed. Entries that cannot be
     imported, such as symlinks, are reported and make the command fail.
 
     A file has changed if its size or modification time differs. Without --overwrite, only an unmodified copy from
     the same source path is replaced, and never one that --move has made. Tags, metadata and headers follow the
-    source unless they were changed on the node. Additions on both sides are merged, and other conflicts are errors.
+    source unless they were changed on the node.
 
     Local files above 256 KiB are cloned if the file system allows it and the command runs as root or as the
-    daemon's user. --move keeps files that are open for writing, and removes emptied subdirectories. Missing content
-    types are derived from extensions.
+    daemon's user. --move keeps files that are open for writing, and removes emptied subdirectories.
 
-    An S3 object's time comes from rclone's mtime metadata, or else from its upload. If none of AWS_ACCESS_KEY_ID,
-    AWS_PROFILE and AWS_ENDPOINT_URL is set, the endpoint and credentials of the node's own bucket are used. If the
-    server refuses the tags of the first 20 objects, tags are omitted with only a note.
+    If none of AWS_ACCESS_KEY_ID, AWS_PROFILE and AWS_ENDPOINT_URL is set, the endpoint and credentials of the
+    node's own bucket are used.
 
     If a proxy adds a prefix to a server's URLs, write the source as https://HOST/PREFIX/v1/files/PATH.
     """

@@ -112,7 +112,7 @@ def scrub_command(url: str | None) -> None:
     'callfs redundancy status' shows the damage as it is found.
 
     A node first completes its current pass, and logs scrub_finished after each. A diskless node scrubs only if it
-    holds the maintenance lease.
+    is the one that maintains the bucket.
 
     Exit status: 0 if all nodes have started, 1 on failure, 2 on a usage or configuration error.
     """

@@ -131,9 +131,10 @@ def setup(**given: Any) -> None:
     On a new machine, --restore verifies a backup, restores it with its settings, starts the server and resumes the
     backups. It never replaces a store that has files or users. If it is interrupted, run it again.
 
-    A restore keeps a configuration that has survived, but does not bring back the comments of a lost one. For a
-    backup that was made by hand, the nightly job's options come from the newest nightly backup beside it.
-    KEEP_ALL_SNAPSHOTS stays in offsite.env unless the file of --offsite-credentials sets it to no.
+    A restore keeps a surviving configuration, and the newer data on a surviving data disk. The comments of a lost
+    configuration do not return. For a backup that was made by hand, the nightly job's options come from the newest
+    nightly backup beside it. KEEP_ALL_SNAPSHOTS stays in offsite.env unless the file of --offsite-credentials sets
+    it to no.
 
     Exit status: 0 on success, 1 on failure, 2 on a wrong or missing answer or key, or a configuration error.
     """

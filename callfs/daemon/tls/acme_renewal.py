@@ -3,6 +3,9 @@ Automatic HTTPS in the main process: listens for challenges, and orders a certif
 
 The node asks the CA at least daily when to renew, and so replaces a certificate that is about to be revoked. It
 never uses an HTTP proxy. A process that cannot read a new certificate keeps the old one, and retries every minute.
+
+Whatever the CA advises, renewal starts within five sixths of the lifetime. The delay after a failed order doubles
+from two minutes to 12 hours, or less for a short-lived certificate, and outlasts a restart.
 """
 
 from __future__ import annotations

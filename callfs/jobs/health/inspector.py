@@ -4,6 +4,8 @@ Runs the health checks of the whole cluster from within a daemon, and lists its 
 The assessment is repeated every minute, and the checks of the machine every five. With notifications, both run
 every 30 seconds. The scans for missing checksums and foreign objects run every six hours, or five minutes after a
 problem. Diskless nodes reuse the assessment of the holder of the maintenance lease.
+
+The checks between nodes grow with the square of their number, whereas heartbeats and polls grow linearly.
 """
 
 from __future__ import annotations

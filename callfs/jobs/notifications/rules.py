@@ -5,6 +5,8 @@ A *problem* is a finding that needs action. It has a *topic*, the thing that it 
 ignores the counts and times in its text. Each new signature is reported. A topic is resolved once it has no
 problem, so a warning that turns into a failure is never called resolved. A signature that stays away is forgotten
 even if its topic remains, so that its return is reported.
+
+After a restart, a suspended orphan sweep of a disk is resolved only by the next sweep, six hours later.
 """
 
 from __future__ import annotations

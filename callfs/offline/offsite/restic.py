@@ -1,4 +1,8 @@
-"""Runs restic 0.14 or newer. Secrets reach it only through its environment."""
+"""
+Runs restic 0.14 or newer. Secrets reach it only through its environment.
+
+Its cache is ``.offsite-cache`` in the backup directory.
+"""
 
 from __future__ import annotations
 
