@@ -6,9 +6,11 @@ Generates the command, metric and route references from the source code on every
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -18,6 +20,8 @@ from callfs.daemon.tls import certificate_watch
 from callfs.web.rest.openapi import document
 from tests.support.published_names import Source
 from tests.support.route_table import described_routes
+
+LIMITS = ("minimum", "maximum", "maxLength", "maxItems", "default")
 
 
 def contexts(
@@ -52,8 +56,45 @@ def metrics() -> Iterator[str]:
         yield f"    {text}"
 
 
+def type_text(schema: dict[str, Any]) -> str:
+    """Return the type of a JSON schema, with its values, bounds and default."""
+    if "$ref" in schema:
+        name = schema["$ref"].rpartition("/")[2]
+        text = f":ref:`{name} <schema-{name}>`"
+    elif "anyOf" in schema:
+        text = " or ".join(map(type_text, schema["anyOf"]))
+    elif "enum" in schema:
+        text = " or ".join(f"``{json.dumps(value)}``" for value in schema["enum"])
+    elif schema.get("items"):
+        text = f"array of {type_text(schema['items'])}"
+    elif isinstance(schema.get("additionalProperties"), dict):
+        text = f"map of {type_text(schema['additionalProperties'])}"
+    else:
+        text = schema.get("type", "any")
+    limits = [f"{key} ``{json.dumps(schema[key])}``" for key in LIMITS if schema.get(key) is not None]
+    return f"{text} ({', '.join(limits)})" if limits else text
+
+
+def fields(schema: dict[str, Any], indent: str = "") -> Iterator[str]:
+    """Yield the fields of a JSON schema as a list, with those of unnamed objects nested."""
+    for part in (*schema.get("anyOf", ()), schema.get("items")):
+        if part:
+            yield from fields(part, indent)
+    for name, field in schema.get("properties", {}).items():
+        required = ", required" if name in schema.get("required", ()) else ""
+        yield from (f"{indent}- ``{name}``: {type_text(field)}{required}. {field.get('description', '')}", "")
+        yield from fields(field, indent + "  ")
+
+
+def json_body(message: dict[str, Any], indent: str = "") -> Iterator[str]:
+    """Yield the description of the JSON body of a request or response, if it has one."""
+    if schema := message.get("content", {}).get("application/json", {}).get("schema"):
+        yield from ("", f"{indent}JSON body: {type_text(schema)}.", "")
+        yield from fields(schema, indent)
+
+
 def routes() -> Iterator[str]:
-    """Yield every API operation with its parameters and responses."""
+    """Yield every API operation with its parameters and responses, and then the JSON objects."""
     described = document(described_routes(), "")
     errors = described["components"]["responses"]
     for path, methods in described["paths"].items():
@@ -68,11 +109,18 @@ def routes() -> Iterator[str]:
                 "",
             )
             for each in operation.get("parameters", ()):
-                yield from (f"``{each['name']}`` ({each['in']})", f"    {each.get('description') or 'See above.'}")
+                yield f"``{each['name']}`` ({each['in']}): {type_text(each['schema'])}"
+                yield f"    {each.get('description') or 'See above.'}"
+            yield from json_body(operation.get("requestBody", {}))
             yield ""
             for status, response in operation["responses"].items():
                 yield from (f"{status}", f"    {response.get('description') or errors[status]['description']}")
+                yield from json_body(response, "    ")
             yield ""
+    yield from ("JSON objects", "------------", "")
+    for name, schema in described["components"]["schemas"].items():
+        yield from (f".. _schema-{name}:", "", name, "~" * len(name), "", schema.get("description", ""), "")
+        yield from fields(schema)
 
 
 PAGES: dict[str, Callable[[], Iterator[str]]] = {

@@ -82,6 +82,8 @@ def test_route_reference():
     operations = [f"{method} {entry.pattern}" for entry in described_routes() for method in entry.methods]
     assert operations
     assert set(operations) <= set(headings)
+    assert any(line.startswith("``wait`` (query)") and "maximum ``300``" in line for line in headings)
+    assert any(line.startswith("- ``stop_on_error``: boolean") for line in headings)
 
 
 @pytest.mark.tools
