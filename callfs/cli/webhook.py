@@ -66,8 +66,8 @@ def add(url: str, path: str, server: str, as_json: bool) -> None:
     Each change is one POST. Its JSON body has the kind in `type`, a `timestamp`, and the change in `data`. The
     types `test` and `reset` have only `kind`, `path` and `time` in `data`.
 
-    A failed message is retried indefinitely, with delays from a second to an hour, and after a restart. Retry-After
-    extends the delay up to a day. Status 410 disables the webhook.
+    A failed message is retried indefinitely, with delays from a second to an hour. Retry-After extends the delay up
+    to a day, and a restart ends it. Status 410 disables the webhook until `callfs webhook enable`.
     """
     with connected("webhook add", server) as client:
         hook = client.add_webhook(url, path)

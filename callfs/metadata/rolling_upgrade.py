@@ -5,7 +5,8 @@ Callers always build the newest form of a command. Until the last member is upgr
 :func:`apply_compatibly`, which lowers it to a form that every member can apply, or refuses it with 503.
 
 A field or a command may be dropped only if the older release does without it, and no client is promised its effect.
-Everything else is refused. That is the default, so a new command needs no code here.
+Everything else is refused. That is the default, so a new command needs no code here. Never drop a field if
+that exposes data.
 
 Callers still have two duties. The caller of a write sets the mtime afterward if the returned inode lacks it. And
 because a command cannot move content, a write must keep the placement of the file that it replaces until format 3.

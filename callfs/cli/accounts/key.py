@@ -116,6 +116,8 @@ def create(
     """
     Create an API key and print it. It is shown only once, and never allows more than its user may do.
 
+    Create a program's key for a user of its own, so that the key does not end when a person leaves.
+
     An S3 key works only with the S3 API, and an SSH key only with SFTP. Several users can have the same SSH key. To
     change its limits, revoke it and register it again.
     """

@@ -47,6 +47,8 @@ def find(
     Print the entries below directories on a server that meet all conditions.
 
     PATH defaults to the root. Other users' private directories are not searched.
+
+    --name has the wildcards *, ? and [...], so write [[] for a literal bracket.
     """
     with report_failures("find") as failures:
         required = {key: value if has_value else None for key, has_value, value in (t.partition("=") for t in tags)}

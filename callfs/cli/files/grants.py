@@ -46,6 +46,9 @@ def grant(path: str, subject: str, level: str) -> None:
     SUBJECT is user:NAME (or just NAME), group:NAME or anyone. Administrators can grant read to anyone, which
     publishes the directory under /public/. A new level replaces the subject's previous one.
 
+    Publishing, also through S3, sets others-may-create to no, so that users without a grant cannot add public
+    files. The owners of existing files can still change them.
+
     Under explicit sharing, the owner of a private directory needs only write to grant the members of its parent up
     to write.
 
@@ -54,7 +57,7 @@ def grant(path: str, subject: str, level: str) -> None:
       read    list and download
       append  create new files and directories
       write   overwrite, move and delete
-      manage  change grants
+      manage  change grants and the history policy, and delete permanently
     """
     with report_failures("grant") as failures:
         _check_level(level)

@@ -100,6 +100,8 @@ def restore(path: str, version: str | None, target: str | None, overwrite: bool,
     """
     Restore a deleted file or directory, or an entry inside a deleted directory.
 
+    A restore normally copies no content, so it is quick for a tree of any size.
+
     The exit status is 1 if a link, grant or ACL no longer leads to the restored files. That happens if an entry
     returns without its deleted directory or as a copy, or had public access that cannot be restored. Share it again
     in that case.
@@ -380,9 +382,11 @@ def rollback(path: str, time: datetime, renames: bool, dry_run: bool, verbose: b
     not as it was, a link, grant or ACL no longer leads to it, or the history may be incomplete. The command can be
     repeated.
 
-    With --renames, a newer file that is in the way goes to the trash, and any other entry is renamed to
-    NAME.displaced-1. Nothing is restored into a newer private directory that would lock out the former readers,
-    unless it replaces a private one.
+    With --renames, an entry that is in the way goes to the trash if it is a newer file, and is otherwise renamed to
+    NAME.displaced-1.
+
+    Nothing is restored into a newer private directory that would lock out the former readers, unless that directory
+    replaces a private one.
     """
     with _connected("rollback", path) as (client, remote, failures):
         counts = Counter[str]()

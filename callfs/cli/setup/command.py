@@ -50,7 +50,12 @@ _LOCK = "/run/callfs-setup.lock"
     is_flag=True,
     help="Serve HTTP to a reverse proxy on this machine, on --port or 8443, and print blocks for Caddy and nginx.",
 )
-@click.option("--cert-file", metavar="FILE", help="Your certificate, followed by any intermediate certificates.")
+@click.option(
+    "--cert-file",
+    metavar="FILE",
+    help="Your certificate, followed by any intermediate certificates. It is used in place, so the user "
+    "callfs must be able to read it and its key. Reload the service after a renewal.",
+)
 @click.option("--key-file", metavar="FILE", help="The key of your certificate, without a passphrase.")
 @click.option("--email", metavar="ADDRESS", help="Contact address for the CA, or none.")
 @click.option("--acme-directory", metavar="URL", help="Directory URL of another CA than Let's Encrypt.")
@@ -90,8 +95,14 @@ _LOCK = "/run/callfs-setup.lock"
     is_flag=True,
     help="Do not save or restore the secrets, which links, S3 keys and second factors need.",
 )
-@click.option("--notify-file", metavar="FILE", help="File with Apprise URLs for notifications, one on each line.")
-@click.option("--heartbeat-file", metavar="FILE", help="File with a URL to call while all is well.")
+@click.option(
+    "--notify-file",
+    metavar="FILE",
+    help="File with Apprise URLs for notifications, one on each line. An empty file removes them.",
+)
+@click.option(
+    "--heartbeat-file", metavar="FILE", help="File with a URL to call while all is well. An empty file removes it."
+)
 @click.option(
     "--no-notifications", is_flag=True, help="Send no notifications or heartbeats, as in a trial restore."
 )
@@ -119,14 +130,14 @@ def setup(**given: Any) -> None:
 
     Run the command as root. It asks for the answers that no option gives, and shows its changes before it makes
     them. It also restricts new users to their own and shared directories, keeps versions of overwritten files, and
-    saves the administrator's login. Explicit sharing and encryption are off unless you choose them.
+    saves the administrator's login. Explicit sharing and encryption are off unless you choose them. If / has no
+    retention period, it gets one of a week.
 
     Run it again to change an answer. Keys, data and other settings are kept, and encryption is never disabled. If
     the service does not start or the CA refuses, the previous configuration is restored.
 
-    The files of --cert-file and --key-file are used in place, so reload the service after a renewal. An empty
-    --notify-file or --heartbeat-file removes that setting. The recovery file never needs an update, because its key
-    opens the current settings in each backup. Backups keep these encrypted even if you disable encryption.
+    The recovery file never needs an update, because its key opens the current settings in each backup. Those stay
+    encrypted even if you disable encryption.
 
     On a new machine, --restore verifies a backup, restores it with its settings, starts the server and resumes the
     backups. It never replaces a store that has files or users. If it is interrupted, run it again.

@@ -88,7 +88,10 @@ def sync(
     --dry-run first. With --watch, all files are compared at the start, and then those that change in SOURCE.
 
     With --watch, SOURCE must be on a server. The command waits out outages, and a restart continues where it
-    stopped. With --delete, it also repeats moves instead of copying their content again.
+    stopped. With --delete, it also repeats moves instead of copying their content again. A local TARGET has no
+    history to protect it, and changes to it are undone only at the start.
+
+    If SOURCE is private and TARGET has another owner or other grants, the copies are private. See --share.
     """
     exit_on_signals("sync")
     with report_failures("sync") as failures:

@@ -1,5 +1,5 @@
 """
-The fork server, the process from which workers are forked.
+The fork server, the process from which workers are forked so that they start in milliseconds.
 
 The fork server has imported everything that workers need, and has no reactor, threads, locks or connections. A fork
 of it is therefore equivalent to a fresh process. It exits with the main process, and the workers exit with it.

@@ -1,4 +1,9 @@
-"""Server-side encryption with the server's own keys (SSE-S3): its header, and the default of a bucket."""
+"""
+Server-side encryption with the server's own keys (SSE-S3): its header, and the default of a bucket.
+
+While the disks are not encrypted, PutBucketEncryption gets 501, and so does continuing an upload that began with
+the header. GetBucketEncryption then gets 404, because the default is not in force.
+"""
 
 from __future__ import annotations
 

@@ -198,7 +198,8 @@ class FileResource:
         "putFile",
         "files",
         {201: "Created. Returns Location and ETag.", 200: "Replaced. Returns Location and ETag."},
-        description="The replacement is atomic: readers see either the old or the new content.",
+        description="The replacement is atomic: readers see either the old or the new content. With copy_from and "
+        "X-CallFS-Readers, a new copy has its source's mode, and a private copy makes the replaced file private.",
         errors=(*_WRITE_ERRORS, 403, 404, 413, 415, 507),
         headers=write_options.FILE.honors,
         body=BYTES,

@@ -29,7 +29,7 @@ from callfs.web.semantics.representation import Entry, entry
 _Size = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 _filter = partial(Parameter, is_reserved=False)
 _WORDS = _filter("words", "Words that the name must all contain. Case, accents and order are ignored.")
-_NAME = _filter("name", "A pattern for the whole name, with the wildcards * and ?. Case is ignored.")
+_NAME = _filter("name", "A pattern for the whole name, with the wildcards [...], * and ?. Case is ignored.")
 _IGNORE_ACCENTS = _filter("ignore_accents", "Whether name also ignores accents.", bool)
 _TYPE = _filter("type", "The type of the entries.", Literal["file", "directory"])
 _MIN_SIZE = _filter("min_size", "Only files of at least this many bytes.", _Size)
@@ -81,10 +81,11 @@ class SearchResource:
         """
         Search below a directory by name, size, date and tag.
 
-        A request examines a limited number of entries. Follow next_cursor even if a page is empty.
+        A request examines at most 100,000 entries, or 10,000 with Redis. Follow next_cursor even after an empty
+        page.
 
-        That limit is 100,000 entries, or 10,000 with Redis. A word also matches inside a longer one. Words ignore
-        character width and the vowel points of Hebrew and Arabic, and treat ß as ss and ø as o.
+        A word also matches inside a longer one. Words ignore character width and the vowel points of Hebrew and
+        Arabic, and treat ß as ss and ø as o. The marks of Japanese, Thai and Indic scripts are not ignored.
         """
         with_actions = ACTIONS.of(request)
         page = await self._filesystem.session(request.principal).search(
