@@ -106,7 +106,6 @@ def _apply(connection: Connection, attempt: Attempt, params: CommandAttempt, loc
     attempt.begin_commit()
     params.failpoint("metadata.before_commit")
     try:
-        # The effects are sent together with the COMMIT, which saves a round trip.
         # The result comes last, so that a lookup can fence an attempt that is still waiting for a row.
         commit(connection, (*change.statements, record_result))
     finally:
