@@ -25,4 +25,6 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2 # for etc/dev/require-rclone
+        if: matrix.target == 'test-system'
       - run: make ${{ matrix.target }}

@@ -20,6 +20,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2 # for etc/dev/require-rclone
       - run: make test-newest
 
   audit:

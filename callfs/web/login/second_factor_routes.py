@@ -18,6 +18,7 @@ from callfs.web.bodies import JsonBody
 from callfs.web.login.access import TLS_RULE, require_unlimited
 from callfs.web.login.new_sessions import NewSession
 from callfs.web.messages import Request, Response
+from callfs.web.qr_codes import qr_rows
 from callfs.web.responses import NO_STORE, json_response
 from callfs.web.routing import Access, Operation, route
 
@@ -88,14 +89,11 @@ class SecondFactorResource:
     @Operation("newSecondFactorSecret", "sign-in", errors=_ERRORS, description=TLS_RULE, returns=_Enrollment)
     async def new_secret(self, request: Request) -> Response:
         """Generate a secret for an authenticator app. It has no effect until it is enabled."""
-        import segno
-
         name = request.principal.user
         self._refuse_root(name)
         secret = self._factors.new_secret(await self._accounts.get(name))
         uri = provisioning_uri(secret, f"{name}@{self._host}")
-        rows = ["".join(map(str, row)) for row in segno.make_qr(uri, error="m").matrix]
-        return json_response(request, _Enrollment(secret, uri, rows), 200, NO_STORE)
+        return json_response(request, _Enrollment(secret, uri, qr_rows(uri)), 200, NO_STORE)
 
     @route(router, f"{_OWN}/enable", methods=("POST",), precheck=require_unlimited)
     @Operation("enableSecondFactor", "sign-in", errors=_ERRORS, description=TLS_RULE, returns=_Activated)

@@ -10,7 +10,7 @@ it again after each relevant change. For a long listing, it keeps only the curso
 ``files/``    The file manager: listings, the viewer, the editor, the details panel and the trash
 ``uploads/``  The upload queue and its panel
 ``sharing/``  Grants and links
-``account/``  Signing in, passwords and keys
+``account/``  Signing in, passwords, keys and devices
 ``admin/``    The admin console
 ``vendor/``   Preact, htm, Marked and DOMPurify, copied by ``etc/dev/vendor-web-ui``
 ============  ===================================================================================

@@ -113,7 +113,8 @@ def resume_an_upload(office):
 
 def revoke_a_key_during_a_write(office):
     file, user = office.pick_file()
-    key = office.http(user, "POST", "/v1/keys", {}).json()
+    device = {"label": "laptop", "path": "/", "url": office.daemon.origin}
+    key = office.http(user, "POST", "/v1/devices", device).json()
     with closing(Caller(office.daemon, user, key["key"])) as client:
         key_id = key["id"]
         if office.pick([True, False]):

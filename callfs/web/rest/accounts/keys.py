@@ -1,7 +1,8 @@
-"""The management of stored keys: ``/v1/keys``."""
+"""The management of stored keys: ``/v1/keys`` and ``/v1/devices``."""
 
 from __future__ import annotations
 
+import re
 from typing import Annotated
 
 from klein import Klein
@@ -23,10 +24,12 @@ from callfs.web.bodies import JsonBody, reject_body
 from callfs.web.messages import Request
 from callfs.web.query import Parameter
 from callfs.web.rest.accounts import CHANGE_ERRORS, SETTLED
+from callfs.web.rest.accounts.device_settings import DeviceSettings, device_settings
 from callfs.web.routing import Operation, record_subject, require_administrator, route
 from callfs.web.schemas import DateTime, LevelName
 from callfs.web.semantics.dates import rfc3339
 
+_BASE_URL = re.compile(r"https?://[\w.:\[\]-]+(/[\w.~%!$&'()*+,;=:@/-]*)?", re.ASCII)
 _USER = Parameter("user", "List this user's keys instead. For administrators only.", is_reserved=False)
 
 
@@ -48,6 +51,19 @@ class KeyOrder(JsonBody, frozen=True):
     user: str | None = None
     s3: bool = False
     ssh_public_key: str | None = None
+
+
+class _DeviceOrder(JsonBody, frozen=True):
+    """
+    :param label: the device's name.
+    :param path: the directory to which the key is limited.
+    :param url: the base URL at which the device reaches the server, in ASCII.
+    """
+
+    label: Annotated[str, Meta(min_length=1, max_length=MAX_LABEL_LENGTH)]
+    path: str
+    url: Annotated[str, Meta(max_length=500)]
+    expiry_seconds: Annotated[int, Meta(ge=1, le=MAX_KEY_SECONDS)] | None = None
 
 
 class _Key(Struct):
@@ -76,6 +92,12 @@ class NewKey(_Key):
     """
 
     key: str | None
+
+
+class _NewDevice(NewKey):
+    """The key with its secret, and the settings for the device. They are shown only once."""
+
+    settings: DeviceSettings
 
 
 class Keys(Struct):
@@ -108,6 +130,23 @@ class KeyResource:
         Requires a key with the level manage and no path. A session that requires confirmation gets 403 with needs
         set to password or provider, unless it has proved its user's identity in the last five minutes.
         """
+        return describe_new_key(await self._issue(request, body))
+
+    @route(router, "/v1/devices", methods=("POST",), precheck=_require_unlimited, status=201)
+    @Operation("connectDevice", "users", errors=CHANGE_ERRORS)
+    async def connect_device(self, request: Request, body: _DeviceOrder) -> _NewDevice:
+        """
+        Create a key for a device.
+
+        The key has the level write. It is created, listed and revoked under the rules of /v1/keys.
+        """
+        if not _BASE_URL.fullmatch(body.url):
+            raise BadRequest("url must be the server's base URL, such as https://files.example.org")
+        order = KeyOrder(level="write", path=body.path, expiry_seconds=body.expiry_seconds, label=body.label)
+        new = await self._issue(request, order)
+        return _NewDevice(**asdict(describe_new_key(new)), settings=device_settings(body.url, new.key, new.token))
+
+    async def _issue(self, request: Request, body: KeyOrder) -> IssuedKey:
         if "\0" in body.label:
             raise BadRequest("a label must not contain NUL")
         if body.s3 and body.ssh_public_key is not None:
@@ -119,7 +158,7 @@ class KeyResource:
         await self._sessions.check_confirmed(request.principal)
         new = await self._keys.create(owner, level, path, body.expiry_seconds, body.label, master, ssh)
         record_subject(request, "key", new.id)
-        return describe_new_key(new)
+        return new
 
     def _s3_master(self) -> bytes:
         if not self._signing.masters:

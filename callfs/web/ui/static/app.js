@@ -1,6 +1,7 @@
 // The web UI's entry point: the menu, and the choice of page.
 
-import { firstFolder, resume, session, signOut } from "./account/session.js";
+import { ScannedDevice } from "./account/device-settings.js";
+import { firstFolder, isLimited, resume, session, signOut } from "./account/session.js";
 import { Invitation, returnFromProvider, SignIn } from "./account/sign-in.js";
 import { closeDialogs } from "./common/dialogs.js";
 import { useLoad } from "./common/hooks.js";
@@ -22,6 +23,7 @@ const PAGES = {
   shared: async () => (await import("./sharing/shared.js")).SharedPage,
   links: async () => (await import("./sharing/links.js")).LinksPage,
   trash: async () => (await import("./files/trash.js")).TrashPage,
+  devices: async () => (await import("./account/devices.js")).DevicesPage,
   account: async () => (await import("./account/page.js")).AccountPage,
   admin: async () => (await import("./admin/index.js")).Admin,
 };
@@ -58,6 +60,7 @@ function Menu({ me, places }) {
       ${topmost(places.shared).slice(0, MAX_MENU_FOLDERS).map((each) => folder(each, { class: "shared-folder", title: each.path }))}
       ${item("links", "link", "Links")}
       ${["write", "manage"].includes(me.level) && item("trash", "trash", "Trash")}
+      ${!isLimited(me) && item("devices", "phone", "Devices")}
       ${me.is_admin && item("admin", "shield", "Admin")}
       ${item("account", "user", me.user)}
       <button id="sign-out" onClick=${signOut}><${Icon} name="signOut" />Sign out</button>
@@ -94,7 +97,9 @@ function Shell({ me }) {
 
 function App() {
   const state = session.use();
-  if (route.use().page === "invitation") return html`<${Invitation} />`;
+  const { page } = route.use();
+  if (page === "device") return html`<${ScannedDevice} />`;
+  if (page === "invitation") return html`<${Invitation} />`;
   if (!state) return null;
   return state.me ? html`<${Shell} key=${state.me.user} me=${state.me} />` : html`<${SignIn} problem=${state.problem} />`;
 }

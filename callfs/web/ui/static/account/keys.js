@@ -38,11 +38,13 @@ function settingsOf({ key, user, path, access_key_id: id }, { url, s3, webdav })
   ];
 }
 
+export const lifetimeField = () => html`<${Field} label="Expires" name="lifetime" options=${LIFETIMES} />`;
+
 const limitFields = (labelPlaceholder) => html`
   <${Field} label="Label" name="label" placeholder=${labelPlaceholder} autocomplete="off" />
   <${Field} label="Access level" name="level" options=${Object.entries(LEVELS).slice(1)} initial="write" />
   <${Field} label="Folder" name="path" initial="/" required hint="The key works only in this folder and its subfolders." />
-  <${Field} label="Expires" name="lifetime" options=${LIFETIMES} />
+  ${lifetimeField()}
 `;
 
 const postKey = ({ lifetime, ...fields }) => withConfirmation(() => call("POST", "keys", { ...fields, expiry_seconds: Number(lifetime) || null }));
@@ -117,18 +119,8 @@ async function createKey(user, isS3, endpoints, onCreated) {
   await showDialog("Key created", content, { class: "wide" });
 }
 
-/** The keys of a user. `me` is who is signed in, and `heading` is the element of the title. */
-export function Keys({ me, user = me.user, heading = "h2" }) {
-  const result = useLoad((signal) => get(urlOf("", { user }, "keys"), signal), [revoked.use()]);
-  const endpoints = useLoad((signal) => get("endpoints", signal));
-  const buttons = (urls) => html`
-    <div class="buttons">
-      <button onClick=${() => createKey(user, false, urls, result.reload)}>New API key</button>
-      ${urls.s3 && html`<button onClick=${() => createKey(user, true, urls, result.reload)}>New S3 key</button>`}
-      ${urls.sftp && html`<button onClick=${() => addSshKey(user, result.reload)}>Add SSH key</button>`}
-      ${urls.sftp && html`<button onClick=${() => showSftp(user, urls.sftp)}>Connect with SFTP</button>`}
-    </div>
-  `;
+/** The keys that `useLoad` has put in `result`, each with a button that revokes it. */
+export function KeyTable({ me, result }) {
   async function revoke({ id, label }) {
     const text = id === me.key_id ? "You are signed in with this key, and will be signed out." : "Programs that use it lose access.";
     const details = `${text} Links that were created with it stop working.`;
@@ -142,8 +134,23 @@ export function Keys({ me, user = me.user, heading = "h2" }) {
     ["", (key) => html`<${Action} class="danger" run=${() => revoke(key)}>Revoke<//>`],
   ];
   const table = ({ keys }) => html`<${Table} label="Keys" columns=${columns} rows=${keys} keyOf=${(key) => key.id} empty="No stored keys." />`;
+  return html`<${Loaded} result=${result}>${table}<//>`;
+}
+
+/** The keys of a user. `me` is who is signed in, and `heading` is the element of the title. */
+export function Keys({ me, user = me.user, heading = "h2" }) {
+  const result = useLoad((signal) => get(urlOf("", { user }, "keys"), signal), [revoked.use()]);
+  const endpoints = useLoad((signal) => get("endpoints", signal));
+  const buttons = (urls) => html`
+    <div class="buttons">
+      <button onClick=${() => createKey(user, false, urls, result.reload)}>New API key</button>
+      ${urls.s3 && html`<button onClick=${() => createKey(user, true, urls, result.reload)}>New S3 key</button>`}
+      ${urls.sftp && html`<button onClick=${() => addSshKey(user, result.reload)}>Add SSH key</button>`}
+      ${urls.sftp && html`<button onClick=${() => showSftp(user, urls.sftp)}>Connect with SFTP</button>`}
+    </div>
+  `;
   return html`
     <div class="heading"><${heading}>Keys<//><${Loaded} result=${endpoints}>${buttons}<//></div>
-    <${Loaded} result=${result}>${table}<//>
+    <${KeyTable} me=${me} result=${result} />
   `;
 }

@@ -12,7 +12,7 @@ import { Keys } from "./keys.js";
 import { usageText } from "./quota.js";
 import { RevocationFields, revokeChosen } from "./revocation.js";
 import { SecondFactor } from "./second-factor.js";
-import { changePassword, signOut } from "./session.js";
+import { changePassword, isLimited, signOut } from "./session.js";
 import { Sessions } from "./sessions.js";
 
 function Usage({ usage: { bytes, files, quota, history, accuracy } }) {
@@ -77,7 +77,6 @@ function Security({ me }) {
 export function AccountPage({ me }) {
   useTitle("My account");
   const usage = useLoad((signal) => get("me/usage", signal));
-  const isLimited = me.level !== "manage" || me.path !== "/";
   return html`
     <div class="page">
       <div class="heading"><h1>My account</h1><button onClick=${signOut}>Sign out</button></div>
@@ -88,7 +87,7 @@ export function AccountPage({ me }) {
       </dl>
       <h2>Usage</h2>
       <${Loaded} result=${usage}>${(data) => html`<${Usage} usage=${data} />`}<//>
-      ${isLimited
+      ${isLimited(me)
         ? html`<p>You signed in with a key that is limited to ${me.level} in ${me.path}, so you cannot manage your password, sessions or keys.</p>`
         : html`<${Security} me=${me} /><${Keys} me=${me} />`}
     </div>

@@ -7,24 +7,13 @@ import { html } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
 import { Action, Copyable, Field, Form } from "../common/widgets.js";
 import { withConfirmation } from "./confirmation.js";
+import { QrCode } from "./qr-code.js";
 import { RevocationFields, revokeChosen } from "./revocation.js";
 import { replacingSession } from "./session.js";
 
 const ROUTE = "me/second-factor";
-const QR_MARGIN = 4;
 
 const passwordField = () => html`<${Field} label="Current password" name="current_password" type="password" autocomplete="current-password" required />`;
-
-/** A QR code. Each of the `rows` is a string in which 1 is a dark module. */
-function QrCode({ rows }) {
-  const size = rows.length + 2 * QR_MARGIN;
-  const runs = rows.flatMap((row, y) => [...row.matchAll(/1+/g)].map(({ 0: { length }, index }) => `M${index} ${y}h${length}v1h-${length}z`));
-  return html`
-    <svg class="qr-code" role="img" aria-label="QR code for the authenticator app" viewBox="${-QR_MARGIN} ${-QR_MARGIN} ${size} ${size}">
-      <path d=${runs.join("")} />
-    </svg>
-  `;
-}
 
 function showRecoveryCodes(user, codes) {
   const text = codes.join("\n");
@@ -45,7 +34,7 @@ async function setUp(user, onChanged) {
     <div class="enrollment">
       <div>
         <p>1. Scan this code with an authenticator app, or <a href=${uri}>open the app on this device</a>.</p>
-        <${QrCode} rows=${rows} />
+        <${QrCode} rows=${rows} label="QR code for the authenticator app" />
         <p class="hint">You can also type this secret into the app:</p>
         <p><code id="totp-secret">${secret.match(/.{4}/g).join(" ")}</code></p>
       </div>

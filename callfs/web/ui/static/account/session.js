@@ -17,6 +17,8 @@ export const session = new Store(null);
 const tabs = new BroadcastChannel(`callfs ${location.pathname}`);
 
 export const isSession = () => /^cfs_s[0-9a-f]+_/.test(credential.value ?? "");
+/** Return whether the key in use allows less than its user may do. It then cannot manage credentials. */
+export const isLimited = (me) => me.level !== "manage" || me.path !== "/";
 export const staysSignedIn = () => localStorage.getItem(STORAGE_KEY) !== null;
 
 /** Check a key, and get the cookie with which the browser loads images, videos and downloads. */

@@ -3,7 +3,7 @@
 import { Store } from "./hooks.js";
 import { encodePath, isDotSegment } from "./paths.js";
 
-const BASE_URL = new URL(".", document.baseURI);
+export const BASE_URL = new URL(".", document.baseURI);
 
 /** The API key or session key that authenticates requests, or null. */
 export const credential = new Store(null);

@@ -1,0 +1,136 @@
+// Devices: creates a key for a phone or a computer, and shows what to enter there.
+
+import { BASE_URL, call, get } from "../common/api.js";
+import { showDialog, showForm } from "../common/dialogs.js";
+import { useLoad, useTitle } from "../common/hooks.js";
+import { cleanPath } from "../common/paths.js";
+import { html, useState } from "../common/preact.js";
+import { Action, Copyable, Field } from "../common/widgets.js";
+import { stat } from "../files/stat.js";
+import { withConfirmation } from "./confirmation.js";
+import { WebdavSettings } from "./device-settings.js";
+import { KeyTable, lifetimeField } from "./keys.js";
+import { QrCode } from "./qr-code.js";
+import { isLimited } from "./session.js";
+
+/** @typedef {{user: string, is_admin: boolean, is_restricted: boolean, level: string, path: string}} Me */
+/** @typedef {{label: string, user: string, key: string, settings: {webdav: string, rclone: string, qr_code: string[]}}} Device */
+
+const ANOTHER_FOLDER = "";
+
+/** @param {string} url */
+const isLoopback = (url) => /^(localhost|127(\.\d+){3}|\[::1\])$/.test(new URL(url).hostname);
+
+/** Return the server's public URL. A server that has none reports a loopback address, so the browser's is better. */
+async function serverUrl() {
+  const { url } = await get("endpoints");
+  return isLoopback(url) ? BASE_URL.href : new URL(url).href;
+}
+
+/** @param {{url: string}} properties */
+function AddressWarning({ url }) {
+  if (isLoopback(url)) {
+    return html`<p class="warning">The address ${url} works only on this computer. For other devices, the administrator must set up HTTPS and server.external_url.</p>`;
+  }
+  return url.startsWith("http:") && html`
+    <p class="warning">This server has no HTTPS, so others on the network could read the key. It refuses WebDAV apps unless the administrator has set server.basic_over_http.</p>
+  `;
+}
+
+/**
+ * Return the folders to which a key can be limited, as `[path, text]`. The first is the default, which is never all files.
+ * @param {Me} me
+ */
+async function folderChoices(me) {
+  /** @type {{items: {path: string}[]}} */
+  const { items } = await get("shared");
+  const paths = items.map(({ path }) => path);
+  const home = `/home/${me.user}`;
+  const choices = paths.filter((path) => path !== home && path !== "/").map((path) => [path, path]);
+  if (paths.includes(home)) choices.unshift([home, "My home folder"]);
+  return [...choices, [ANOTHER_FOLDER, "Another folder…"], ["/", me.is_admin ? "All files of all users" : "All folders that I can open"]];
+}
+
+/** @param {{choices: string[][]}} properties */
+function FolderFields({ choices }) {
+  const [chosen, setChosen] = useState(choices[0][0]);
+  /** @param {{target: HTMLSelectElement}} event */
+  const onChange = ({ target }) => setChosen(target.value);
+  return html`
+    <${Field} label="Folder" name="chosen" options=${choices} onChange=${onChange} hint="The device can use the files in this folder. It cannot manage accounts or keys." />
+    ${chosen === ANOTHER_FOLDER && html`<${Field} label="Path" name="typed" required placeholder="For example: /family/photos" autocomplete="off" />`}
+  `;
+}
+
+/** @param {string} text */
+async function existingFolder(text) {
+  const { path, type } = await stat(cleanPath(text));
+  if (type !== "directory") throw new Error(`${path} is not a folder.`);
+  return path;
+}
+
+/** @param {Device} device */
+function showSettings({ label, user, key, settings }) {
+  /** @param {() => void} close */
+  const content = (close) => html`
+    <p>Enter these values on the device now, because the key cannot be shown again.</p>
+    <div class="device-settings">
+      <div><${WebdavSettings} address=${settings.webdav} user=${user} password=${key} /></div>
+      <div>
+        <${QrCode} rows=${settings.qr_code} label="QR code with these values" />
+        <p class="hint">Scan it with a phone's camera to copy the values there.</p>
+      </div>
+    </div>
+    <${Copyable} label="rclone configuration" text=${settings.rclone} />
+    <p class="hint">Add it to the file that <code>rclone config file</code> names. It contains the key, and so does the QR code.</p>
+    ${settings.webdav.startsWith("https:") && html`<p class="hint">If the server's certificate is self-signed, get it from the administrator and install it on the device first.</p>`}
+    <p class="buttons"><button class="main" onClick=${() => close()}>Done</button></p>
+  `;
+  return showDialog(`Connect ${label}`, content, { class: "device" });
+}
+
+/**
+ * @param {Me} me
+ * @param {() => void} onCreated
+ */
+async function connect(me, onCreated) {
+  const [url, folders] = await Promise.all([serverUrl(), folderChoices(me)]);
+  const fields = html`
+    <${AddressWarning} url=${url} />
+    <${Field} label="Device name" name="label" required maxlength="100" placeholder="For example: my phone" autocomplete="off" />
+    <${FolderFields} choices=${folders} />
+    ${lifetimeField()}
+  `;
+  /** @param {{label: string, chosen: string, typed: string, lifetime: string}} values */
+  async function submit({ label, chosen, typed, lifetime }) {
+    const path = chosen === ANOTHER_FOLDER ? await existingFolder(typed) : chosen;
+    const device = await withConfirmation(() => call("POST", "devices", { label, path, url, expiry_seconds: Number(lifetime) || null }));
+    onCreated();
+    return device;
+  }
+  const device = await showForm("Connect a device", fields, { label: "Connect", submit });
+  if (device) await showSettings(device);
+}
+
+/** @param {{me: Me}} properties */
+function Devices({ me }) {
+  const keys = useLoad(() => get("keys"));
+  return html`
+    <p>Upload a phone's photos, open your files as a drive, or keep a computer's folder in sync. Any WebDAV app can connect.</p>
+    <div><${Action} class="main" run=${() => connect(me, keys.reload)}>Connect a device<//></div>
+    <h2>Your keys</h2>
+    <p class="hint">Each device has its own key. If you lose a device, revoke its key.</p>
+    <${KeyTable} me=${me} result=${keys} />
+  `;
+}
+
+/** @param {{me: Me}} properties */
+export function DevicesPage({ me }) {
+  useTitle("Devices");
+  return html`
+    <div class="page">
+      <div class="heading"><h1>Devices</h1></div>
+      ${isLimited(me) ? html`<p>You signed in with a limited key, which cannot connect a device. Sign in with your password or single sign-on.</p>` : html`<${Devices} me=${me} />`}
+    </div>
+  `;
+}

@@ -1,0 +1,193 @@
+"""The bisync recipe of the device guide, with a current rclone and an invited member after ``callfs setup``."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+import sys
+import time
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from tests.support.machine import CONFIG
+from tests.support.manual import block
+
+pytestmark = pytest.mark.timeout(300)
+
+URL = "https://files.example.org"
+PASSWORD = "correct horse battery"
+SYNC = "~/sync-files"
+UNTOUCHED = {f"old/{number} é & #%.txt": f"old {number}" for number in range(5)} | {"RCLONE_TEST": ""}
+
+
+@pytest.fixture
+def rclone():
+    path = Path(os.environ.get("CALLFS_TEST_RCLONE") or Path(sys.prefix, "rclone/bin/rclone"))
+    assert path.exists(), f"a current rclone is missing: install it with 'etc/dev/require-rclone {sys.prefix}'"
+    return path
+
+
+class Laptop:
+    """Alice's synchronized directory, and her session in the web UI."""
+
+    def __init__(self, machine):
+        self.machine = machine
+        self.session = machine.key
+        token = self.post("users/alice/invitation")["url"].partition("token=")[2]
+        self.session = self.post("login/invitation/accept", token=token, password=PASSWORD)["key"]
+        self._times = count(int(time.time()) - 3600, 10)  # edits are seconds apart, without waiting
+
+    def request(self, method, route, body="", options=""):
+        command = ["curl", "-sS", "--fail-with-body", "-X", method, "--oauth2-bearer", self.session, "-d", body]
+        return self.machine.run(f"{shlex.join(command)} {options} {URL}/v1/{route}")
+
+    def post(self, route, **body):
+        return json.loads(self.request("POST", route, json.dumps(body)))
+
+    def connect(self, path="/home/alice"):
+        self.device = self.post("devices", label="laptop", path=path, url=URL)
+        self.machine.write(".config/rclone/rclone.conf", self.device["settings"]["rclone"])
+
+    def start(self, files):
+        self.edit(UNTOUCHED | files)
+        self.machine.run(block("devices", "rclone bisync"))
+
+    def edit(self, files):
+        for name, text in files.items():
+            self.machine.write(f"Files/{name}", text)
+            os.utime(self.machine.path(f"Files/{name}"), (next(self._times),) * 2)
+
+    def edit_on_server(self, files):
+        """Write through REST, which stores none of the checksums that rclone knows."""
+        for name, text in files.items():
+            mtime = time.strftime("%FT%TZ", time.gmtime(next(self._times)))
+            self.request("PUT", f"files{self.device['path']}/{name}", text, f"-H 'X-CallFS-Set-MTime: {mtime}'")
+
+    def files(self, directory="Files"):
+        root = self.machine.path(directory)
+        return {str(each.relative_to(root)): each.read_text() for each in root.rglob("*") if each.is_file()}
+
+    def replaced(self):
+        return sorted(self.files("Files-replaced").values())
+
+    def assert_both_sides_have(self, files):
+        assert self.files() == UNTOUCHED | files, self.machine.output
+        self.machine.run("rclone check --download ~/Files callfs:")
+
+    def assert_sync_stops(self, reason):
+        before = self.files()
+        assert self.machine.attempt(SYNC), self.machine.output
+        assert reason in self.machine.output
+        assert self.files() == before
+
+
+@pytest.fixture
+def laptop(machine, rclone):
+    shutil.copy(rclone, machine.path("/usr/local/bin/rclone"))
+    machine.write("/run/password", PASSWORD)
+    machine.fork_commands().run(
+        "callfs setup --yes --host files.example.org --certificate self-signed --port 443 "
+        "--password-file /run/password --backup-dir /backup --sharing explicit\n"
+        "export {SSL_CERT_FILE,CURL_CA_BUNDLE}=/etc/callfs/self-signed.crt\n"
+        "callfs user add alice --group family"
+    )
+    return Laptop(machine)
+
+
+def restore(machine):
+    machine.run(
+        "systemctl stop callfs; find /var/lib/callfs -mindepth 1 -delete\n"
+        f"runuser -u callfs -- callfs restore --config {CONFIG} /backup\n"
+        "systemctl start callfs"
+    )
+
+
+def test_edits_conflicts_and_revocations_lose_nothing(machine, laptop):
+    machine.run("callfs mkdir /family --share-with group:family")
+    laptop.connect("/family")
+    laptop.edit_on_server({"merged": "older"})
+    laptop.edit({"merged": "newer", "outdated": "early"})
+    laptop.edit_on_server({"outdated": "later"})
+    first = dict.fromkeys(("here", "there", "both", "deleted-here", "deleted-there", "rescued"), "first")
+    laptop.start(first)
+    files = {"merged": "newer", "outdated": "later"}
+    laptop.assert_both_sides_have(files | first)
+    assert laptop.replaced() == ["early"]
+
+    # No edit changes a size.
+    laptop.edit({"here": "local", "both": "alice", "rescued": "saved", "new-here": "1"})
+    laptop.edit_on_server({"there": "other", "both": "bobby", "new-there": "2"})
+    machine.run(f"rm Files/deleted-here; callfs rm /family/deleted-there /family/rescued; {SYNC}")
+    files |= {"here": "local", "there": "other", "rescued": "saved", "new-here": "1", "new-there": "2"}
+    files |= {"both.conflict1": "alice", "both.conflict2": "bobby"}
+    laptop.assert_both_sides_have(files)
+    assert laptop.replaced() == ["early", "first", "first"]
+
+    machine.run("callfs mkdir /family/gifts; callfs chmod 700 /family/gifts")
+    laptop.assert_sync_stops("403")
+    machine.run(f"{SYNC} --exclude '/gifts/**'; callfs rm -r /family/gifts")
+
+    laptop.edit({"here": "without the share"})
+    machine.run("callfs revoke /family group:family")
+    assert machine.attempt("rclone lsf callfs:"), "a revoked share must not look empty"
+    assert "directory not found" in machine.output
+    laptop.assert_sync_stops("Bisync aborted")
+    machine.run(f"callfs grant /family group:family write; {SYNC}")
+    laptop.assert_both_sides_have(files | {"here": "without the share"})
+
+    laptop.edit({"here": "without a key"})
+    laptop.request("DELETE", f"keys/{laptop.device['id']}")
+    laptop.assert_sync_stops("401")
+    laptop.connect("/family")
+    machine.run(SYNC)
+    laptop.assert_both_sides_have(files | {"here": "without a key"})
+
+
+def test_restores_from_an_older_backup_lose_nothing(machine, laptop):
+    laptop.connect()
+    laptop.start({"edited": "draft 0"})
+    machine.run("systemctl start callfs-backup")
+
+    # Nobody notices two restores, so both runs set aside files of the same names.
+    for number in (1, 2):
+        files = {"edited": f"draft {number}", "new/photo": f"photo {number}"}
+        laptop.edit(files)
+        machine.run(SYNC)
+        restore(machine)
+        machine.run(SYNC)
+        laptop.assert_both_sides_have({"edited": "draft 0"})
+    assert laptop.replaced() == ["draft 1", "draft 2", "photo 1", "photo 2"]
+    machine.run(f"for RUN in $(ls -r Files-replaced); do {block('devices', '--update')} done")
+    machine.run(block("devices", "asks for --resync"))
+    laptop.assert_both_sides_have(files)
+
+    # Most files are newer than the backup, and one edit has never reached the server.
+    files |= {f"new/{number}": str(number) for number in range(10)}
+    laptop.edit(files)
+    machine.run(SYNC)
+    laptop.edit({"edited": "draft 3"})
+    restore(machine)
+    laptop.assert_sync_stops("too many deletes")
+    machine.run(block("devices", "asks for --resync") + SYNC)
+    laptop.assert_both_sides_have(files | {"edited": "draft 3"})
+
+
+@pytest.mark.full
+def test_backup_is_older_than_the_device(machine, laptop):
+    """The first sync starts with two empty sides. The restore then loses the key and all files."""
+    machine.run("systemctl start callfs-backup")
+    laptop.connect()
+    machine.run(block("devices", "rclone bisync"))
+    laptop.edit({name: text for name, text in UNTOUCHED.items() if text})
+    machine.run(SYNC)
+    restore(machine)
+    laptop.assert_sync_stops("401")
+    laptop.session = laptop.post("login", user="alice", password=PASSWORD)["key"]
+    laptop.connect()
+    laptop.assert_sync_stops("Bisync aborted")
+    machine.run(block("devices", "asks for --resync") + SYNC)
+    laptop.assert_both_sides_have({})
