@@ -51,6 +51,11 @@ def test_a_storage_change_is_estimated_first(blank, start_daemon, request):
     for number in range(page_size):
         alice.stored(f"{home}/small/{number}", bytes(10))
     sign_in(blank, daemon.origin, daemon.keys["carol"], f"admin/policies{home}")
+    expect(blank.locator(".admin-part h2:visible")).to_have_text(
+        ["History", "Quota", "Sharing", "Access", "Publishing"]
+    )
+    assert "zone" not in blank.locator("main").inner_text().lower()
+    blank.get_by_text("Storage on more nodes").click()
     button(blank, "Edit storage").click()
     dialog(blank).get_by_label("Move to S3 after").fill("90 d")
     button(dialog(blank), "Estimate…").click()
@@ -80,6 +85,14 @@ def test_a_storage_change_is_estimated_first(blank, start_daemon, request):
     button(blank, "Apply").click()
     expect(row(blank, "Zone failures")).not_to_contain_text("This folder")
     assert admin.policy(home).storage == {}
+
+
+def test_several_disks_show_the_storage_policy(blank, daemon):
+    blank.route("**/v1/nodes", lambda route: route.fulfill(json={"nodes": [{"zone": "a"}, {"zone": "a"}]}))
+    sign_in(blank, daemon.origin, daemon.keys["carol"], "admin/policies")
+    expect(blank.locator(".admin-part h2:visible")).to_have_text(
+        ["History", "Storage", "Quota", "Sharing", "Access"]
+    )
 
 
 def test_history_quota_and_access(blank, start_daemon):

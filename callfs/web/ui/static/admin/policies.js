@@ -59,6 +59,28 @@ function Part({ policy, part, onChanged }) {
   `;
 }
 
+/** Return whether a folder sets or inherits any storage setting, apart from the one that every new server has. */
+function hasStoragePolicy({ effective }) {
+  const isInitial = (name, { value, source }) => name === "survive" && value === 1 && source === "/";
+  return Object.entries(effective.storage).some(([name, each]) => each.source !== null && !isInitial(name, each));
+}
+
+/** The parts of a policy. Without a second disk, storage comes last, and is folded unless it has been set. */
+function Parts({ policy, hasSeveralDisks, onChanged }) {
+  const isBucket = policy.path !== "/" && parentOf(policy.path) === "/";
+  const parts = Object.keys(PARTS).filter((part) => isBucket || !PARTS[part].isForBuckets);
+  const view = (part) => html`<${Part} key=${part} policy=${policy} part=${part} onChanged=${onChanged} />`;
+  const [startsOpen] = useState(() => hasStoragePolicy(policy));
+  if (hasSeveralDisks) return parts.map(view);
+  return html`
+    ${parts.filter((part) => part !== "storage").map(view)}
+    <details open=${startsOpen}><summary>Storage on more nodes or in S3</summary>${view("storage")}</details>
+  `;
+}
+
+/** Return whether files can have copies. A node has at most one disk. If the nodes are unknown, nothing is folded. */
+const findSeveralDisks = (signal) => get("nodes", signal).then(({ nodes }) => nodes.filter((node) => node.zone !== null).length > 1, () => true);
+
 function FolderChoice({ path }) {
   const result = usePages((cursor) => urlOf(path, { cursor, limit: 1000 }, "directories"), "items", [path]);
   const folders = result.data?.filter((entry) => entry.type === "directory") ?? [];
@@ -104,8 +126,10 @@ export function Policies({ path }) {
     result.reload();
     setChanges(changes + 1);
   }
-  const isBucket = path !== "/" && parentOf(path) === "/";
-  const parts = (policy) => Object.keys(PARTS).filter((part) => isBucket || !PARTS[part].isForBuckets).map((part) => html`<${Part} policy=${policy} part=${part} onChanged=${onChanged} />`);
+  const disks = useLoad(findSeveralDisks);
+  const parts = (policy) => html`
+    <${Loaded} result=${disks}>${(hasSeveralDisks) => html`<${Parts} key=${policy.path} ...${{ policy, hasSeveralDisks, onChanged }} />`}<//>
+  `;
   return html`
     <h1>Policy of ${path}</h1>
     <${FolderChoice} key=${path} path=${path} />

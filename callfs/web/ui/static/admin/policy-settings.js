@@ -17,7 +17,14 @@ const SHARING_NOTE =
 
 /** The settings of each part. `none` describes a value of 0 or null. `isForBuckets` limits a part to top-level folders. */
 export const PARTS = {
-  sharing: { title: "Sharing", note: SHARING_NOTE, settings: [{ name: "sharing", label: "Sharing policy", kind: SHARING, hint: SHARING_NOTE }] },
+  history: {
+    title: "History",
+    settings: [
+      { name: "keep", label: "Keep deleted files for", kind: DURATION, none: "Not kept", hint: "For example 30 d, or 0 to keep nothing" },
+      { name: "overwrites", label: "Keep old versions", kind: FLAG },
+      { name: "firm", label: "Firm retention", kind: FLAG, hint: "Nobody can destroy the history early. For top-level folders only." },
+    ],
+  },
   storage: {
     title: "Storage",
     settings: [
@@ -28,15 +35,8 @@ export const PARTS = {
       { name: "s3_after", label: "Move to S3 after", kind: DURATION, none: "Never", hint: "For example 90 d, or 0 for never" },
     ],
   },
-  history: {
-    title: "History",
-    settings: [
-      { name: "keep", label: "Keep deleted files for", kind: DURATION, none: "Not kept", hint: "For example 30 d, or 0 to keep nothing" },
-      { name: "overwrites", label: "Keep old versions", kind: FLAG },
-      { name: "firm", label: "Firm retention", kind: FLAG, hint: "Nobody can destroy the history early. For top-level folders only." },
-    ],
-  },
   quota: { title: "Quota", settings: QUOTA_SETTINGS },
+  sharing: { title: "Sharing", note: SHARING_NOTE, settings: [{ name: "sharing", label: "Sharing policy", kind: SHARING, hint: SHARING_NOTE }] },
   others_may_create: {
     title: "Access",
     settings: [{ name: "others_may_create", label: "Others may create entries", kind: FLAG, hint: "Applies to users without a grant." }],
