@@ -101,6 +101,7 @@ class FileMethods(ReaderMethods):
         self,
         path: ServerPath = "/",
         *,
+        query: str | None = None,
         words: str | None = None,
         name: str | None = None,
         ignore_accents: bool = False,
@@ -114,6 +115,8 @@ class FileMethods(ReaderMethods):
         """
         Yield the entries below a directory that meet all given conditions, in bytewise path order.
 
+        :param query: words and quoted phrases that the path must all contain, at least one of them in the name.
+            ``2024 return`` finds ``/Taxes/2024/return.pdf``. Servers up to 0.4.0 refuse it.
         :param words: words that the name must all contain. Case, accents and order are ignored.
         :param name: a pattern for the whole name, such as ``*.jpg``. Case is ignored.
         :param ignore_accents: whether ``name`` also ignores accents, so that ``resume*`` finds ``Résumé.pdf``.
@@ -124,7 +127,8 @@ class FileMethods(ReaderMethods):
         """
         if any("=" in key or "," in key + (value or "") for key, value in (tags or {}).items()):
             raise ValueError("a tag cannot contain a comma, and its key cannot contain '='")
-        query = {
+        filters = {
+            "query": query,
             "words": words,
             "name": name,
             "ignore_accents": "true" if ignore_accents else None,
@@ -137,7 +141,7 @@ class FileMethods(ReaderMethods):
             if tags
             else None,
         }
-        given = {key: str(value) for key, value in query.items() if value is not None}
+        given = {key: str(value) for key, value in filters.items() if value is not None}
         return map(from_listing, self._pages(path_target(path, route=SEARCH), given, "items"))
 
     def open(

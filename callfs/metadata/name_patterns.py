@@ -1,5 +1,5 @@
 """
-Words and shell patterns for names. They are matched in Python, so no database's collation affects the results.
+Words, queries and shell patterns for names. They are matched in Python, so no database's collation affects them.
 
 Case and Unicode normalization are always ignored. Words also ignore accents, and patterns do so on request. The web
 UI has the same rules in ``callfs/web/ui/static/common/words.js``.
@@ -26,6 +26,10 @@ _BASE_LETTERS = {"\u0131": "i", "ø": "o", "ł": "l", "đ": "d", "ħ": "h", "ŧ"
 _PUNCTUATION = str.maketrans("\u2018\u2019/*?[]", "''\uff0f\uff0a\uff1f\uff3b\uff3d")
 """Phones type curly apostrophes. The other characters result from wide forms, which must not become syntax."""
 _WORD = re.compile(r"[^\t-\r /]+")
+_QUOTE = re.compile('["\u201c-\u201f\u00ab\u00bb\u300c-\u300f]')
+_SINGLE_QUOTED = re.compile("(?<![^ ])['\u201a](.+?)'(?![^ ])")
+"""Single quotation marks count only around whole words, because they are also apostrophes."""
+_SPACES = re.compile(r"[\t-\r ]+")
 _WILDCARDS = re.compile(r"\[.*\]|[*?]", re.DOTALL)
 _NON_ASCII = re.compile(r"([^\x00-\x7f]+)")
 _SAMPLE_CHARACTERS = 20_000
@@ -54,6 +58,57 @@ def _base_letters(text: str) -> str:
 def words_in(text: str) -> list[str]:
     """Return the distinct words of a text, without case and accents. Spaces and slashes separate them."""
     return list(dict.fromkeys(_WORD.findall(_without_accents(text))))
+
+
+def terms_in(text: str) -> list[str]:
+    """Return the distinct words and quoted phrases of a text, like :func:`words_in`. A lone quote is ignored."""
+    parts = _QUOTE.split(_SPACES.sub(" ", _without_accents(text)))
+    if len(parts) == 1:
+        parts = _SINGLE_QUOTED.split(parts[0])
+    terms: list[str] = []
+    for index, part in enumerate(parts):
+        is_quoted = index % 2 == 1 and index < len(parts) - 1
+        terms += part.split("/") if is_quoted else _WORD.findall(part)
+    return list(dict.fromkeys(filter(None, (term.strip(" ") for term in terms))))
+
+
+class PathQuery:
+    """
+    Words and phrases that a path must all contain, in any order.
+
+    At least one must be in the entry's own name. Otherwise a directory that matches would bring all its contents.
+    """
+
+    def __init__(self, text: str) -> None:
+        self._terms = terms_in(text)
+        self._has_phrase = any(" " in term for term in self._terms)
+
+    def _fold(self, text: str) -> str:
+        folded = text.lower() if text.isascii() else _without_accents(text)
+        return _SPACES.sub(" ", folded) if self._has_phrase else folded
+
+    def matches(self, path: str) -> bool:
+        """Return whether the entry at a path matches."""
+        directory, _, name = path.rpartition("/")
+        return bool(self.select(directory, name))
+
+    def select(self, directory: str, names: str) -> Sequence[int]:
+        """Return the indexes of the matches among the slash-separated names of a directory's entries, in order."""
+        names = self._fold(names)
+        present = [term for term in self._terms if term in names]
+        if not present:
+            return ()
+        directory = self._fold(directory)
+        required = [term for term in self._terms if term not in directory]
+        if not set(required).issubset(present):
+            return ()
+        split = names.split("/")
+        if not required:
+            return sorted({index for term in present for index, name in enumerate(split) if term in name})
+        found: Sequence[int] = range(len(split))
+        for term in required:
+            found = [index for index in found if term in split[index]]
+        return found
 
 
 class NameFilter:

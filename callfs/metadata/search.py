@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from callfs import paths
-from callfs.metadata.name_patterns import NameFilter, NamePattern, NameWords
+from callfs.metadata.name_patterns import NameFilter, NamePattern, NameWords, PathQuery
 from callfs.metadata.user_attributes import normalize_tag, tags_in
 from callfs.model import Inode, InodeType, Principal
 from callfs.permissions import may_read_entry
@@ -21,6 +21,7 @@ class Criteria:
     :param name: a shell pattern for the whole name. Case and Unicode normalization are ignored.
     :param ignore_accents: whether ``name`` also ignores accents.
     :param words: the words that the name must contain, regardless of case, accents and order.
+    :param query: the words and phrases of a :class:`PathQuery`. It sees only the path that a match discloses.
     :param modified_after: the earliest mtime, inclusive.
     :param modified_before: the latest mtime, exclusive.
     :param tags: the required tags, each with its value or ``None`` for any value.
@@ -29,6 +30,7 @@ class Criteria:
     name: str | None = None
     ignore_accents: bool = False
     words: str | None = None
+    query: str | None = None
     type: InodeType | None = None
     min_size: int | None = None
     max_size: int | None = None
@@ -43,6 +45,11 @@ class Criteria:
         return words if self.name is None else (*words, NamePattern(self.name, self.ignore_accents))
 
     @cached_property
+    def path_query(self) -> PathQuery | None:
+        """The compiled form of ``query``."""
+        return None if self.query is None else PathQuery(self.query)
+
+    @cached_property
     def _tags(self) -> set[tuple[str, str | None]]:
         return {(normalize_tag(key), value and normalize_tag(value)) for key, value in self.tags}
 
@@ -55,6 +62,7 @@ class Criteria:
             or (self.modified_after is not None and inode.mtime < self.modified_after)
             or (self.modified_before is not None and inode.mtime >= self.modified_before)
             or not all(each.matches(paths.name(inode.path)) for each in self.name_filters)
+            or (self.path_query is not None and not self.path_query.matches(inode.path))
         ):
             return False
         tags = tags_in(inode.headers) if self._tags and may_read_entry(principal, inode) else {}

@@ -6,7 +6,7 @@ import sys
 import unicodedata
 from urllib.parse import quote
 
-from callfs.metadata.name_patterns import NamePattern, NameWords, words_in
+from callfs.metadata.name_patterns import NamePattern, PathQuery, terms_in, words_in
 from tests.support import words
 
 BOTH = """async ([texts, names, folder]) => {
@@ -21,13 +21,24 @@ BOTH = """async ([texts, names, folder]) => {
 ALPHABET = "aAbsSßẞiIİ\u0131éÉeΣ\u03c3ςάøæﬁǅかが\u3099ｶﾞ한ᄒ\u1161😀\u0301\u0345\uff0f\uff0a\uff41\u00a0 .-!^[]\\"
 
 
-def test_examples(page, alice, home):
+def test_examples(page, alice):
+    home = "/_"  # a random name could contain one of the words
     for name in words.NAMES:
         assert alice.request("PUT", f"/v1/files{home}/{quote(name)}", b"").status == 201
     cases = words.WORDS | words.PATTERNS | {" \u0301": set(words.NAMES)}
     results = json.loads(page.evaluate(BOTH, [list(cases), words.NAMES, home]))
     for (text, expected), (in_browser, on_server) in zip(cases.items(), results, strict=True):
         assert set(in_browser) == set(on_server) == expected, text
+
+
+def test_paths_and_phrases(page):
+    select = """async ([texts, paths]) => {
+      const { pathMatcher } = await import("./page/common/words.js");
+      return texts.map((text) => paths.filter(([folder, , name]) => pathMatcher(text)(name, folder)));
+    }"""
+    paths = [list(each.rpartition("/")) for each in (*words.FILES, "Taxes/2024")]
+    results = page.evaluate(select, [list(words.QUERIES), paths])
+    assert [set(map("".join, found)) for found in results] == list(words.QUERIES.values())
 
 
 def test_random_names(page):
@@ -37,13 +48,17 @@ def test_random_names(page):
         return "".join(rng.choices(alphabet, k=rng.randint(1, length)))
 
     names = [text(8) for _ in range(300)]
-    texts = [text(3) for _ in range(300)]
+    texts = [text(3) for _ in range(300)] + [text(7, "as  \"'\u201c/") for _ in range(200)]
     texts += [f"*{text(3, ALPHABET + '??**')}{rng.choice('*?')}" for _ in range(300)]
     texts += [f"*[{rng.choice(('', '!'))}{text(4, 'abséß--]^')}]*" for _ in range(200)]
     results = json.loads(page.evaluate(BOTH, [texts, names, None]))
     assert sum(0 < len(found) < len(names) for found, _ in results) > len(texts) / 2
     for each, (found, _) in zip(texts, results, strict=True):
-        rule = NamePattern(each, ignore_accents=True) if "*" in each else NameWords(each)
+        if "*" not in each:
+            selected = [names[index] for index in PathQuery(each).select("", "/".join(names))]
+            assert found == (selected if terms_in(each) else names), each
+            continue
+        rule = NamePattern(each, ignore_accents=True)
         assert found == [name for name in names if rule.matches(name)], each
         assert found == [names[index] for index in rule.select(["/".join(names)])], each
 

@@ -73,6 +73,22 @@ class SearchContract(StoreTests):
         for text, expected in words.WORDS.items():
             assert {each.path[1:] for each in await self.found(ALICE, words=text)} == expected, text
 
+    async def test_search_by_query(self):
+        await self.apply_all(*(self.make.create(f"/{path}") for path in words.FILES))
+        for text, expected in words.QUERIES.items():
+            assert [each.path[1:] for each in await self.found(ALICE, limit=2, query=text)] == sorted(expected), (
+                text
+            )
+
+    async def test_a_query_does_not_match_through_a_hidden_directory(self):
+        self.patch(search, "MAX_EXAMINED", 2)
+        await self.apply_all(*(self.make.create(f"/d/{name}/file") for name in ("closed/secret", "closed/to", "z")))
+        await self.apply(self.make.change("/d/closed", mode=0o700))
+        await self.grant_to_reader("/d/closed/to")
+        assert len(await self.found(ALICE, query="secret file")) == 1
+        assert await self.pages(BOB, query="secret file") == await self.pages(BOB, query="absent file")
+        assert [each.path for each in await self.found(BOB, query="closed file")] == ["/d/closed/to/file"]
+
     async def test_recent_files_come_from_the_feed(self):
         self.patch(recent, "_BATCH_SIZE", 2)
         self.patch(recent, "MAX_LISTED", 1)
@@ -101,6 +117,7 @@ class SearchContract(StoreTests):
             readers = (ADMIN, ALICE, BOB, Principal("bob", is_restricted=True), ADMIN.with_key("k", scope=scope))
             choices = (
                 *({"name": name} for name in ("*", "a?b", "É", "none")),
+                *({"query": query} for query in ("e b", '"a b" -')),
                 {"type": InodeType.DIRECTORY},
                 {"min_size": 1, "modified_before": middle.mtime},
                 {"max_size": 10**6, "modified_after": middle.mtime, "name": "a*"},

@@ -49,4 +49,26 @@ PATTERNS = {
     "*？": {"why？"},
     "*a" * 30 + "*b": set(),
 }
+_RETURN, _PHRASE, _REVERSED = "Taxes/2024/return.pdf", "Taxes/Tax  return.pdf", "Taxes/return of tax.pdf"
+_BEACH = unicodedata.normalize("NFD", "Été à Nice/Zoë's 12\" boat?.jpg")
+FILES = (_RETURN, _PHRASE, _REVERSED, _BEACH, "Taxes/2024/bill.pdf")
+QUERIES = {
+    "2024 return": {_RETURN},
+    "RETURN taxes/2024": {"Taxes/2024/return.pdf"},
+    "taxes 2024": {"Taxes/2024"},
+    "tax return": {_RETURN, _PHRASE, _REVERSED},
+    **{
+        f"{left}tax RETURN{right}": {_PHRASE}
+        for left, right in ('""', "“”", "„“", "””", "＂＂", "「」", "''", "‘’")
+    },
+    "«\u00a0tax return\u00a0» pdf": {_PHRASE},
+    '"return tax"': set(),
+    '"2024 return"': set(),
+    '"2024/return.pdf"': {_RETURN},
+    '"return 2024': {_RETURN},
+    '"" return 2024”': {_RETURN},
+    '"ÉTÉ a nice" zoe’s 12"': {_BEACH},
+    '"boat?"': {_BEACH},
+}
+"""The matches among ``FILES`` and their directories."""
 NAMES = sorted({"a" * 200}.union(*WORDS.values(), *PATTERNS.values()))

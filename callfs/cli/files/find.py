@@ -14,6 +14,11 @@ from callfs.cli.quantities import Size, Time
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("paths", nargs=-1, metavar="[[NAME:]PATH]...")
+@click.option(
+    "--query",
+    metavar="TEXT",
+    help='Match paths with all of these words and "quoted phrases", at least one of them in the name.',
+)
 @click.option("--words", metavar="TEXT", help="Match names with all of these words, ignoring case and accents.")
 @click.option("--name", "-name", metavar="PATTERN", help="Match the whole name, such as '*.jpg'. Case is ignored.")
 @click.option("--ignore-accents", is_flag=True, help="Let --name ignore accents too.")
@@ -31,6 +36,7 @@ from callfs.cli.quantities import Size, Time
 @json_option
 def find(
     paths: tuple[str, ...],
+    query: str | None,
     words: str | None,
     name: str | None,
     ignore_accents: bool,
@@ -61,6 +67,7 @@ def find(
             with failures.continuing(remote.path):
                 for entry in servers.client(remote).find(
                     remote.path,
+                    query=query,
                     words=words,
                     name=name,
                     ignore_accents=ignore_accents,

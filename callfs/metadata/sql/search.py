@@ -8,6 +8,7 @@ names that match, and the database applies the other criteria to those. There is
 
 from __future__ import annotations
 
+import itertools
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -158,8 +159,8 @@ def search(source: Source, top: tuple[str, str], after_path: str, step: Search) 
         return directories[run], split(run)[index - starts[run]]
 
     # The last entry is read in any case, because the next step continues there. It may be in a hidden directory.
-    filters, end = step.criteria.name_filters, examined if is_finished else examined - 1
-    candidates = takewhile(end.__gt__, filters[0].select(lists)) if filters else range(end)
+    end = examined if is_finished else examined - 1
+    candidates = takewhile(end.__gt__, _candidates(step.criteria, directories, lists, starts))
     matches = dict(islice(_matches(source, ((each, place(each)) for each in candidates), step), step.max_matches))
     if len(matches) == step.max_matches:
         examined, is_finished = max(matches) + 1, False
@@ -167,6 +168,19 @@ def search(source: Source, top: tuple[str, str], after_path: str, step: Search) 
     ancestors = _ancestors([*map(place, matches), *last], after_path)
     entries = {inode.path: inode for inode in (*matches.values(), *_read(source, [*ancestors, *last]).values())}
     return Found([entries[path] for path in sorted(entries)], examined - len(entries), is_finished)
+
+
+def _candidates(
+    criteria: Criteria, directories: Sequence[_Directory], lists: Sequence[str], starts: Sequence[int]
+) -> Iterator[int]:
+    """Yield the indexes of the entries whose names may match, given each run's directory, names and first index."""
+    if criteria.path_query is not None:
+        for directory, names, start in zip(directories, lists, starts, strict=True):
+            yield from (start + index for index in criteria.path_query.select(directory.path, names))
+    elif criteria.name_filters:
+        yield from criteria.name_filters[0].select(lists)
+    else:
+        yield from itertools.count()
 
 
 def _resume(source: Source, top: tuple[str, str], after_path: str, step: Search) -> _Directory:

@@ -23,7 +23,7 @@ def test_find_and_tag(run, files, home):
         found("--min-size", "1k") == found("--tag", "ü=a&b=c") == found("--type", "f", "--newer", "1h") == ["new"]
     )
     assert (found("--name", "* U.txt"), found("--name", "* U.txt", "--ignore-accents")) == ([], ["new"])
-    assert found("--words", "U NEW") == ["new"]
+    assert found("--words", "U NEW") == found("--query", 'sub "NEW & U"') == ["new"]
     assert "at least one word" in run("find", home, "--words", " ", status=1).stderr
     assert "--name" in run("find", home, "--ignore-accents", status=2).stderr
     assert found("--max-size", "1kB") == found("--older", "2021-01-01") == ["old"]

@@ -128,16 +128,26 @@ def check_names(office, user):
     listed = f"/v1/directories{path}?recursive=true"
     by_name = f"/v1/search{path}?name=%C3%91*x*&ignore_accents=true"
     by_words, recent = f"/v1/search{path}?words=X+%C3%91", f"/v1/recent{path}?limit=200"
+    by_query = f"/v1/search{path}?query={path}+%22X%22+%C3%91"
     answers = {
         target: office.get(user, target).body
-        for target in (listed, by_name, by_words, recent, f"/v1/search{path}", f"/v1/files{path}?archive=zip")
+        for target in (
+            listed,
+            by_name,
+            by_query,
+            by_words,
+            recent,
+            f"/v1/search{path}",
+            f"/v1/files{path}?archive=zip",
+        )
     }
-    in_listing, found, with_words, recent_files = (
+    in_listing, found, with_words, with_query, recent_files = (
         [item["path"] for item in json.loads(answers[target]).get("items", ()) if NAME.fullmatch(item["name"])]
-        for target in (listed, by_name, by_words, recent)
+        for target in (listed, by_name, by_words, by_query, recent)
     )
     assert found == in_listing, f"rule 5: {user} finds {found} instead of {in_listing}"
     assert with_words == in_listing, f"rule 5: {user} finds {with_words} by words instead of {in_listing}"
+    assert with_query == in_listing, f"rule 5: {user} finds {with_query} by a query instead of {in_listing}"
     files = {entry.path for entry in readable if entry.content is not None}
     assert set(recent_files) <= files, f"rule 1: the recent files of {user} include {set(recent_files) - files}"
     missing = files.intersection(in_listing).difference(recent_files)

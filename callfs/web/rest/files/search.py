@@ -13,7 +13,7 @@ from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.search import Criteria
 from callfs.metadata import user_attributes
-from callfs.metadata.name_patterns import words_in
+from callfs.metadata.name_patterns import terms_in, words_in
 from callfs.model import Inode, InodeType, Principal
 from callfs.paths import MAX_SEGMENT_BYTES
 from callfs.permissions import may_read_entry
@@ -28,6 +28,12 @@ from callfs.web.semantics.representation import Entry, entry
 
 _Size = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 _filter = partial(Parameter, is_reserved=False)
+_MAX_TERMS = 32
+_QUERY = _filter(
+    "query",
+    "Words and quoted phrases that the path must all contain, at least one of them in the name. "
+    "Case, accents and order are ignored.",
+)
 _WORDS = _filter("words", "Words that the name must all contain. Case, accents and order are ignored.")
 _NAME = _filter("name", "A pattern for the whole name, with the wildcards [...], * and ?. Case is ignored.")
 _IGNORE_ACCENTS = _filter("ignore_accents", "Whether name also ignores accents.", bool)
@@ -37,7 +43,7 @@ _MAX_SIZE = _filter("max_size", "Only files of at most this many bytes.", _Size)
 _AFTER = _filter("modified_after", "Only entries modified at or after this RFC 3339 time or UTC date.")
 _BEFORE = _filter("modified_before", "Only entries modified before this RFC 3339 time or UTC date.")
 _TAG = _filter("tag", "Only files with all of these comma-separated tags, each as KEY or KEY=VALUE.")
-_FILTERS = (_WORDS, _NAME, _IGNORE_ACCENTS, _TYPE, _MIN_SIZE, _MAX_SIZE, _AFTER, _BEFORE, _TAG)
+_FILTERS = (_QUERY, _WORDS, _NAME, _IGNORE_ACCENTS, _TYPE, _MIN_SIZE, _MAX_SIZE, _AFTER, _BEFORE, _TAG)
 PARAMETERS = (*_FILTERS, ACTIONS, LIMIT, CURSOR)
 _NAMES = [parameter.name for parameter in PARAMETERS]
 
@@ -121,7 +127,13 @@ def _criteria(request: Request) -> Criteria:
     words = _WORDS.of(request)
     if words is not None and (len(words) > MAX_SEGMENT_BYTES or not words_in(words)):
         raise BadRequest(f"words must have at least one word, and at most {MAX_SEGMENT_BYTES} characters")
+    query = _QUERY.of(request)
+    if query is not None and (len(query) > MAX_SEGMENT_BYTES or not 0 < len(terms_in(query)) <= _MAX_TERMS):
+        raise BadRequest(
+            f"query must have 1 to {_MAX_TERMS} words or phrases, and at most {MAX_SEGMENT_BYTES} characters"
+        )
     return Criteria(
+        query=query,
         words=words,
         name=name,
         ignore_accents=ignore_accents,

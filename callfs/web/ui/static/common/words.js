@@ -1,6 +1,7 @@
 // Matches names against the text of a search box, by the server's rules in callfs/metadata/name_patterns.py.
 //
-// A name must contain every word, regardless of case, accents and order. Text with * or ? is a pattern for the whole name.
+// A path must contain every word and quoted phrase, regardless of case, accents and order, and its name at least one.
+// Text with an unquoted * or ? is a pattern for the whole name.
 
 const ACCENTS = /[\u0300-\u036f\u1ab0-\u1aff\u1dc0-\u1dff\ufe00-\ufe0f\ufe20-\ufe2f\u0591-\u05bd\u05bf\u05c1\u05c2\u05c4\u05c5\u05c7\u064b-\u065f\u0670]/g;
 const REPLACEMENTS = {
@@ -17,8 +18,22 @@ function baseLetters(text) {
 
 const withoutAccents = (text) => text.replace(/[^\0-\x7f]+/g, baseLetters).toLowerCase();
 const withoutCase = (text) => text.normalize("NFC").toLowerCase().replaceAll("ς", "σ");
-const wordsIn = (text) => withoutAccents(text).match(/[^\t-\r /]+/g) ?? [];
-const isPattern = (text) => /[*?]/.test(text);
+const simplified = (text) => withoutAccents(text).replace(/[\t-\r ]+/g, " ");
+
+/** Split a text at its quotation marks into `{part, isQuoted}`. A lone mark is ignored. */
+function partsOf(text) {
+  let parts = simplified(text).split(/["\u201c-\u201f\u00ab\u00bb\u300c-\u300f]/);
+  // Single marks count only around whole words, because they are also apostrophes.
+  if (parts.length === 1) parts = parts[0].split(/(?<![^ ])['\u201a](.+?)'(?![^ ])/s);
+  return parts.map((part, index) => ({ part, isQuoted: index % 2 === 1 && index < parts.length - 1 }));
+}
+
+function termsIn(text) {
+  const terms = partsOf(text).flatMap(({ part, isQuoted }) => part.split(isQuoted ? "/" : /[ /]/));
+  return terms.map((term) => term.replace(/^ | $/g, "")).filter(Boolean);
+}
+
+const isPattern = (text) => partsOf(text).some(({ part, isQuoted }) => !isQuoted && /[*?]/.test(part));
 
 /** Return a predicate on a character for one part of a pattern: a character, "?" or a set. */
 function characterTest(part) {
@@ -48,24 +63,34 @@ function patternMatcher(pattern, fold) {
   };
 }
 
-/** Return a predicate on a name. Text without any word matches every name. */
-export function matcher(text) {
+/** Return a predicate on a name in a folder. Text without any word matches every name. */
+export function pathMatcher(text) {
   if (isPattern(text)) {
     // Folding turns ß into two characters and changes sets. Ignoring accents must not lose those matches.
     const folds = /[?[]/.test(text) ? [withoutAccents, withoutCase] : [withoutAccents];
     const matchers = folds.map((fold) => patternMatcher(text.trim(), fold));
     return (name) => matchers.some((matches) => matches(name));
   }
-  const words = wordsIn(text);
-  if (!words.length) return () => true;
-  return (name) => {
-    const folded = withoutAccents(name);
-    return words.every((word) => folded.includes(word));
+  const terms = termsIn(text);
+  if (!terms.length) return () => true;
+  return (name, folder) => {
+    const folded = simplified(name);
+    const others = terms.filter((term) => !folded.includes(term));
+    return others.length < terms.length && others.every((term) => simplified(folder).includes(term));
   };
 }
 
-/** Return the query parameters with which /v1/search finds the names that `matcher` accepts. */
+/** Return a predicate on a name alone. */
+export function matcher(text) {
+  const matches = pathMatcher(text);
+  return (name) => matches(name, "");
+}
+
+/** Return the query parameters with which /v1/search finds the entries that `pathMatcher` accepts. */
 export function searchQuery(text) {
   if (isPattern(text)) return { name: text.trim(), ignore_accents: true };
-  return wordsIn(text).length ? { words: text } : {};
+  return termsIn(text).length ? { query: text } : {};
 }
+
+/** Return the closest parameters that a node of version 0.4.0 knows. It ignores folders and the order of a phrase. */
+export const olderSearchQuery = (text) => ({ words: termsIn(text).join(" ") });
