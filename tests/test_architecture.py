@@ -108,6 +108,7 @@ KNOW_THE_UPGRADE_LEVEL = {
     ),
     "a request must be refused although its commands would succeed, or before it has any effect": (
         "cli.metadata.commands",
+        "fs.accounts.display_names",
         "fs.accounts.invitations",
         "fs.accounts.keys",
         "fs.accounts.second_factors",

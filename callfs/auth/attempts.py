@@ -124,7 +124,12 @@ class Attempts:
             return await self.open_session(terms, name, user, "password", tag)
 
     async def sign_in_with_invitation(
-        self, terms: SessionTerms, token: str, password: str, code: str | None = None
+        self,
+        terms: SessionTerms,
+        token: str,
+        password: str,
+        code: str | None = None,
+        display_name: str | None = None,
     ) -> NewKey:
         """
         Use up an invitation to set a user's password, and return a session.
@@ -133,11 +138,13 @@ class Attempts:
         :raises AuthenticationFailed: the invitation or the code is not valid. The password is unchanged.
         """
         check_length(password)
+        if display_name is not None:
+            display_name = self._accounts.display_names.parse(display_name)
         with self.counted(terms.address):
             name, user = await self._accounts.invitations.find(token)
             password_hash = await self._passwords.hash(password)
             await self._check_second_factor(terms, name, user, code)
-            user = await self._accounts.invitations.accept(name, token, password_hash)
+            user = await self._accounts.invitations.accept(name, token, password_hash, display_name)
             return await self.open_session(terms, name, user, "invitation")
 
     async def check_current_password(self, address: str, name: str, user: User, password: str) -> None:

@@ -57,6 +57,7 @@ class Account:
     quota: Mapping[str, int]
     stored_keys: int
     configured_keys: int
+    display_name: str | None = None
     warning: str | None = field(default=None, compare=False)
 
 
@@ -117,6 +118,14 @@ class AccountMethods(BaseClient):
         """Return the user's role, groups and quota, and the limits of the client's key."""
         return _parse(Me, self._json(_get("/v1/me")))
 
+    def display_names(self) -> Mapping[str, str]:
+        """Return the display names by user name, for you and the users whom you can see."""
+        return dict(self._json(_get("/v1/display-names"))["display_names"])
+
+    def set_display_name(self, display_name: str) -> None:
+        """Set your own display name. An empty one removes it."""
+        self._execute(_send("PATCH", "/v1/me", True, display_name=display_name))
+
     def accounts(self) -> Sequence[Account]:
         """Return all users with their settings. Only administrators can manage users and groups."""
         return [_parse(Account, item) for item in self._json(_get("/v1/accounts"))["accounts"]]
@@ -132,6 +141,7 @@ class AccountMethods(BaseClient):
         admin: bool = False,
         restricted: bool | None = None,
         quota: Mapping[str, int | None] | None = None,
+        display_name: str | None = None,
     ) -> NewUser:
         """
         Add a user with an API key and a home directory.
@@ -139,9 +149,10 @@ class AccountMethods(BaseClient):
         :param restricted: whether only grants give the user access. By default, the server's setting
             ``auth.restrict_new_users`` decides.
         :param quota: the limits, such as ``{"bytes": 2**30, "files": 1000}``.
+        :param display_name: the name that the web UI shows, such as ``Zoë``.
         """
         role = {"is_admin": admin} | ({} if restricted is None else {"is_restricted": restricted})
-        request = _send("POST", "/v1/users", user=name, quota=dict(quota or {}), **role)
+        request = _send("POST", "/v1/users", user=name, quota=dict(quota or {}), display_name=display_name, **role)
         return _parse(NewUser, self._json(request))
 
     def set_user(
@@ -152,14 +163,18 @@ class AccountMethods(BaseClient):
         restricted: bool | None = None,
         disabled: bool | None = None,
         quota: Mapping[str, int | None] | None = None,
+        display_name: str | None = None,
     ) -> Account:
         """
         Change the given settings of a user.
 
         :param quota: the limits to change. ``None`` as a value removes that limit.
+        :param display_name: an empty one removes it.
         """
         changes = {"is_admin": admin, "is_restricted": restricted, "is_disabled": disabled}
-        request = _send("PATCH", _target("users", name), True, quota=dict(quota or {}), **changes)
+        request = _send(
+            "PATCH", _target("users", name), True, quota=dict(quota or {}), display_name=display_name, **changes
+        )
         return _parse(Account, self._json(request))
 
     def rotate_user(self, name: str, *, now: bool = False) -> Key:

@@ -16,6 +16,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``publishing``: bucket policies, ACLs, and reads without credentials
 - ``prefetch``: runs the metadata layer's pure functions outside a transaction
 - ``users``, ``accounts/``: the current users, and the management of users, groups and keys
+- ``people``: the users, groups and display names that a principal may see
 - ``quotas``, ``usage/``, ``usage_reports``: admission under quotas, and the totals behind them
 - ``history_allowance``: the history that a quota allows
 - ``policies``: storage and history policies of directories

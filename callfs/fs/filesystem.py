@@ -20,6 +20,7 @@ from callfs.fs.imports.service import Imports
 from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
+from callfs.fs.people import People
 from callfs.fs.policies import Policies
 from callfs.fs.publishing import Publishing
 from callfs.fs.readers.previews import Previews
@@ -86,6 +87,7 @@ class Filesystem:
         self.links = SharedLinks(context, tokens)
         self.copies = BackgroundCopies(context)
         self.grants = Grants(context)
+        self.people = People(context)
         self.previews = Previews(context, self.links)
         self.publishing = Publishing(context)
         self.buckets = Buckets(context)

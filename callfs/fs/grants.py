@@ -9,7 +9,7 @@ from typing import Literal
 
 from callfs import paths
 from callfs.errors import BadRequest, PermissionDenied
-from callfs.fs.access import access_to, checked, entry_points, require_level
+from callfs.fs.access import access_to, checked, entry_points
 from callfs.fs.context import FileContext
 from callfs.grants import ANYONE, GROUP, USER, check_subject, settings_of, subjects_of
 from callfs.metadata.accounts import REMOVED_USERS, is_name
@@ -167,15 +167,12 @@ class Grants:
         ancestors = access.whole_chain[: paths.depth(path)]
         return await self._explain(principal, principal, (*ancestors, changed))
 
-    async def associates(self, principal: Principal, path: str) -> set[str]:
+    async def associates(self, principal: Principal) -> set[str]:
         """
-        Return the subjects that a user who may share a path has dealings with.
+        Return the subjects that a user has dealings with.
 
         These are their own groups, and the owners and grantees of the directories that are shared with them.
-
-        :raises PermissionDenied: the principal cannot change the grants of the path.
         """
-        await require_level(self._context, principal, path, Level.MANAGE)
         own = set(subjects_of(principal)) - {ANYONE}
         subjects = set(own)
         for access in await self.shared_with(principal):

@@ -91,6 +91,7 @@ class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param password: the password hash.
     :param session_epoch: incremented to end all sessions.
     :param second_factor: required with the password or an invitation. It needs format 4, like ``invitation``.
+    :param display_name: empty if the user has none. It needs format 5.
     """
 
     id: str
@@ -109,6 +110,7 @@ class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     ssh_keys: dict[str, str] = {}
     second_factor: SecondFactor | None = None
     invitation: Invitation | None = None
+    display_name: str = ""
 
     def without_sessions(self) -> User:
         """Return the record that ends all of the user's sessions, and the invitation that could start one."""
@@ -227,6 +229,7 @@ def check_name(kind: str, name: str) -> None:
     :raises BadRequest: the name is malformed or reserved.
     """
     if not is_name(name) or name in (".", ".."):
-        raise BadRequest(f"a {kind} name must be 1 to 64 of A-Z a-z 0-9 . _ @ -, and not . or ..")
+        advice = "; a name with accents or spaces can be the user's display name" if kind == "user" else ""
+        raise BadRequest(f"a {kind} name must be 1 to 64 of A-Z a-z 0-9 . _ @ -, and not . or ..{advice}")
     if kind == "user" and (name in (ROOT_USER, INTERNAL_USER) or _LEGACY_USER.fullmatch(name)):
         raise BadRequest(f"the user name {name} is reserved; choose another")

@@ -128,13 +128,18 @@ GROUPS: tuple[type[Any], ...] = (
     TableRecord,
 )
 
+_FIELDS_OF_FORMAT_4 = {"key": {"ssh_fingerprint"}, "user": {"second_factor", "invitation"}}
+_FIELDS_OF_FORMAT_5 = {"user": {"display_name"}}
+
 
 def feature_of(record: Record) -> Feature:
     """Return the feature that a store needs to import a record."""
     if isinstance(record, InodeRecord):
         return _feature_of_inode(record.inode)
     match record:
-        case TableRecord() if _needs_format_4(record):
+        case TableRecord() if _has_field(record, _FIELDS_OF_FORMAT_5):
+            return Feature.FORMAT_5
+        case TableRecord() if _has_field(record, _FIELDS_OF_FORMAT_4):
             return Feature.FORMAT_4
         case TableRecord():
             return Feature.FORMAT_3
@@ -149,8 +154,8 @@ def feature_of(record: Record) -> Feature:
     return Feature.FORMAT_1
 
 
-def _needs_format_4(record: TableRecord) -> bool:
-    fields = {"key": {"ssh_fingerprint"}, "user": {"second_factor", "invitation"}}.get(record.key.partition("/")[0])
+def _has_field(record: TableRecord, fields_by_kind: dict[str, set[str]]) -> bool:
+    fields = fields_by_kind.get(record.key.partition("/")[0])
     try:
         return fields is not None and not fields.isdisjoint(msgspec.msgpack.decode(record.value, type=dict))
     except ValueError:

@@ -360,7 +360,11 @@ def test_an_invitation(node, admin, audit_lines):
             on_node(node, "invite", "ivy.b", "--expires", "1h").stdout.strip().partition("#invitation?token=")
         )
         assert url == "https://files.example/"
-        assert call(node, "POST", "login/invitation", token=token).json() == {"user": "ivy.b", "needs_code": False}
+        assert call(node, "POST", "login/invitation", token=token).json() == {
+            "user": "ivy.b",
+            "needs_code": False,
+            "display_name": "",
+        }
         return token
 
     for end in (
@@ -393,6 +397,27 @@ def test_first_sign_in_creates_a_restricted_user(node, provider, admin):
     assert through(provider, node, sub="e", preferred_username="carol", groups="c").json()["user"] == "erin"
     assert call(node, "GET", "me", session).json()["groups"] == ["oidc:c"]
     assert not [secret for secret in (session, CLIENT_SECRET) if secret in node.log_text()]
+
+
+def test_the_provider_fills_in_a_missing_display_name(node, provider, admin):
+    for claimed, expected in (("a\u202eb", None), (["x"], None), ("Noël", "Noël"), ("Other", "Noël")):
+        assert through(provider, node, sub="noel", preferred_username="noel", name=claimed).status == 201
+        assert admin.account("noel").display_name == expected
+
+
+def test_display_names_on_the_command_line(node, admin):
+    on_node(node, "add", "chloe", "--display-name", "Chloë")
+    assert "Chloë" not in on_node(node, "list").stdout
+    assert "Chloë" in on_node(node, "list", "--display-names").stdout
+    token = on_node(node, "invite", "chloe", "--display-name", "Chloé").stdout.strip().partition("token=")[2]
+    for fields, status in (({"display_name": "a\nb"}, 400), ({}, 201)):
+        assert (
+            call(node, "POST", "login/invitation/accept", token=token, password=PASSWORD, **fields).status == status
+        )
+    assert admin.display_names()["chloe"] == "Chloé"
+    on_node(node, "set", "chloe", "--display-name", "")
+    assert "chloe" not in admin.display_names()
+    assert "--display-name 'Zoë'" in on_node(node, "add", "Zoë").stderr
 
 
 def test_a_name_never_selects_an_account(node, provider, admin):

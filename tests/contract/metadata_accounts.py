@@ -13,7 +13,9 @@ from twisted.internet.defer import Deferred, gatherResults, succeed
 from callfs.fs.accounts import writer
 from callfs.fs.accounts.registry import Accounts
 from callfs.fs.users import Users
-from callfs.metadata.export_format import TableRecord
+from callfs.metadata.accounts import USERS
+from callfs.metadata.export_format import TableRecord, feature_of
+from callfs.metadata.features import Feature
 from callfs.model import Principal
 from callfs.storage.settings import EngineSettings
 from tests.contract.metadata_base import StoreTests
@@ -57,6 +59,15 @@ class AccountContract(StoreTests):
         await gatherResults([Deferred.fromCoroutine(each) for each in work], consumeErrors=True)
         assert len(await accounts.keys.of_user("alice")) == 4
         assert await accounts.groups.members() == {"a": ["alice"], "b": ["alice"]}
+
+    async def test_a_display_name_is_kept_and_exported(self):
+        accounts, exported = self.accounts(), []
+        await accounts.display_names.set("alice", "Zoë")
+        await accounts.groups.add("team", ["alice"])
+        await self.store.export(exported.extend)
+        (record,) = (each for each in exported if isinstance(each, TableRecord) and each.key == "user/alice")
+        assert USERS.decode([(record.key, record.value)])[0].value.display_name == "Zoë"
+        assert feature_of(record) is Feature.FORMAT_5
 
     async def test_export_has_accounts_but_no_sessions(self):
         accounts, exported = self.accounts(), []

@@ -24,6 +24,7 @@ from callfs.web.links.resource import LinkResource
 from callfs.web.links.upload import LinkUploadResource
 from callfs.web.messages import BlobBody, Request, Response
 from callfs.web.query import query_parameters
+from callfs.web.rest.accounts.users import UserResource
 from callfs.web.rest.files.copies import CopyResource
 from callfs.web.rest.files.directories import DirectoryResource
 from callfs.web.rest.files.readers import ReaderResource
@@ -166,6 +167,7 @@ class RouteCase(EngineCase):
                     metrics=self.counted,
                     max_upload_bytes=MAX_UPLOAD_BYTES,
                 ),
+                UserResource(self.filesystem, lambda user: 0),
                 UsageResource(self.filesystem),
                 HealthResource(lambda: succeed(self.parts)),
                 MetricsResource(self.counted.render),

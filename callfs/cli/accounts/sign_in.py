@@ -14,6 +14,12 @@ from callfs.cli.json_report import is_recording, json_report, record
 from callfs.cli.output import table
 from callfs.cli.quantities import Duration
 
+display_name_option = click.option(
+    "--display-name",
+    metavar="TEXT",
+    help="The name that the web UI shows, with any accents and spaces. '' removes it.",
+)
+
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("name")
@@ -25,9 +31,10 @@ from callfs.cli.quantities import Duration
     help="How long the link works, such as 12h. The default is 7d.",
 )
 @click.option("--revoke", is_flag=True, help="Revoke the user's invitation instead.")
+@display_name_option
 @server_options
 @json_report(has_keys=True)
-def invite(name: str, seconds: int | None, revoke: bool, server: str) -> None:
+def invite(name: str, seconds: int | None, revoke: bool, display_name: str | None, server: str) -> None:
     """
     Print a single-use link at which the user NAME chooses a password for the web UI.
 
@@ -42,8 +49,12 @@ def invite(name: str, seconds: int | None, revoke: bool, server: str) -> None:
         if revoke:
             if seconds is not None:
                 raise UsageFailure("specify either --expires or --revoke, not both")
+            if display_name is not None:
+                raise UsageFailure("specify either --display-name or --revoke, not both")
             client.revoke_invitation(name)
             return
+        if display_name is not None:
+            client.set_user(name, display_name=display_name)
         invitation = client.invite(name, expiry_seconds=seconds)
         record(user=name, url=invitation.url, expires_at=utc_time(invitation.expires_at))
         if not is_recording():

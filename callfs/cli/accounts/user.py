@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
-from contextlib import closing, suppress
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from dataclasses import asdict, replace
 
 import click
 
-from callfs.cli.accounts.sign_in import invite, second_factor, sessions
+from callfs.cli.accounts.sign_in import display_name_option, invite, second_factor, sessions
 from callfs.cli.accounts.target import Target, connected
 from callfs.cli.accounts.user_file import UserChangeError, UserFile
 from callfs.cli.administrator import server_options
@@ -23,7 +24,7 @@ from callfs.cli.verbs import VerbGroup
 from callfs.client import Account, CallFSError, NewUser, NotFound
 from callfs.config.loader import LoadedConfig
 from callfs.errors import BadRequest
-from callfs.metadata.accounts import check_name
+from callfs.metadata.accounts import check_name, is_name
 
 
 @click.command(epilog=STATUS_HELP)
@@ -106,6 +107,7 @@ def user() -> None:
     is_flag=True,
     help="Prompt for each user's web UI password, or read one line for each from standard input.",
 )
+@display_name_option
 @quota_options
 @server_options
 @json_report("users", has_keys=True)
@@ -115,6 +117,7 @@ def add(
     restricted: bool | None,
     groups: tuple[str, ...],
     password: bool,
+    display_name: str | None,
     quota: int | str | None,
     quota_files: str | None,
     server: str,
@@ -124,7 +127,7 @@ def add(
 
     A stored user also gets the private directory /home/NAME. The user is added to the configuration file instead if
     the local node is stopped or lacks auth.stored_users, unless auth.restrict_new_users is set, or --restricted,
-    --group, --password or a quota is given.
+    --group, --password, --display-name or a quota is given.
     """
     names = name  # the released name of the argument
 
@@ -138,17 +141,20 @@ def add(
         return each if len(names) > 1 else ""
 
     with report_failures("user add") as failures:
+        if display_name and len(names) > 1:
+            raise UsageFailure("--display-name applies to one user; add the users one at a time")
         limits = parse_quota(quota, quota_files)
         target = Target(server)
         local = target.local
         # A user in the configuration can't be restricted, and the daemon must know a user to store anything more.
-        is_plain = not (restricted or limits or groups or password)
+        is_plain = not (restricted or limits or groups or password or display_name)
         is_plain = is_plain and local is not None and not local.config.auth.restrict_new_users
         if local is not None and is_plain and not (local.config.auth.stored_users and target.is_running()):
             for each in dict.fromkeys(names):
                 with failures.continuing(label(each)):
                     warning = _reuse_warning(target, each)
-                    key = _add_to_file(target, local, each, admin)
+                    with _naming_advice(each):
+                        key = _add_to_file(target, local, each, admin)
                     report(NewUser(user=each, key=key, home=None, warning=warning))
             return
         if restricted is None and not admin and local is not None and local.config.auth.restrict_new_users:
@@ -158,7 +164,11 @@ def add(
             passwords = {each: _read_password(each) if password else None for each in dict.fromkeys(names)}
             for each, secret in passwords.items():
                 with failures.continuing(label(each)):
-                    report(client.add_user(each, admin=admin, restricted=restricted, quota=limits))
+                    with _naming_advice(each):
+                        new = client.add_user(
+                            each, admin=admin, restricted=restricted, quota=limits, display_name=display_name
+                        )
+                    report(new)
                     for group in groups:
                         advice = f"{each} was added; run 'callfs group add {group} {each}'"
                         with failures.continuing(label(each)), hint(CallFSError, advice):
@@ -166,6 +176,13 @@ def add(
                     if secret is not None:
                         with hint(CallFSError, f"{each} was added; run 'callfs user passwd {each}'"):
                             client.set_password(each, secret)
+
+
+def _naming_advice(name: str) -> AbstractContextManager[None]:
+    """Return a context that points to the display name if a malformed user name is refused."""
+    if is_name(name):
+        return nullcontext()
+    return hint(CallFSError, f"run: callfs user add NAME --display-name {shlex.quote(name)}")
 
 
 def _check_group_names(groups: Sequence[str]) -> None:
@@ -315,6 +332,7 @@ def remove(name: str, server: str) -> None:
 @click.option(
     "--disable/--enable", "disabled", default=None, help="Refuse the user's keys and links, or allow them."
 )
+@display_name_option
 @quota_options
 @server_options
 @json_report()
@@ -323,27 +341,31 @@ def set_command(
     admin: bool | None,
     restricted: bool | None,
     disabled: bool | None,
+    display_name: str | None,
     quota: int | str | None,
     quota_files: str | None,
     server: str,
 ) -> None:
-    """Change the role or the quota of the user NAME. A user in the configuration can only be given a quota."""
+    """Change the role, display name or quota of the user NAME. The configuration decides its own users' roles."""
     with report_failures("user set"):
         limits = parse_quota(quota, quota_files)
-        if not limits and (admin, restricted, disabled) == (None, None, None):
+        if not limits and (admin, restricted, disabled, display_name) == (None, None, None, None):
             raise UsageFailure("specify a setting, such as --quota 10GiB or --disable")
     with connected("user set", server) as client:
-        account = client.set_user(name, admin=admin, restricted=restricted, disabled=disabled, quota=limits)
+        account = client.set_user(
+            name, admin=admin, restricted=restricted, disabled=disabled, quota=limits, display_name=display_name
+        )
         record(**asdict(account))
-        _print_table([account])
+        _print_table([account], display_name is not None)
         if account.warning is not None:
             click.echo(printable(f"Warning: {account.warning}."), err=True)
 
 
 @user.command("list", epilog=STATUS_HELP)
+@click.option("--display-names", is_flag=True, help="Add a column of display names. --json always has them.")
 @server_options
 @json_option
-def list_command(server: str, as_json: bool) -> None:
+def list_command(display_names: bool, server: str, as_json: bool) -> None:
     """List the stored users and those from all configuration sources, without their keys."""
     with report_failures("user list") as failures:
         target = Target(server)
@@ -355,7 +377,7 @@ def list_command(server: str, as_json: bool) -> None:
             if error is not None:
                 failures.add(error)
         if not as_json:
-            _print_table(accounts)
+            _print_table(accounts, display_names)
             return
         for account in accounts:
             print_json(**{name: value for name, value in asdict(account).items() if name != "warning"})
@@ -398,9 +420,9 @@ _BLANK = Account(
 _REQUIRED_COLUMNS = 3
 
 
-def _print_table(accounts: Sequence[Account]) -> None:
+def _print_table(accounts: Sequence[Account], with_display_names: bool) -> None:
     """Print users. A column after the third is omitted if it is empty."""
-    headers = ("USER", "KEYS", "ADMINISTRATOR", "STATE", "QUOTA", "GROUPS")
+    headers = ("USER", "KEYS", "ADMINISTRATOR", "STATE", "QUOTA", "GROUPS", "DISPLAY NAME")
     rows = [
         (
             each.user,
@@ -409,6 +431,7 @@ def _print_table(accounts: Sequence[Account]) -> None:
             "disabled" if each.is_disabled else "restricted" if each.is_restricted else "",
             quota_text(each.quota.get("bytes"), each.quota.get("files")) if each.quota else "",
             " ".join(each.groups),
+            printable(each.display_name or "") if with_display_names else "",
         )
         for each in accounts
     ]

@@ -6,6 +6,7 @@ Users, groups and keys in the metadata store.
 
 - ``registry``, ``groups``, ``keys``: manage users, groups and keys
 - ``writer``: commits changes so that an acknowledged revocation holds everywhere
+- ``display_names``: validates and sets display names
 - ``homes``: creates home directories
 - ``namesakes``: warns about what stays with a name
 - ``lookups``: limits the load from unknown keys

@@ -89,16 +89,19 @@ class Invitations:
         name = token.rpartition(".")[0]
         return name, await self._invited(await self._context.users.record(name), token)
 
-    async def accept(self, name: str, token: str, password_hash: str) -> User:
+    async def accept(self, name: str, token: str, password_hash: str, display_name: str | None = None) -> User:
         """
         Use up an invitation to set the password, end all sessions, and return the new record.
 
+        :param display_name: a parsed name that replaces the user's.
         :raises AuthenticationFailed: the token is no longer valid.
         """
 
         async def plan() -> Change[User]:
             account = await read_account(self._context, name)
             user = replace(await self._invited(account.user, token), password=password_hash).without_sessions()
+            if display_name is not None:
+                user = replace(user, display_name=display_name)
             return Change(user, tuple(account.replace(user)))
 
         return await commit(self._context, plan)

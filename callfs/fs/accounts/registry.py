@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError, Conflict, ServiceUnavailable
+from callfs.fs.accounts.display_names import DisplayNames
 from callfs.fs.accounts.groups import Groups
 from callfs.fs.accounts.homes import HOMES, create_home
 from callfs.fs.accounts.invitations import Invitations
@@ -84,6 +85,7 @@ class Accounts:
         self.sessions = Sessions(context, self.keys)
         self.second_factors = SecondFactors(context)
         self.invitations = Invitations(context)
+        self.display_names = DisplayNames(context)
 
     async def get(self, name: str) -> User:
         """Return a user's record. Raises the errors of :func:`callfs.fs.accounts.writer.read_account`."""

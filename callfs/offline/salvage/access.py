@@ -111,7 +111,7 @@ def _consistent_accounts(
             continue
         else:
             user = User(id=found.id, created_at=found.created_at, quota=found.quota, identity=found.identity)
-            user = replace(user, is_disabled=True, is_restricted=True)
+            user = replace(user, display_name=found.display_name, is_disabled=True, is_restricted=True)
             lose(f"disabled and restricted, without keys, password and groups: the user {name}")
         result[key] = user
         result.update((KEYS.prefix + each, current[KEYS.prefix + each]) for each in user.keys)

@@ -10,7 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from callfs.config.schema import OidcConfig
-from callfs.errors import BadRequest, Conflict, PermissionDenied
+from callfs.errors import BadRequest, Conflict, PermissionDenied, ServiceUnavailable
 from callfs.fs.accounts.groups import with_groups
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import Identity, User, check_name, is_oidc_group
@@ -36,11 +36,14 @@ class Identities:
         """
         Return the name and the record of the user who has signed in, after updating their ``oidc:`` groups.
 
+        A user without a display name gets the one in the claim ``name``.
+
         :raises PermissionDenied: the person is not admitted, or has no user and none can be created.
         :raises Conflict: the user would be in too many groups.
         """
         check_admitted(claims, settings)
         identity, groups = Identity(issuer, claims["sub"]), groups_of(claims, settings)
+        display_name = self._display_name(claims)
         name = await self._accounts.find(identity)
         if name is None:
             if not settings.create_users:
@@ -48,13 +51,18 @@ class Identities:
             require_known(claims, settings.name_claim)
             if settings.name_claim == "email" and claims.get("email_verified") in (False, "false"):
                 raise _unknown(identity, "the identity provider has not verified your e-mail address")
-            name = await self._create(identity, claims.get(settings.name_claim), settings.name_claim, groups)
+            name = await self._create(
+                identity, claims.get(settings.name_claim), settings.name_claim, groups, display_name
+            )
         user = await self._users.record(name)
 
         def update(current: User) -> User:
             if settings.groups_filter and any(map(is_oidc_group, current.groups)):
                 require_known_groups(claims, settings)  # neither keep nor remove memberships without evidence
-            return with_claimed_groups(name, current, groups) if current.identity == identity else current
+            if current.identity != identity:
+                return current
+            named = replace(current, display_name=current.display_name or display_name)
+            return with_claimed_groups(name, named, groups)
 
         # A change takes over a second to reach all nodes, so most sign-ins should make none.
         if user is not None and update(user) != user:
@@ -63,7 +71,16 @@ class Identities:
             raise _unknown(identity, "you have no account on this node")
         return name, user
 
-    async def _create(self, identity: Identity, name: object, claim: str, groups: list[str]) -> str:
+    def _display_name(self, claims: Mapping[str, Any]) -> str:
+        """Return the claimed display name. One that cannot be stored must not prevent the sign-in."""
+        if isinstance(claimed := claims.get("name"), str):
+            with suppress(BadRequest, ServiceUnavailable):
+                return self._accounts.display_names.parse(claimed)
+        return ""
+
+    async def _create(
+        self, identity: Identity, name: object, claim: str, groups: list[str], display_name: str
+    ) -> str:
         """Create a restricted user, and return their name."""
         name = name if isinstance(name, str) else ""
         try:
@@ -76,7 +93,7 @@ class Identities:
         with suppress(Conflict):  # a concurrent sign-in may have created the user
             await self._accounts.add(
                 name,
-                lambda user: replace(user, is_restricted=True, identity=identity),
+                lambda user: replace(user, is_restricted=True, identity=identity, display_name=display_name),
                 with_key=False,
                 may_reuse=False,  # many providers let people choose their names
             )

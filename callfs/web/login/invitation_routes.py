@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from klein import Klein
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from callfs.auth.attempts import Attempts
 from callfs.auth.passwords import MAX_LENGTH, MIN_LENGTH
@@ -40,11 +40,13 @@ class _Acceptance(_Token, frozen=True):
     :param password: the password to set.
     :param code: a code from the user's app or a recovery code, if the user has a second factor.
     :param stay_signed_in: whether the session lasts 30 days instead of 12 hours.
+    :param display_name: replaces the user's display name. An empty one removes it.
     """
 
     password: Annotated[str, documented(minLength=MIN_LENGTH, maxLength=MAX_LENGTH)]
     code: str | None = None
     stay_signed_in: bool = False
+    display_name: str | None = None
 
 
 class NewInvitation(Struct):
@@ -60,10 +62,15 @@ class NewInvitation(Struct):
 
 
 class _InvitedUser(Struct):
-    """The invited user, and whether accepting needs a code of their second factor."""
+    """
+    The invited user, and whether accepting needs a code of their second factor.
+
+    :param display_name: absent during a rolling upgrade, when none can be set.
+    """
 
     user: str
     needs_code: bool
+    display_name: str | UnsetType = UNSET
 
 
 class InvitationResource:
@@ -107,7 +114,8 @@ class InvitationResource:
         """Get the user whom a token invites, without using it up."""
         with self._attempts.counted(request.client_address):
             name, user = await self._accounts.invitations.find(body.token)
-        return _InvitedUser(name, user.second_factor is not None)
+        display_name = user.display_name if self._accounts.display_names.are_available else UNSET
+        return _InvitedUser(name, user.second_factor is not None, display_name)
 
     @route(router, "/v1/login/invitation/accept", methods=("POST",), access=Access.PUBLIC, status=201)
     @Operation(
@@ -121,5 +129,7 @@ class InvitationResource:
     async def accept(self, request: Request, body: _Acceptance) -> Response:
         """Exchange an invitation and a new password for a session. The user's other sessions end."""
         terms = terms_of(request, body.stay_signed_in)
-        session = await self._attempts.sign_in_with_invitation(terms, body.token, body.password, body.code)
+        session = await self._attempts.sign_in_with_invitation(
+            terms, body.token, body.password, body.code, body.display_name
+        )
         return session_response(request, session)

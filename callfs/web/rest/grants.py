@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Annotated, Literal
 
 from klein import Klein
@@ -138,11 +138,12 @@ class _Shared(Struct):
     items: list[_SharedDirectory]
 
 
-class _Subjects(Struct):
+class _Subjects(Struct, omit_defaults=True):
     """The names, sorted."""
 
     users: list[str]
     groups: list[str]
+    display_names: dict[str, str] = {}
 
 
 class GrantResource:
@@ -153,6 +154,7 @@ class GrantResource:
 
     def __init__(self, filesystem: Filesystem) -> None:
         self._grants = filesystem.grants
+        self._people = filesystem.people
         self._links = filesystem.links
         self._accounts = filesystem.accounts
 
@@ -196,24 +198,16 @@ class GrantResource:
         grantees of the directories that are shared with them. An owner with may_share gets the parent's members.
         """
         principal = request.principal
-        is_offered = await self._subject_filter(principal, request.path)
-        users = [
-            name
+        is_offered = await self._people.offered_for(principal, request.path)
+        users = {
+            name: user.display_name
             for name, user in (await self._accounts.all()).items()
             if is_offered(USER + name, user.groups)
             and name not in (principal.user, ROOT_USER)
             and not user.is_disabled
-        ]
+        }
         groups = [name for name in await self._accounts.groups.members() if is_offered(GROUP + name, ())]
-        return _Subjects(users, groups)
-
-    async def _subject_filter(self, principal: Principal, path: str) -> Callable[[str, Sequence[str]], bool]:
-        """Return a function that tells whether to offer a subject, given the subject's groups."""
-        if (is_member := await self._grants.member_filter(principal, path)) is not None:
-            return is_member
-        known = await self._grants.associates(principal, path)
-        sees_all = principal.is_admin or not (principal.is_restricted or principal.is_limited)
-        return lambda subject, groups: sees_all or subject in known or not set(groups).isdisjoint(principal.groups)
+        return _Subjects(list(users), groups, {name: shown for name, shown in users.items() if shown})
 
     @route(router, "/v1/shared", parameters=(_SHARED_WITH,))
     @Operation("listShared", "directories", errors=(400, 403))

@@ -8,7 +8,7 @@ from klein import Klein
 from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import asdict, replace
 
-from callfs.errors import Conflict
+from callfs.errors import Conflict, PermissionDenied
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import User as UserRecord
 from callfs.metadata.quotas import NO_QUOTA, changed_quota
@@ -31,15 +31,19 @@ class UserChange(JsonBody, frozen=True, kw_only=True):
 
     :param is_restricted: whether only grants give the user access.
     :param is_disabled: whether the user's keys and links are refused.
+    :param display_name: up to 64 characters that the web UI shows for the user. An empty one removes it.
     """
 
+    display_name: str | UnsetType = UNSET
     is_admin: bool | UnsetType = UNSET
     is_restricted: bool | UnsetType = UNSET
     is_disabled: bool | UnsetType = UNSET
     quota: QuotaChange = {}
 
-    def apply(self, user: UserRecord) -> UserRecord:
+    def apply(self, user: UserRecord, parse_name: Callable[[str], str]) -> UserRecord:
         """Return the record with these settings."""
+        if self.display_name is not UNSET:
+            user = replace(user, display_name=parse_name(self.display_name))
         flags = {
             name: value for name, value in asdict(self).items() if name.startswith("is_") and value is not UNSET
         }
@@ -57,6 +61,24 @@ class UserOrder(UserChange, frozen=True, kw_only=True):
 
     user: str
     create_key: bool = True
+
+
+class _OwnChange(JsonBody, frozen=True):
+    """:param display_name: up to 64 characters that the web UI shows for you. An empty one removes it."""
+
+    display_name: str
+
+
+class _OwnName(Struct):
+    """The display name as it was stored."""
+
+    display_name: str
+
+
+class _KnownNames(Struct):
+    """The display names by user name. They are not unique."""
+
+    display_names: dict[str, str]
 
 
 class Rotation(JsonBody, frozen=True):
@@ -103,6 +125,7 @@ class Account(User):
     :param is_disabled: whether the user's keys and links are refused.
     :param stored_keys: the number of keys in the metadata store.
     :param configured_keys: the number of keys in this node's configuration.
+    :param display_name: null if the user has none.
     """
 
     is_restricted: bool
@@ -111,6 +134,7 @@ class Account(User):
     quota: Quota
     stored_keys: Count
     configured_keys: Count
+    display_name: str | None
 
 
 class ChangedAccount(Account):
@@ -160,6 +184,7 @@ class UserResource:
         self._users = filesystem.users
         self._accounts = filesystem.accounts
         self._usage = filesystem.usage
+        self._people = filesystem.people
         self._configured_keys = configured_keys
 
     @route(router, "/v1/whoami")
@@ -184,6 +209,21 @@ class UserResource:
             path=principal.scope,
         )
 
+    @route(router, "/v1/me", methods=("PATCH",), headers={})
+    @Operation("changeMe", "users", errors=CHANGE_ERRORS)
+    async def change_me(self, request: Request, body: _OwnChange) -> _OwnName:
+        """Change the caller's display name."""
+        record_subject(request, "user", request.principal.user)
+        if request.principal.is_limited:
+            raise PermissionDenied("changing your display name requires a manage key that has no path")
+        return _OwnName(await self._accounts.display_names.set(request.principal.user, body.display_name))
+
+    @route(router, "/v1/display-names")
+    @Operation("listDisplayNames", "users")
+    async def display_names(self, request: Request) -> _KnownNames:
+        """List the display names of the caller, and of the users whom the caller can see."""
+        return _KnownNames(await self._people.display_names(request.principal))
+
     @route(router, "/v1/users", access=Access.ADMIN, action="list users")
     @Operation("listUsers", "system")
     async def list(self, request: Request) -> Users:
@@ -207,7 +247,9 @@ class UserResource:
         if body.is_restricted is UNSET and body.is_admin is not True:
             body = replace(body, is_restricted=self._accounts.restricts_new_users)
         await self._accounts.sessions.check_confirmed(request.principal)
-        new = await self._accounts.add(body.user, body.apply, with_key=body.create_key)
+        new = await self._accounts.add(
+            body.user, lambda user: body.apply(user, self._accounts.display_names.parse), with_key=body.create_key
+        )
         account = self._describe(body.user, new.user)
         return NewUser(**asdict(account), key=new.token or "", home=new.home, warning=new.warning)
 
@@ -230,7 +272,9 @@ class UserResource:
             raise Conflict(f"{name} is defined in the configuration; change their role in auth.admins")
 
         def change(user: UserRecord) -> UserRecord:
-            return body.apply(user.without_sessions() if body.is_disabled is True else user)
+            return body.apply(
+                user.without_sessions() if body.is_disabled is True else user, self._accounts.display_names.parse
+            )
 
         user = await self._accounts.change(name, change)
         warning = await self._usage.user_quota_warning(name, user.quota) if body.quota else None
@@ -274,6 +318,7 @@ class UserResource:
             quota=Quota.of(user.quota),
             stored_keys=len(user.keys),
             configured_keys=self._configured_keys(name),
+            display_name=user.display_name or None,
         )
 
 

@@ -4,8 +4,9 @@ import { ScannedDevice } from "./account/device-settings.js";
 import { firstFolder, isLimited, resume, session, signOut } from "./account/session.js";
 import { Invitation, returnFromProvider, SignIn } from "./account/sign-in.js";
 import { closeDialogs } from "./common/dialogs.js";
-import { useLoad } from "./common/hooks.js";
+import { useEvent, useLoad } from "./common/hooks.js";
 import { Icon } from "./common/icons.js";
+import { displayNames, loadDisplayNames, shortName } from "./common/people.js";
 import { html, render } from "./common/preact.js";
 import { hrefOf, navigate, route } from "./common/router.js";
 import { clearToasts, Toasts } from "./common/toasts.js";
@@ -62,7 +63,7 @@ function Menu({ me, places }) {
       ${["write", "manage"].includes(me.level) && item("trash", "trash", "Trash")}
       ${!isLimited(me) && item("devices", "phone", "Devices")}
       ${me.is_admin && item("admin", "shield", "Admin")}
-      ${item("account", "user", me.user)}
+      ${item("account", "user", shortName(me.user))}
       <button id="sign-out" onClick=${signOut}><${Icon} name="signOut" />Sign out</button>
     </nav>
   `;
@@ -77,6 +78,8 @@ function Banner() {
 
 function Frame({ me, home }) {
   const places = usePlaces(me, home);
+  displayNames.use();
+  useEvent("focus", useLoad(loadDisplayNames).reload);
   return html`
     <div id="shell">
       ${me.is_admin && html`<${Banner} />`}
@@ -118,6 +121,7 @@ session.addEventListener("change", () => {
     closeDialogs({ all: true });
     uploads.cancel();
     clearToasts();
+    displayNames.set(new Map());
     if (user) forgetPositions();
     user = me?.user;
   }

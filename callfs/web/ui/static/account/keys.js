@@ -6,7 +6,7 @@ import { dateText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { encodePath } from "../common/paths.js";
 import { html, useId, useRef } from "../common/preact.js";
-import { Action, Copyable, Field, Loaded, Problem, Table, useJob } from "../common/widgets.js";
+import { Action, Copyable, Field, Loaded, Problem, Table, useJob, VERBATIM } from "../common/widgets.js";
 import { LEVELS } from "../sharing/access.js";
 import { withConfirmation } from "./confirmation.js";
 import { revoked } from "./revocation.js";
@@ -76,7 +76,7 @@ function PublicKeyField() {
   return html`
     <div class="field">
       <label for=${id}>Public key</label>
-      <textarea id=${id} ref=${area} name="ssh_public_key" rows="4" required onInput=${() => load()} placeholder="ssh-ed25519 AAAA…" spellcheck=${false} autocapitalize="none" autocomplete="off" />
+      <textarea id=${id} ref=${area} name="ssh_public_key" rows="4" required onInput=${() => load()} placeholder="ssh-ed25519 AAAA…" ...${VERBATIM} autocomplete="off" />
     </div>
     <${Field} label="Or choose its .pub file" type="file" onChange=${({ target }) => load(target.files[0])} />
     <${Problem} error=${error} />

@@ -8,6 +8,7 @@ import { html, useState } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
 import { Field, Loaded, Meter } from "../common/widgets.js";
 import { withConfirmation } from "./confirmation.js";
+import { DisplayName } from "./display-name.js";
 import { Keys } from "./keys.js";
 import { usageText } from "./quota.js";
 import { RevocationFields, revokeChosen } from "./revocation.js";
@@ -85,6 +86,7 @@ export function AccountPage({ me }) {
         <dt>Role</dt><dd>${me.is_admin ? "Administrator" : me.is_restricted ? "Restricted user" : "User"}</dd>
         <dt>Groups</dt><dd>${me.groups.join(", ") || "None"}</dd>
       </dl>
+      <${DisplayName} user=${me.user} mayChange=${!isLimited(me)} />
       <h2>Usage</h2>
       <${Loaded} result=${usage}>${(data) => html`<${Usage} usage=${data} />`}<//>
       ${isLimited(me)

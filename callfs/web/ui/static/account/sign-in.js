@@ -2,6 +2,7 @@
 
 import { call, get, request, urlOf } from "../common/api.js";
 import { useLoad, useTitle } from "../common/hooks.js";
+import { DisplayNameField } from "../common/people.js";
 import { html, useLayoutEffect, useState } from "../common/preact.js";
 import { navigate, route } from "../common/router.js";
 import { Action, Check, Field, Form, Problem } from "../common/widgets.js";
@@ -127,9 +128,9 @@ export function Invitation() {
   useFocus([invited]);
   // This also removes the token from the tab's history.
   const leave = () => navigate(location.pathname, { replace: true });
-  async function accept({ password, repeated, code, stay }) {
+  async function accept({ password, repeated, code, stay, display_name }) {
     if (password !== repeated) throw new Error("The passwords differ.");
-    const { key } = await startSession("login/invitation/accept", { token, password, code, stay_signed_in: stay });
+    const { key } = await startSession("login/invitation/accept", { token, password, code, display_name, stay_signed_in: stay });
     // The invitation is used up, and the password works even if this step fails.
     await signIn(key, stay).finally(leave);
   }
@@ -143,6 +144,7 @@ export function Invitation() {
         <${Field} name="password" label="New password" type="password" autocomplete="new-password" hint="At least 8 characters" required />
         <${Field} name="repeated" label="Repeat it" type="password" autocomplete="new-password" required />
         ${invited.needs_code && codeField()}
+        ${invited.display_name !== undefined && html`<${DisplayNameField} initial=${invited.display_name} />`}
         ${stayField()}
       <//>
     <//>

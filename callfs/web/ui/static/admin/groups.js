@@ -4,6 +4,7 @@ import { call, get } from "../common/api.js";
 import { confirm, showDialog, showForm } from "../common/dialogs.js";
 import { numberText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
+import { personText } from "../common/people.js";
 import { html } from "../common/preact.js";
 import { Action, Field, Form, Loaded, Table } from "../common/widgets.js";
 import { changeName } from "./namesakes.js";
@@ -21,7 +22,7 @@ const NAMES_HINT = "User names, separated by commas or spaces";
 
 function membersText({ members }) {
   const more = members.length > MAX_NAMES ? ` and ${numberText(members.length - MAX_NAMES)} more` : "";
-  return members.length ? members.slice(0, MAX_NAMES).join(", ") + more : "None";
+  return members.length ? members.slice(0, MAX_NAMES).map(personText).join(", ") + more : "None";
 }
 
 function Members({ group }) {
@@ -32,10 +33,10 @@ function Members({ group }) {
     result.reload();
   }
   async function remove(user) {
-    const text = `${user} loses the access that is granted to ${group}.`;
-    if (await confirm(`Remove ${user} from ${group}?`, text, "Remove", () => removeMembers(group, [user]))) result.reload();
+    const text = `${personText(user)} loses the access that is granted to ${group}.`;
+    if (await confirm(`Remove ${personText(user)} from ${group}?`, text, "Remove", () => removeMembers(group, [user]))) result.reload();
   }
-  const columns = [["Member", (user) => user]];
+  const columns = [["Member", personText]];
   if (!isFromProvider(group)) columns.push(["", (user) => html`<${Action} class="danger" run=${() => remove(user)}>Remove<//>`]);
   return html`
     ${isFromProvider(group)
@@ -81,7 +82,7 @@ export function Groups() {
   const table = ({ groups }) => html`
     ${groups.length > 0 && filter}
     <${Table} label="Groups" columns=${columns} keyOf=${(each) => each.group}
-      rows=${groups.filter((each) => matches(each.group, ...each.members))}
+      rows=${groups.filter((each) => matches(each.group, ...each.members.map(personText)))}
       empty=${groups.length ? "No group matches." : "No groups. A folder can be shared with all members of a group."} />
   `;
   return html`

@@ -6,6 +6,7 @@ import { call, get } from "../common/api.js";
 import { confirm, showDialog, showForm } from "../common/dialogs.js";
 import { countText, numberText, sizeText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
+import { DisplayNameField, noteDisplayNames, personText } from "../common/people.js";
 import { html, useState } from "../common/preact.js";
 import { notify, notifyError } from "../common/toasts.js";
 import { Action, Check, Field, Loaded, Meter, Problem, Table } from "../common/widgets.js";
@@ -79,6 +80,7 @@ async function addAccount(onAdded) {
   const [groups, needsHttps] = await Promise.all([loadGroups(), get("login").catch((error) => error.status === 403)]);
   const fields = html`
     <${Field} name="user" label="User name" maxlength="64" autocomplete="off" hint="Letters without accents, digits and . _ @ -. Capitals count. They get a private home folder of this name." required />
+    <${DisplayNameField} />
     <${MethodFields} methods=${needsHttps ? ["key"] : Object.keys(METHODS)} />
     ${accountFields(NEW_USER, ["is_restricted", "is_admin"], groups)}
     <${Field} name="new_group" label="Add to a new group" placeholder="For example: family" maxlength="64" autocomplete="off" />
@@ -89,7 +91,8 @@ async function addAccount(onAdded) {
     const quota = changedSettings(QUOTA_SETTINGS, {}, values);
     // An administrator cannot be restricted, so that choice overrides the preselected restriction.
     const is_restricted = values.is_restricted && !is_admin;
-    const { key, home, warning } = await withConfirmation(() => call("POST", "users", { user, is_admin, is_restricted, quota, create_key: method === "key" })).catch((error) => {
+    const display_name = values.display_name.trim() || undefined;
+    const { key, home, warning } = await withConfirmation(() => call("POST", "users", { user, display_name, is_admin, is_restricted, quota, create_key: method === "key" })).catch((error) => {
       // The server's advice is for the command line.
       throw error.message.startsWith(`user ${user} already exists`) ? new Error(`User ${user} already exists. Choose another name.`) : error;
     });
@@ -118,11 +121,13 @@ async function editAccount(account) {
   const flags = isConfigured(account) ? [] : Object.keys(FLAGS);
   const fields = html`
     ${isConfigured(account) && html`<p class="hint">This user is defined in the configuration, which decides their role.</p>`}
+    <${DisplayNameField} initial=${account.display_name ?? ""} />
     ${accountFields(account, flags, groups)}
   `;
   async function submit(values) {
     // Only changes are sent, so that the form does not revert those of another administrator.
     const changed = flags.filter((name) => values[name] !== account[name]).map((name) => [name, values[name]]);
+    if (values.display_name !== (account.display_name ?? "")) changed.push(["display_name", values.display_name]);
     const body = { ...Object.fromEntries(changed), quota: changedSettings(QUOTA_SETTINGS, account.quota, values) };
     const saved = changed.length || Object.keys(body.quota).length ? await call("PATCH", `users/${account.user}`, body) : {};
     if (saved.warning) notifyError({ message: saved.warning });
@@ -131,7 +136,13 @@ async function editAccount(account) {
       if (isMember !== account.groups.includes(group)) await (isMember ? addMembers : removeMembers)(group, [account.user]);
     }
   }
-  return showForm(`Edit ${account.user}`, fields, { label: "Save", submit });
+  return showForm(`Edit ${personText(account.user)}`, fields, { label: "Save", submit });
+}
+
+async function loadAccounts(signal) {
+  const found = await get("accounts", signal);
+  noteDisplayNames(Object.fromEntries(found.accounts.map((each) => [each.user, each.display_name ?? ""])));
+  return found;
 }
 
 async function loadUsage(signal) {
@@ -140,7 +151,7 @@ async function loadUsage(signal) {
 }
 
 export function Users({ me }) {
-  const result = useLoad((signal) => get("accounts", signal));
+  const result = useLoad(loadAccounts);
   const usage = useLoad(loadUsage);
   const [filter, matches] = useFilter("Find a user or group");
 
@@ -152,10 +163,10 @@ export function Users({ me }) {
   }
   async function remove({ user }) {
     const text = "Their keys, password, memberships and links are deleted. Their files and grants stay, and pass to any later user of this name. This cannot be undone.";
-    if (await confirm(`Remove ${user}?`, text, "Remove", () => changeName("DELETE", `users/${user}`))) result.reload();
+    if (await confirm(`Remove ${personText(user)}?`, text, "Remove", () => changeName("DELETE", `users/${user}`))) result.reload();
   }
   const showCredentials = (account) =>
-    showDialog(`Credentials of ${account.user}`, () => html`<${Credentials} account=${account} me=${me} />`, { class: "wide" });
+    showDialog(`Credentials of ${personText(account.user)}`, () => html`<${Credentials} account=${account} me=${me} />`, { class: "wide" });
 
   const actions = (account) => html`
     <${Action} run=${() => edit(account)}>Edit<//>
@@ -163,7 +174,7 @@ export function Users({ me }) {
     ${!isConfigured(account) && account.user !== me.user && html`<button class="danger" onClick=${() => remove(account)}>Remove</button>`}
   `;
   const columns = [
-    ["User", (account) => html`${account.user}${isConfigured(account) && html`<small>In the configuration</small>`}`],
+    ["User", (account) => html`${personText(account.user)}${isConfigured(account) && html`<small>In the configuration</small>`}`],
     ["Role", role],
     ["Groups", (account) => account.groups.join(", ") || "None"],
     ["Usage", (account) => html`<${Usage} account=${account} usage=${usage.data?.byUser} />`],
@@ -171,7 +182,7 @@ export function Users({ me }) {
   ];
   const table = ({ accounts }) => html`
     <${Table} label="Users" columns=${columns} keyOf=${(account) => account.user} empty="No user matches."
-      rows=${accounts.filter((account) => matches(account.user, ...account.groups))} />
+      rows=${accounts.filter((account) => matches(personText(account.user), ...account.groups))} />
   `;
   return html`
     <${Heading} title="Users"><div class="buttons"><${Action} class="main" run=${add}>Add user<//></div><//>

@@ -3,6 +3,7 @@
 import { showDialog } from "../common/dialogs.js";
 import { html, useState } from "../common/preact.js";
 import { Copyable, Field } from "../common/widgets.js";
+import { matcher } from "../common/words.js";
 
 /** A page's title, with its buttons. */
 export const Heading = ({ title, children }) => html`<div class="heading"><h1>${title}</h1>${children}</div>`;
@@ -23,5 +24,6 @@ export const showSecret = (title, label, secret, note) =>
 export function useFilter(label) {
   const [text, setText] = useState("");
   const field = html`<${Field} label=${label} type="search" onInput=${({ target }) => setText(target.value)} />`;
-  return [field, (...texts) => texts.some((each) => each.toLowerCase().includes(text.trim().toLowerCase()))];
+  const matches = matcher(text);
+  return [field, (...texts) => texts.some(matches)];
 }

@@ -79,6 +79,12 @@ export function Form({ submit, label, danger = false, cancel, children, ...attri
   `;
 }
 
+/**
+ * The attributes that keep a phone from changing what is typed.
+ * Preact would assign a lowercase `autocorrect` to the boolean property, for which "off" is true.
+ */
+export const VERBATIM = { spellcheck: false, autocapitalize: "none", autoCorrect: "off" };
+
 /** A labelled input. `initial` is its first value. With `options`, a list of `[value, text]`, it is a select. */
 export function Field({ label, hint, options, initial, ...attributes }) {
   const id = useId();
@@ -89,7 +95,7 @@ export function Field({ label, hint, options, initial, ...attributes }) {
       <label for=${shared.id}>${label}</label>
       ${options
         ? html`<select ...${shared}>${options.map(option)}</select>`
-        : html`<input defaultValue=${initial} spellcheck=${false} autocapitalize="none" ...${shared} />`}
+        : html`<input defaultValue=${initial} ...${VERBATIM} ...${shared} />`}
       ${hint && html`<small class="hint" id="${id}-hint">${hint}</small>`}
     </div>
   `;

@@ -6,6 +6,7 @@ import { countText, dateText, sizeText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { usePages } from "../common/pages.js";
 import { nameOf } from "../common/paths.js";
+import { personText } from "../common/people.js";
 import { html, useLayoutEffect, useRef } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
 import { Action, Field, Loaded, Tool } from "../common/widgets.js";
@@ -25,7 +26,7 @@ function FolderSize({ entry }) {
 
 const Facts = ({ entry }) => html`
   <dl class="facts">
-    <dt>Owner</dt><dd>${entry.owner}</dd>
+    <dt>Owner</dt><dd>${personText(entry.owner)}</dd>
     <dt>Size</dt><dd>${isFolder(entry) ? html`<${FolderSize} entry=${entry} />` : sizeText(entry.size)}</dd>
     <dt>Modified</dt><dd>${dateText(entry.mtime, true)}</dd>
     <dt>Type</dt><dd>${isFolder(entry) ? "Folder" : entry.content_type}</dd>
@@ -71,7 +72,7 @@ function Versions({ entry }) {
   }
   const item = (each) => html`
     <li key=${each.version}>
-      <span>${dateText(each.mtime, true)}<small>${sizeText(each.size)}, ${each.kind} by ${each.retained_by}</small></span>
+      <span>${dateText(each.mtime, true)}<small>${sizeText(each.size)}, ${each.kind} by ${personText(each.retained_by)}</small></span>
       <${Action} run=${() => download(each)}>Download<//>
       <${Action} run=${() => bringBack(each)}>Restore<//>
     </li>

@@ -3,6 +3,7 @@
 import { get } from "../common/api.js";
 import { useEvent, useLoad } from "../common/hooks.js";
 import { isWithin, nameOf, parentOf } from "../common/paths.js";
+import { personText } from "../common/people.js";
 import { html } from "../common/preact.js";
 import { hrefOf, route } from "../common/router.js";
 import { LEVELS } from "../sharing/access.js";
@@ -48,7 +49,7 @@ export function FolderCards({ folders, me }) {
         <${FileIcon} entry=${{ type: "directory" }} />
         <span>
           <bdi>${label}</bdi>
-          <small>${LEVELS[level]}${![me.user, "root"].includes(owner) && ` · from ${owner}`}</small>
+          <small>${LEVELS[level]}${![me.user, "root"].includes(owner) && ` · from ${personText(owner)}`}</small>
           ${folders.filter((each) => each.label === label).length > 1 && html`<small>in <bdi>${parentOf(path)}</bdi></small>`}
         </span>
       </a>

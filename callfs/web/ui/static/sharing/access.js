@@ -4,6 +4,7 @@ import { call, get, urlOf } from "../common/api.js";
 import { confirm } from "../common/dialogs.js";
 import { dateText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
+import { displayNames, personText, shortName } from "../common/people.js";
 import { html, useState } from "../common/preact.js";
 import { Action, Field, Form } from "../common/widgets.js";
 import { DeletedAccess } from "./deleted.js";
@@ -16,13 +17,15 @@ export const useAccess = (path) => useLoad((signal) => get(urlOf(path, {}, "gran
 
 export function subjectText(subject) {
   if (subject === "anyone") return "Anyone, without signing in";
-  return subject.replace(/^user:/, "").replace(/^group:(.*)/s, "$1 (group)");
+  if (subject.startsWith("user:")) return personText(subject.slice("user:".length));
+  return subject.replace(/^group:(.*)/s, "$1 (group)");
 }
 
 export const setGrant = (path, subject, level) => call("PATCH", urlOf(path, {}, "grants"), { grants: { [subject]: level } });
 
 /** List every way in: owners, grants, links and other users. A manager can remove a folder's own grants, and a writer a file's ACL. */
 export function AccessList({ access, mayManage, mayShare, mayWrite, onChanged }) {
+  displayNames.use();
   const line = (who, level, note, button, index) => html`
     <li key=${`${who} ${note} ${index}`}><span><bdi>${who}</bdi><small>${LEVELS[level] ?? `Can ${level}`}${note && ` · ${note}`}</small></span>${button}</li>
   `;
@@ -46,7 +49,7 @@ export function AccessList({ access, mayManage, mayShare, mayWrite, onChanged })
   }
   function link({ path, created_by: creator, kind, expires_at: expiry, has_password: hasPassword }, index) {
     const target = path === access.path ? "" : ` to ${path}`;
-    const who = `Anyone with ${creator}'s link${target}${hasPassword ? " and its password" : ""}`;
+    const who = `Anyone with ${personText(creator)}'s link${target}${hasPassword ? " and its password" : ""}`;
     return line(who, kind === "upload" ? "upload" : "read", `until ${dateText(expiry, true)}`, null, index);
   }
   const [hidden] = access.private;
@@ -58,8 +61,8 @@ export function AccessList({ access, mayManage, mayShare, mayWrite, onChanged })
   const isSuperseded = ({ subject, blocked_by: blocked }) => blocked && access.grants.some((each) => each.subject === subject && !each.blocked_by && !each.source);
   return html`
     <ul class="items" aria-label="Access">
-      ${line(access.owner, ownerLevel, "owner")}
-      ${otherOwners.map(({ user, level, path }) => line(user, level, `owner of ${path}`))}
+      ${line(personText(access.owner), ownerLevel, "owner")}
+      ${otherOwners.map(({ user, level, path }) => line(personText(user), level, `owner of ${path}`))}
       ${access.grants.filter((each) => !repeatsOwner(each) && !isSuperseded(each)).map(grant)}
       ${access.public_below?.map((path) => line(subjectText("anyone"), "read", `only ${path}`))}
       ${access.links.map(link)}
@@ -81,9 +84,11 @@ export function GrantForm({ path, mayManage, onChanged, suggestions, children, l
   async function submit({ level, ...values }) {
     const name = subject.name.trim();
     const kind = subject.kind ?? (subjects.groups.includes(name) && !subjects.users.includes(name) ? "group" : "user");
+    const isDisplayName = subjects.users.some((user) => shortName(user) === name);
+    const advice = isDisplayName ? " Choose the person from the suggestions, or enter their user name." : "";
     // The server's advice is for the command line.
     await grant(`${kind}:${name}`, level, values).catch((error) => {
-      throw error.status === 400 && /^there is no|not a valid subject/.test(error.message) ? new Error(`There is no ${kind} named ${name}.`) : error;
+      throw error.status === 400 && /^there is no|not a valid subject/.test(error.message) ? new Error(`There is no ${kind} named ${name}.${advice}`) : error;
     });
     setSubject({ name: "" });
     onChanged();

@@ -7,6 +7,7 @@ import { countText, dateText } from "../common/format.js";
 import { useEvent, useLoad, useTitle } from "../common/hooks.js";
 import { usePages } from "../common/pages.js";
 import { isWithin, parentOf } from "../common/paths.js";
+import { personText } from "../common/people.js";
 import { html, useState } from "../common/preact.js";
 import { Action, Check, Copyable, Empty, Field, Form, Loaded, Table } from "../common/widgets.js";
 import { modified } from "../files/operations.js";
@@ -71,7 +72,7 @@ function LinkTable({ links, columns, onRevoked, empty }) {
 export function LinkList({ all = false }) {
   const result = useLinks(all);
   const columns = [["Item", (link) => link.path ?? (link.deleted_path ? html`${link.deleted_path}<small>In the trash</small>` : "Deleted or no longer accessible")]];
-  if (all) columns.push(["Created by", (link) => link.created_by]);
+  if (all) columns.push(["Created by", (link) => personText(link.created_by)]);
   columns.push(["Allows", purposeText], ["Uses", usesText], ["Expires", expiryText]);
   const empty = html`<${Empty} icon="link" title="No links">To send something to a person without an account, choose Share in its menu.<//>`;
   return html`

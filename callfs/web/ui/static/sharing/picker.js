@@ -3,23 +3,39 @@
 import { get, urlOf } from "../common/api.js";
 import { useLoad } from "../common/hooks.js";
 import { Icon } from "../common/icons.js";
+import { noteDisplayNames, personText } from "../common/people.js";
 import { html, useId, useLayoutEffect, useState } from "../common/preact.js";
+import { VERBATIM } from "../common/widgets.js";
 import { matcher } from "../common/words.js";
 
 const MAX_SUGGESTIONS = 8;
+const POSSIBLE_NAME = /^[\w.@-]+$|^oidc:/;
 
 /** Return `{users, groups}`, the names that the server suggests for a grant on a folder. */
-export const useSubjects = (path) => useLoad((signal) => get(urlOf(path, {}, "subjects"), signal), [path]).data ?? { users: [], groups: [] };
+export function useSubjects(path) {
+  const { data } = useLoad(async (signal) => {
+    const subjects = await get(urlOf(path, {}, "subjects"), signal);
+    noteDisplayNames(subjects.display_names ?? {});
+    return subjects;
+  }, [path]);
+  return data ?? { users: [], groups: [] };
+}
+
+const textOf = ({ kind, name }) => (kind === "user" ? personText(name) : name);
 
 /** Return the subjects that match a text. Not everybody is suggested, so the text itself is offered too. */
 function suggest({ users, groups }, text) {
   const matches = matcher(text);
   const known = [...groups.map((name) => ({ kind: "group", name })), ...users.map((name) => ({ kind: "user", name }))];
-  const found = known.filter(({ name }) => !text || matches(name));
+  const found = known.filter((each) => matches(each.name) || matches(textOf(each)));
   // The first exact match is the subject that the text stands for unless another is chosen.
-  const rank = ({ kind, name }) => (name !== text ? 2 : kind === "user" ? 0 : 1);
+  // Users choose their display names, so those must not push a user name down.
+  function rank({ kind, name }) {
+    if (name === text) return kind === "user" ? 0 : 1;
+    return matches(name) ? 2 : 3;
+  }
   found.sort((a, b) => rank(a) - rank(b));
-  const typed = !text || found[0]?.name === text ? [] : ["user", "group"].map((kind) => ({ kind, name: text, isTyped: true }));
+  const typed = !POSSIBLE_NAME.test(text) || found[0]?.name === text ? [] : ["user", "group"].map((kind) => ({ kind, name: text, isTyped: true }));
   return [...found.slice(0, MAX_SUGGESTIONS), ...typed];
 }
 
@@ -57,7 +73,7 @@ export function SubjectPicker({ label, subjects, value, onChange }) {
   const option = (each, index) => html`
     <li id="${id}-${index}" role="option" aria-selected=${index === active} onClick=${() => choose(each)}>
       <${Icon} name=${each.kind === "group" ? "people" : "user"} />
-      ${each.isTyped ? html`<span class="hint">The ${each.kind} “<bdi>${each.name}</bdi>”</span>` : html`<bdi>${each.name}</bdi>${each.kind === "group" && html` <small class="hint">group</small>`}`}
+      ${each.isTyped ? html`<span class="hint">The ${each.kind} “<bdi>${each.name}</bdi>”</span>` : html`<bdi>${textOf(each)}</bdi>${each.kind === "group" && html` <small class="hint">group</small>`}`}
     </li>
   `;
   // Pressing on a suggestion must not take the focus from the field, which would close the list before the click.
@@ -67,10 +83,11 @@ export function SubjectPicker({ label, subjects, value, onChange }) {
       <input
         id=${id} role="combobox" aria-autocomplete="list" aria-expanded=${isExpanded} aria-controls="${id}-list"
         aria-activedescendant=${isExpanded && options[active] ? `${id}-${active}` : undefined} value=${value.name} required
-        placeholder="Name" autocomplete="off" autocapitalize="none" spellcheck=${false}
+        placeholder="Name" autocomplete="off" ...${VERBATIM}
         onInput=${onInput} onKeyDown=${onKeyDown} onClick=${() => setOpen(true)} onBlur=${() => setOpen(false)}
       />
       ${value.kind === "group" && html`<small class="hint">Everyone in this group</small>`}
+      ${value.kind === "user" && textOf(value) !== value.name && html`<small class="hint">${textOf(value)}</small>`}
       <ul id="${id}-list" role="listbox" aria-label="Suggestions" hidden=${!isExpanded} onMouseDown=${(event) => event.preventDefault()}>
         ${isExpanded && options.map(option)}
       </ul>

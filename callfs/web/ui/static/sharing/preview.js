@@ -3,6 +3,7 @@
 import { session } from "../account/session.js";
 import { call } from "../common/api.js";
 import { countText } from "../common/format.js";
+import { personText } from "../common/people.js";
 import { html } from "../common/preact.js";
 import { subjectText } from "./access.js";
 
@@ -36,10 +37,10 @@ export async function preview(operation, entries, options = {}) {
 }
 
 /** @param {Reader} reader */
-function readerText({ subject, path, created_by: creator }) {
+function readerText({ subject, path, created_by: creator = "" }) {
   if (subject === "others") return "all users who are not restricted";
   if (subject === "anyone") return "anyone without signing in";
-  if (subject === "link") return `anyone with ${creator === session.value.me.user ? "your" : `${creator}'s`} link to ${path}`;
+  if (subject === "link") return `anyone with ${creator === session.value.me.user ? "your" : `${personText(creator)}'s`} link to ${path}`;
   return subjectText(subject);
 }
 

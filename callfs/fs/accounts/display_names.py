@@ -1,0 +1,72 @@
+"""Display names: labels for people. They are not unique, and never identify a user in a request."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+
+from msgspec.structs import replace
+
+from callfs.errors import BadRequest
+from callfs.fs.accounts.writer import Change, commit, read_account
+from callfs.fs.context import FileContext
+from callfs.metadata.features import Feature, require
+
+MAX_LENGTH = 64
+
+_REFUSED_CATEGORIES = {"Cc", "Cf", "Cs", "Zl", "Zp"}
+_JOINERS = "\u200c\u200d"
+"""The format characters that Persian, Indic scripts and emoji need."""
+_BLANKS = "\u115f\u1160\u2800\u3164\uffa0"
+"""Letters and symbols that look like spaces, and could push the user name out of view."""
+_MAX_STACKED_MARKS = 8
+"""A taller stack of combining marks would cover the lines around it."""
+
+
+class DisplayNames:
+    """The validation and the change of display names. The caller checks permissions."""
+
+    def __init__(self, context: FileContext) -> None:
+        self._context = context
+
+    @property
+    def are_available(self) -> bool:
+        """Whether all nodes know display names. An older one would drop them when it changes a user."""
+        return self._context.metadata.supports(Feature.FORMAT_5)
+
+    def parse(self, text: str) -> str:
+        """
+        Return the form of a display name to store. An empty one stands for none.
+
+        :raises BadRequest: the name is too long or has unsuitable characters.
+        :raises callfs.errors.ServiceUnavailable: a rolling upgrade is in progress.
+        """
+        for character in text:
+            is_refused = unicodedata.category(character) in _REFUSED_CATEGORIES or character in _BLANKS
+            if is_refused and character not in _JOINERS:
+                raise BadRequest(
+                    f"a display name cannot contain control or invisible characters; remove U+{ord(character):04X}"
+                )
+        # Normalization takes quadratic time in a run of marks, so they are checked first.
+        kinds = "".join(unicodedata.category(each)[0] for each in text.strip() if each not in _JOINERS)
+        if "M" * (_MAX_STACKED_MARKS + 1) in kinds:
+            raise BadRequest(f"a display name can have at most {_MAX_STACKED_MARKS} accents on one letter")
+        name = " ".join(unicodedata.normalize("NFC", text).split())
+        if not name:
+            return ""
+        if len(name) > MAX_LENGTH or not re.search("[LNS]", kinds):
+            raise BadRequest(
+                f"a display name must have a letter, digit or symbol, and at most {MAX_LENGTH} characters"
+            )
+        require(self._context.metadata, Feature.FORMAT_5, "setting a display name")
+        return name
+
+    async def set(self, user: str, text: str) -> str:
+        """Set or remove a user's display name, and return it as stored. Raises the errors of :meth:`parse`."""
+        name = self.parse(text)
+
+        async def plan() -> Change[str]:
+            account = await read_account(self._context, user)
+            return Change(name, tuple(account.replace(replace(account.user, display_name=name))), invalidates=False)
+
+        return await commit(self._context, plan)
