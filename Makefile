@@ -116,11 +116,12 @@ hooks: $(VENV)/.dev-installed ## run ruff and mypy before each commit
 
 NGINX := nginx-light:nginx 'libnginx-mod-http-dav-ext:/usr/lib/nginx/modules/*dav_ext*'
 ISAL  := 'libisal2:/usr/lib/*/libisal.so.2'
+FONTS := 'fonts-liberation:/usr/share/fonts/truetype/liberation/LiberationSans-Regular.*'
 
 # The servers, clients and libraries that the system tests use.
 servers:
 	@etc/dev/require postgresql:initdb pgbouncer redis-server $(NGINX) caddy chromium chromium-headless-shell npm \
-	  curl ngtcp2-client:gtlsclient litmus cadaver rclone restic s3cmd rsync sqlite3 jq openssl $(ISAL) \
+	  curl ngtcp2-client:gtlsclient litmus cadaver rclone restic s3cmd rsync sqlite3 jq openssl $(ISAL) $(FONTS) \
 	  exfatprogs:mkfs.exfat exfat-fuse:mount.exfat-fuse xfsprogs:mkfs.xfs btrfs-progs:mkfs.btrfs e2fsprogs:mkfs.ext4 iproute2:ip \
 	  openssh-client:sftp openssh-server:sshd lftp putty-tools:psftp procps:pgrep \
 	  sshfs davfs2:mount.davfs vim tini zsh fish man-db:man pebble systemd:systemd-analyze

@@ -56,7 +56,7 @@ def web_libraries(site_packages: Path) -> Iterator[Json]:
 
 def shared_libraries(site_packages: Path) -> Iterator[Json]:
     """Yield a component for each shared library that a wheel bundles, such as libheif."""
-    for path in sorted(site_packages.glob("*.libs/*")):
+    for path in sorted([*site_packages.glob("*.libs/*"), *site_packages.glob("pypdfium2_raw/*.so")]):
         name = str(path.relative_to(site_packages))
         digest = hashlib.sha256(path.read_bytes()).hexdigest()
         yield {"type": "file", "bom-ref": name, "name": name, "hashes": [{"alg": "SHA-256", "content": digest}]}

@@ -14,6 +14,7 @@ from PIL import ExifTags, Image, ImageCms, ImageOps
 from callfs.fs.thumbnails.cache import FILE_NAME
 from tests.support.cluster import running_cluster
 from tests.support.images import HEIC, decoded, encoded, heic, photo, plain
+from tests.support.pdfs import pdf
 from tests.support.s3 import shared_server
 from tests.support.waiting import eventually
 
@@ -181,7 +182,7 @@ class TestImages:
         [
             (lambda: b"", "not a JPEG"),
             (lambda: b"%!PS-Adobe-3.0 EPSF-3.0\n%%BoundingBox: 0 0 9 9\n", "not a JPEG"),
-            (lambda: plain(kind="TIFF"), "not a JPEG"),
+            (lambda: plain(kind="PPM"), "not a JPEG"),
             (lambda: photo(size=(800, 600))[:100], "damaged"),
             (lambda: HEIC[:300], "damaged"),
             (lambda: b"GIF89a", "damaged"),
@@ -333,6 +334,14 @@ def seccomp_filters(pid):
 
 def assert_decoder_is_restricted(daemon):
     (pid,) = eventually(lambda: len(found := decoders(daemon)) == 1 and found)
+    assert_process_is_restricted(daemon, pid)
+
+
+def has_pdfium(pid):
+    return "libpdfium" in Path(f"/proc/{pid}/maps").read_text()
+
+
+def assert_process_is_restricted(daemon, pid):
     process = Path(f"/proc/{pid}")
     limits = {line[:25].strip(): line[25:].split()[1] for line in (process / "limits").read_text().splitlines()}
     assert [limits[f"Max {each}"] for each in ("address space", "open files")] == [str(1 << 30), "0"]
@@ -357,6 +366,11 @@ class TestDecoder:
 
     def test_it_is_restricted(self, daemon):
         assert_decoder_is_restricted(daemon)
+        assert not has_pdfium(decoders(daemon)[0])
+        thumbnail(daemon.client(), daemon.client().stored("/document", pdf()))
+        (pid,) = filter(has_pdfium, decoders(daemon))
+        assert_process_is_restricted(daemon, pid)
+        assert not has_pdfium(daemon.pid)
 
     @pytest.mark.parametrize("end", ["kill", "terminate"])
     def test_it_ends_with_the_daemon(self, daemon, end):

@@ -8,7 +8,8 @@ from tests.browser.samples import picture
 from tests.browser.test_viewer import shows, store
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import PHONE, button, dialog, entry, sign_in, wait_for, window
-from tests.support.images import HEIC, photo
+from tests.support.images import HEIC, photo, plain
+from tests.support.pdfs import locked_pdf, pdf
 
 OVERSIZED = (64 << 20) + 1
 """The size of a file that has no thumbnail."""
@@ -56,6 +57,18 @@ def test_tiles_and_the_viewer_fall_back_to_the_original(blank, alice, home, open
     for width in (64, 900, 50, 70):
         expect_width(blank.locator("#viewer img"), width)
         blank.keyboard.press("ArrowRight")
+
+
+def test_documents_have_tiles(blank, alice, home, open_tiles):
+    alice.stored(f"{home}/1.pdf", pdf())
+    alice.stored(f"{home}/2.pdf", locked_pdf())
+    alice.stored(f"{home}/3.tif", plain(kind="TIFF"))
+    tile = open_tiles()
+    for name in ("1.pdf", "3.tif"):
+        expect_width(tile(name).locator("img"), 320)
+    expect(tile("2.pdf").locator("img")).to_have_count(0)
+    tile("3.tif").click()
+    expect_width(blank.locator("#viewer img"), 800)
 
 
 @pytest.mark.parametrize("status", [429, 503])

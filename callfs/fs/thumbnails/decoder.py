@@ -2,6 +2,7 @@
 The server's side of a decoder process. See :mod:`callfs.fs.thumbnails.decoder_main` for the protocol.
 
 The process starts with the first image, and ends after a failure, when it is idle, or when its socket closes.
+The first PDF replaces it with one that has also loaded PDFium, so that photos do not wait for that library.
 """
 
 from __future__ import annotations
@@ -32,19 +33,23 @@ STARVED_SECONDS = 3.0
 TIMEOUT_SECONDS = 120.0
 """The time to wait for that one. It limits its own CPU time, so this expires only on an overloaded machine."""
 
-_LOADER = "import sys; sys.path[:] = sys.argv[1:]; from callfs.fs.thumbnails import decoder_main; decoder_main.{}()"
-_REQUEST, _REPLY = struct.Struct("<III"), struct.Struct("<II")
+_LOADER = "import sys; sys.path[:] = sys.argv[1:]; from callfs.fs.thumbnails import decoder_main; decoder_main.{}"
+_REQUEST, _REPLY = struct.Struct("<IIII"), struct.Struct("<II")
 _REFUSED, _UNCONFINED = 0, 4
 _NICENESS = 10
 _CONTENT_TYPES = {1: "image/jpeg", 2: "image/webp"}
 _MAX_REPLY_BYTES = 16 << 20
 _CHUNK_BYTES = 256 * 1024
 _SIGNATURE = re.compile(
-    rb"\xff\xd8\xff|\x89PNG|GIF8|BM|RIFF....WEBP|....ftyp(avi[fs]|m[is]f1|he[iv][cxms])", re.DOTALL
+    rb"\xff\xd8\xff|\x89PNG|GIF8|BM|II[*+]\0|MM\0[*+]|RIFF....WEBP|....ftyp(avi[fs]|m[is]f1|he[iv][cxms])",
+    re.DOTALL,
 )
+_PDF_SIGNATURE = re.compile(rb".{0,1024}%PDF-", re.DOTALL)
+_CRASHES = (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE, signal.SIGTRAP, signal.SIGILL)
+"""PDFium also crashes on purpose if it runs out of memory."""
 _CAUSED_BY_IMAGE = {
     -signal.SIGPROF: "the image takes too long to decode",
-    **dict.fromkeys((-signal.SIGSEGV, -signal.SIGBUS, -signal.SIGABRT, -signal.SIGFPE), "the image is damaged"),
+    **{-number: "the file is damaged or too complex" for number in _CRASHES},
 }
 """The exit statuses that the same image would cause again. A SIGKILL, for example, says nothing about it."""
 _log = Logger()
@@ -56,16 +61,18 @@ class _Process:
 
     :param yields: whether the process runs only on idle cores. Even at a low priority, it would otherwise delay
         requests by a time slice. Without privileges, this cannot be undone.
+    :param reads_pdfs: whether the process handles PDFs as well as images.
     """
 
-    def __init__(self, yields: bool) -> None:
+    def __init__(self, yields: bool, reads_pdfs: bool = False) -> None:
+        self.reads_pdfs = reads_pdfs
         self.yields = yields
         self.sandbox_problem: str | None = None
         self.socket, theirs = socket.socketpair()
         self.socket.settimeout(STARVED_SECONDS if yields else TIMEOUT_SECONDS)
         with theirs:
             self.child = subprocess.Popen(  # nosec B603  # this interpreter, without a shell
-                _command("main"),
+                _command(f"main({reads_pdfs})"),
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=theirs.fileno(),
@@ -119,15 +126,23 @@ class Decoder:
         :param yields: see :class:`_Process`. It applies if a process has to be started.
         """
         chunk = await _read_chunk(source, 0)
-        if not _SIGNATURE.match(chunk):
-            return NoThumbnail("unsupported", "the file is not a JPEG, PNG, GIF, WebP, AVIF, HEIC or BMP image")
+        is_pdf = not _SIGNATURE.match(chunk)
+        if is_pdf and not _PDF_SIGNATURE.match(chunk):
+            return NoThumbnail(
+                "unsupported", "the file is not a JPEG, PNG, GIF, WebP, AVIF, HEIC, BMP, TIFF or PDF"
+            )
+        if is_pdf and self._process is not None and not self._process.reads_pdfs:
+            yields = self._process.yields
+            await self.stop()
         self._cancel_idle_timer()
         is_reused = self._process is not None
         try:
             if self._process is None:
-                self._process = await self._threads.run(_Process, yields)
+                self._process = await self._threads.run(_Process, yields, is_pdf)
             process = self._process
-            await self._threads.run(process.socket.sendall, _REQUEST.pack(size, is_cropped, source.size) + chunk)
+            await self._threads.run(
+                process.socket.sendall, _REQUEST.pack(size, is_cropped, is_pdf, source.size) + chunk
+            )
             for offset in range(_CHUNK_BYTES, source.size, _CHUNK_BYTES):
                 await self._threads.run(process.socket.sendall, await _read_chunk(source, offset))
             result = await self._threads.run(process.receive)
@@ -177,17 +192,17 @@ def _read_reply(replies: BinaryIO) -> tuple[int, bytes]:
     return kind, data
 
 
-def _command(function: str) -> list[str]:
-    """Return the command that runs a function of ``decoder_main`` with this process's module search path."""
+def _command(call: str) -> list[str]:
+    """Return the command that makes a call in ``decoder_main`` with this process's module search path."""
     directories = list(filter(os.path.isabs, sys.path))
     if (own := str(Path(__file__).parents[3])) not in directories:
         directories.insert(0, own)
-    return [sys.executable, "-I", "-S", "-c", _LOADER.format(function), *directories]
+    return [sys.executable, "-I", "-S", "-c", _LOADER.format(call), *directories]
 
 
 def sandbox_problem() -> str | None:
     """Return the reason why decoder processes cannot be confined on this system, if any. This blocks."""
-    command = _command("check")
+    command = _command("check()")
     try:
         done = subprocess.run(command, capture_output=True, text=True, env={}, timeout=TIMEOUT_SECONDS)  # nosec B603
     except (OSError, subprocess.TimeoutExpired) as error:

@@ -2,9 +2,9 @@
 The program of a decoder process, which converts untrusted images to thumbnails. The server never imports it.
 
 Standard input is a socket. Each message starts with little-endian 32-bit integers, the last of which is the length
-of the data that follows. A request has the thumbnail's size, 1 to crop it or 0, and the image. A reply has 1 and a
-JPEG image, 2 and a WebP image, 0 and the reason why the image is refused, or 3 and an error that is not the image's
-fault. A process that cannot be confined first sends 4 and the reason.
+of the data that follows. A request has the thumbnail's size, 1 to crop it or 0, 1 for a PDF or 0, and the file.
+A reply has 1 and a JPEG image, 2 and a WebP image, 0 and the reason why the file is refused, or 3 and an error that
+is not the file's fault. A process that cannot be confined first sends 4 and the reason.
 """
 
 from __future__ import annotations
@@ -19,26 +19,30 @@ import struct
 import warnings
 from contextlib import suppress
 from functools import cache
+from typing import cast
 
 import pillow_heif
-from PIL import AvifImagePlugin, ExifTags, Image, ImageCms, ImageFilter
+from PIL import AvifImagePlugin, ExifTags, Image, ImageCms, ImageFilter, ImageOps
 
 from callfs.fs.thumbnails.sandbox import SandboxUnavailable, confine
 
-FORMATS = ("JPEG", "PNG", "GIF", "WEBP", "AVIF", "HEIF", "BMP")
+FORMATS = ("JPEG", "PNG", "GIF", "WEBP", "AVIF", "HEIF", "BMP", "TIFF")
 MAX_PIXELS = 150_000_000
 """The most pixels to decode: an A4 page at 1200 dpi. JPEG can have more, as it is decoded at a smaller scale."""
 MAX_MEMORY_BYTES = 1 << 30
 MAX_CPU_SECONDS = 10
 
-_REQUEST, _REPLY = struct.Struct("<III"), struct.Struct("<II")
+_REQUEST, _REPLY = struct.Struct("<IIII"), struct.Struct("<II")
 _REFUSED, _JPEG, _WEBP, _FAILED, _UNCONFINED = range(5)
 _QUALITY = 82
 _MAX_TILE_SIZE = 320
 _MIN_PREVIEW_SIZE = (180, 180)
 """The smallest embedded preview that a square is enlarged from. Those of many phones have a longer side of 320."""
 _LAZY_IMPORTS = ("copy", *(f"PIL.{name}ImagePlugin" for name in ("Mpo", "WebP", "Tiff")))
-"""Modules that Pillow would import on demand. TIFF is not an accepted format, but its plugin parses EXIF data."""
+"""Modules that Pillow would import on demand."""
+_MAX_PIXEL_ASPECT = 5
+"""The most by which the two resolutions of a scan plausibly differ. A fax has 204 by 98 dpi."""
+_WHITE_IS_ZERO = 0
 _TURNS: dict[object, Image.Transpose] = {
     2: Image.Transpose.FLIP_LEFT_RIGHT,
     3: Image.Transpose.ROTATE_180,
@@ -67,14 +71,18 @@ _KNEE = 0.6
 """The fraction of white above which the highlights of an HDR image are compressed."""
 
 
-def restrict_process() -> None:
+def restrict_process(reads_pdfs: bool = True) -> None:
     """
     Lower the resource limits and filter the system calls. Afterwards, no module can be imported.
 
+    :param reads_pdfs: whether to load PDFium and its fonts first.
     :raises SandboxUnavailable: only the limits apply. They prevent opening a file, but not deleting one.
     """
     for name in _LAZY_IMPORTS:
         importlib.import_module(name)
+    if reads_pdfs:
+        importlib.import_module("callfs.fs.thumbnails.pdf_page")
+        importlib.import_module("callfs.fs.thumbnails.pdf_fonts").load()
     AvifImagePlugin.DEFAULT_MAX_THREADS = 1
     pillow_heif.register_heif_opener(decode_threads=1, depth_images=False, aux_images=False)
     Image.preinit()
@@ -94,8 +102,10 @@ def render(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
     if data.startswith(_JPEG_START):
         data += _JPEG_END  # like a browser, show as much of a truncated file as there is
     image: Image.Image = Image.open(io.BytesIO(data), formats=[each for each in FORMATS if each in Image.OPEN])
-    scale = min(1.0, size / (min(image.size) if is_cropped else max(image.size)))
-    full_width, full_height = (max(1, round(side * scale)) for side in image.size)
+    is_scan = image.format == "TIFF"
+    sides = _size_in_square_pixels(image) if is_scan else image.size
+    scale = min(1.0, size / (min(sides) if is_cropped else max(sides)))
+    full_width, full_height = (max(1, round(side * scale)) for side in sides)
     if image.format != "HEIF":
         image.draft(None, (full_width, full_height))
     elif size <= _MAX_TILE_SIZE:
@@ -110,14 +120,15 @@ def render(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
     colors = _color_table(data) if image.format in ("AVIF", "HEIF") and not profile else None
     turn = _TURNS.get(_orientation(image))
     mode = "RGBA" if is_transparent else "RGB"
-    if image.mode.startswith("I"):
-        image = image.point(lambda value: value / 257).convert("L")  # 16 bits
+    if image.mode.startswith(("I", "F")):
+        image = _gray_in_8_bits(image)
     if is_transparent or image.mode not in ("RGB", "L", "CMYK"):
         image = _converted(image, "L" if image.mode == "1" and not is_transparent else mode)
     width, height = min(size, full_width), min(size, full_height)
     left, top = image.width * (1 - width / full_width) / 2, image.height * (1 - height / full_height) / 2
-    middle = (left, top, image.width - left, image.height - top)
-    image = image.resize((width, height), Image.Resampling.LANCZOS, middle, reducing_gap=3.0)
+    shift = top if is_scan else 0  # a document has its heading at the top
+    part = (left, top - shift, image.width - left, image.height - top - shift)
+    image = image.resize((width, height), Image.Resampling.LANCZOS, part, reducing_gap=3.0)
     if turn is not None:
         image = image.transpose(turn)
     if profile:
@@ -126,10 +137,53 @@ def render(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
     image = _converted(image, mode)
     if colors is not None:
         image = image.filter(colors)
+    return _encoded(image)
+
+
+def _render_pdf(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
+    from callfs.fs.thumbnails import pdf_page  # restrict_process has loaded it
+
+    try:
+        return _encoded(pdf_page.draw(data, size, is_cropped))
+    except pdf_page.UnreadablePdf as error:
+        return _REFUSED, str(error).encode()
+
+
+def _encoded(image: Image.Image) -> tuple[int, bytes]:
+    is_transparent = image.mode == "RGBA"
     image.info = {}
     output = io.BytesIO()
     image.save(output, "WEBP" if is_transparent else "JPEG", quality=_QUALITY)
     return _WEBP if is_transparent else _JPEG, output.getvalue()
+
+
+def _size_in_square_pixels(scan: Image.Image) -> tuple[float, float]:
+    """Return the upright size of a TIFF image that is not loaded yet, with its coarser axis stretched."""
+    tags = scan.getexif()
+    try:
+        aspect = float(tags[ExifTags.Base.XResolution]) / float(tags[ExifTags.Base.YResolution])
+    except (KeyError, TypeError, ValueError, ZeroDivisionError):
+        return scan.size
+    if not 1 / _MAX_PIXEL_ASPECT <= aspect <= _MAX_PIXEL_ASPECT:
+        return scan.size
+    if _orientation(scan) in (5, 6, 7, 8):  # Pillow turns a TIFF image by itself, but not its resolutions
+        aspect = 1 / aspect
+    return scan.width * max(1, 1 / aspect), scan.height * max(1, aspect)
+
+
+def _gray_in_8_bits(image: Image.Image) -> Image.Image:
+    """Scale the values of a deeper grayscale image, which ``convert`` would clip."""
+    tags = getattr(image, "tag_v2", {})
+    bits = tags.get(ExifTags.Base.BitsPerSample, (16,))[0]
+    maximum = (1 << bits) - 1
+    if bits > 16:  # such values have no fixed range
+        maximum = max(1.0, cast("float", image.getextrema()[1]))
+    if image.mode == "I;16B":
+        image = image.convert("I")  # point() does not support this byte order
+    image = image.point(lambda value: value / (maximum / 255)).convert("L")
+    if tags.get(ExifTags.Base.PhotometricInterpretation) == _WHITE_IS_ZERO:
+        return ImageOps.invert(image)
+    return image
 
 
 def _color_table(data: bytes) -> ImageFilter.Color3DLUT | None:
@@ -186,9 +240,11 @@ def _converted(image: Image.Image, mode: str) -> Image.Image:
     return image if image.mode == mode else image.convert(mode)
 
 
-def reply_to(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
+def reply_to(data: bytes, size: int, is_cropped: bool, is_pdf: bool) -> tuple[int, bytes]:
     """Return the kind and content of the reply to a request."""
     try:
+        if is_pdf:
+            return _render_pdf(data, size, is_cropped)
         return render(data, size, is_cropped)
     except (MemoryError, Image.DecompressionBombError):
         return _REFUSED, b"the image has too many pixels"
@@ -198,21 +254,21 @@ def reply_to(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
         return _REFUSED, b"the image is damaged, too complex, or in an unsupported format"
 
 
-def main() -> None:
+def main(reads_pdfs: bool) -> None:
     """Handle requests until the server closes the socket."""
     with open(0, "rb", closefd=False) as requests, open(0, "wb", closefd=False) as replies:
         # Standard error is the same socket, so that the server can log why this program did not start. From here
         # on, a codec's warning would corrupt a reply.
         os.dup2(1, 2)
         try:
-            restrict_process()
+            restrict_process(reads_pdfs)
         except SandboxUnavailable as error:
             reason = str(error).encode()
             replies.write(_REPLY.pack(_UNCONFINED, len(reason)) + reason)
         while len(header := requests.read(_REQUEST.size)) == _REQUEST.size:
-            size, is_cropped, length = _REQUEST.unpack(header)
+            size, is_cropped, is_pdf, length = _REQUEST.unpack(header)
             signal.setitimer(signal.ITIMER_PROF, MAX_CPU_SECONDS)  # the signal ends the process, even in C code
-            kind, content = reply_to(requests.read(length), size, bool(is_cropped))
+            kind, content = reply_to(requests.read(length), size, bool(is_cropped), bool(is_pdf))
             replies.write(_REPLY.pack(kind, len(content)) + content)
             replies.flush()
 

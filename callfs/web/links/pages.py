@@ -30,7 +30,7 @@ def directory_page(request: Request, found: FoundLink, batch: gallery.Batch, has
 def file_page(request: Request, found: FoundLink, inode: Inode, has_thumbnails: bool) -> Response:
     """Return the page that shows a file and its download button."""
     # A player loads nothing until it is started.
-    is_free = gallery.media_kind(inode) != gallery.IMAGE and not found.inode.is_directory
+    is_free = not gallery.has_picture(inode, has_thumbnails) and not found.inode.is_directory
     options = _presentation(request, found, [inode], has_thumbnails, is_free)
     trail = _trail(request, found) if found.inode.is_directory else None
     return html_response(gallery.file_page(options, inode, trail))
@@ -53,11 +53,13 @@ def _presentation(
     if terms.max_uses == UNLIMITED_USES:
         return gallery.Presentation(root=root, has_thumbnails=has_thumbnails, ordering=ordering)
     remaining, kinds = terms.max_uses - terms.uses, [gallery.media_kind(each) for each in entries]
-    can_afford = remaining >= kinds.count(gallery.IMAGE) + SPARE_USES
+    pictures = sum(gallery.has_picture(each, has_thumbnails) for each in entries)
+    has_previews = pictures > 0 or any(kinds)
+    can_afford = remaining >= pictures + SPARE_USES
     shows_media = can_afford and (wants_previews(request) or is_free)
     note = "This link can be used once." if remaining == 1 else f"This link can be used {remaining:,} more times."
     note += " Each download of a file or a ZIP archive is one use." * found.inode.is_directory
-    note += " Each preview is one use." * (can_afford and any(kinds))
+    note += " Each preview is one use." * (can_afford and has_previews)
     if gallery.IMAGE in kinds and not can_afford and found.inode.is_directory:
         note += (
             " Pictures are not shown, because each would be a use too. For a gallery, ask for an unlimited link."
@@ -66,7 +68,7 @@ def _presentation(
         root=root,
         has_thumbnails=has_thumbnails,
         shows_media=shows_media,
-        offers_previews=can_afford and not shows_media,
+        offers_previews=has_previews and can_afford and not shows_media,
         note=note,
         ordering=ordering,
     )

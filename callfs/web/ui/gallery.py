@@ -23,12 +23,13 @@ VIEWER_SCRIPT, PREVIEWS_SCRIPT = "gallery.js", "previews.js"
 IMAGE, VIDEO, AUDIO = "image", "video", "audio"
 
 _EXTENSIONS = {
-    IMAGE: re.compile(r"\.(jpe?g|png|gif|webp|avif|bmp|hei[cf]|hif)\Z", re.IGNORECASE),
+    IMAGE: re.compile(r"\.(jpe?g|png|gif|webp|avif|bmp|hei[cf]|hif|tiff?)\Z", re.IGNORECASE),
     VIDEO: re.compile(r"\.(mp4|m4v|mov|webm)\Z", re.IGNORECASE),
     AUDIO: re.compile(r"\.(mp3|m4a|aac|ogg|opus|flac|wav)\Z", re.IGNORECASE),
 }
-_IMAGE_TYPES = re.compile(r"image/(jpeg|png|gif|webp|avif|bmp|hei[cf]|svg\+xml)")
-_HEIF = re.compile(r"[./](hei[cf]|hif)\Z", re.IGNORECASE)
+_IMAGE_TYPES = re.compile(r"image/(jpeg|png|gif|webp|avif|bmp|hei[cf]|tiff|svg\+xml)")
+_PDF = re.compile(r"(\.|\Aapplication/)pdf\Z", re.IGNORECASE)
+_SAFARI_ONLY = re.compile(r"[./](hei[cf]|hif|tiff?)\Z", re.IGNORECASE)
 _MAY_BE_ANIMATED = re.compile(r"[./](gif|webp|avif)\Z", re.IGNORECASE)
 _SYSTEM_FILE = re.compile(r"\._.*|\.DS_Store|Thumbs\.db|desktop\.ini", re.IGNORECASE | re.DOTALL)
 _MAX_ORIGINAL_BYTES = 8 << 20
@@ -127,6 +128,13 @@ def media_kind(inode: Inode) -> str | None:
     return next((kind for kind, pattern in _EXTENSIONS.items() if pattern.search(inode.path)), None)
 
 
+def has_picture(inode: Inode, has_thumbnails: bool) -> bool:
+    """Return whether a page with previews loads a picture for a file: an image, or the first page of a PDF."""
+    if (kind := media_kind(inode)) is not None:
+        return kind == IMAGE
+    return has_thumbnails and not inode.is_directory and _has_format(_PDF, inode) and inode.size <= MAX_SOURCE_BYTES
+
+
 def is_system_file(inode: Inode) -> bool:
     """Return whether a file holds only the bookkeeping of macOS or Windows."""
     return not inode.is_directory and _SYSTEM_FILE.fullmatch(paths.name(inode.path)) is not None
@@ -144,7 +152,10 @@ def file_page(options: Presentation, inode: Inode, trail: Trail | None) -> bytes
     elif options.shows_media and kind is not None:
         preload = "none" if options.note else "metadata"
         media = f'<{kind} class="media" src="?embedded=true" controls playsinline preload="{preload}"></{kind}>'
-    offer = '<a class="other" href="?preview=true">Show preview</a>' * bool(kind and options.offers_previews)
+    elif options.shows_media and _has_thumbnail(options, inode):
+        media = f'<img class="media document" src="?thumbnail={LARGE}" alt="The first page">'
+        media += _script(options, PREVIEWS_SCRIPT)
+    offer = '<a class="other" href="?preview=true">Show preview</a>' * options.offers_previews
     content = f"""{_navigation(options, trail)}
 <h1><bdi>{escape(name)}</bdi></h1>
 <p>{size_text(inode.size)}</p>
@@ -155,14 +166,14 @@ def file_page(options: Presentation, inode: Inode, trail: Trail | None) -> bytes
 
 
 def directory_page(options: Presentation, trail: Trail, batch: Batch) -> bytes:
-    """Render one page of a directory. Its pictures and videos form a grid above the table of the other files."""
+    """Render one page of a directory. Pictures, PDFs and videos form a grid above the table of other files."""
     here, entries = trail.directory_url(len(trail.names) - 1), batch.shown
-    has_grid = options.shows_media and any(media_kind(each) in (IMAGE, VIDEO) for each in entries)
+    has_grid = options.shows_media and any(_is_tile(options, each) for each in entries)
     folders, tiles, rows = [], [], []
     for entry in entries:
         if has_grid and entry.is_directory:
             folders.append(_folder(options, here, entry))
-        elif has_grid and media_kind(entry) in (IMAGE, VIDEO):
+        elif has_grid and _is_tile(options, entry):
             tiles.append(_tile(options, here, entry))
         else:
             rows.append(_row(options, here, entry))
@@ -178,7 +189,7 @@ def directory_page(options: Presentation, trail: Trail, batch: Batch) -> bytes:
     header = f"""<div>{_navigation(options, trail)}
 <h1><bdi>{escape(trail.names[-1])}</bdi></h1>
 <p class="quiet">{_summary(batch)}</p></div>
-{offer if has_media and options.offers_previews else ""}
+{offer if options.offers_previews else ""}
 <a class="main" href="{here}?archive=zip&amp;download=true">Download all as ZIP</a>"""
     content = f"""{f'<p class="quiet">{escape(options.note)}</p>' if options.note else ""}
 {f'<ul class="folders" aria-label="Folders">{"".join(folders)}</ul>' if folders else ""}
@@ -230,20 +241,27 @@ def _folder(options: Presentation, directory_url: str, entry: Inode) -> str:
     return f'\n<li><a href="{url}">{_icon("folder")}<bdi>{escape(name)}</bdi></a></li>'
 
 
+def _is_tile(options: Presentation, entry: Inode) -> bool:
+    return has_picture(entry, options.has_thumbnails) or media_kind(entry) == VIDEO
+
+
 def _tile(options: Presentation, directory_url: str, entry: Inode) -> str:
-    name, kind = paths.name(entry.path), media_kind(entry) or IMAGE
+    name, kind = paths.name(entry.path), media_kind(entry)
     url, image = directory_url + quote(name), ""
     # A link with limited uses spends them only on thumbnails, and on what the visitor opens.
     original = "" if options.note else url + _ORIGINAL
-    stands_in = original and kind == IMAGE and entry.size <= _MAX_ORIGINAL_BYTES and not _has_format(_HEIF, entry)
+    stands_in = (
+        original and kind == IMAGE and entry.size <= _MAX_ORIGINAL_BYTES and not _has_format(_SAFARI_ONLY, entry)
+    )
     if _has_thumbnail(options, entry):
         fallback = f' data-original="{original}"' if stands_in else ""
         image = f'<img src="{url}?thumbnail={SQUARE}"{fallback} alt="" loading="lazy">'
     elif stands_in and _is_vector(entry):
         image = f'<img src="{original}" alt="" loading="lazy">'
     poster = f' data-video="{original}"' if original and kind == VIDEO else ""
+    target = _viewer_link(options, url, entry) if kind else f'href="{url}?download=true"'
     return f"""
-<li><a {_viewer_link(options, url, entry)}><span class="picture"{poster}>{_icon(kind)}{image}</span>
+<li><a {target}><span class="picture"{poster}>{_icon(kind or "file")}{image}</span>
 <bdi>{escape(name)}</bdi></a>
 <span class="quiet">{size_text(entry.size)}</span>
 <a class="tool" href="{url}?download=true" aria-label="Download {escape(name)}">{_icon("download")}</a></li>"""
@@ -283,14 +301,14 @@ def _view_queries(options: Presentation, inode: Inode) -> list[str]:
     rendition = f"?thumbnail={LARGE}"
     if not _has_thumbnail(options, inode):
         return [_ORIGINAL]
-    if options.note and _has_format(_HEIF, inode):
+    if options.note and _has_format(_SAFARI_ONLY, inode):
         return [rendition]  # the original would be a use, although only Safari can show it
     return [_ORIGINAL, rendition] if _has_format(_MAY_BE_ANIMATED, inode) else [rendition, _ORIGINAL]
 
 
 def _has_thumbnail(options: Presentation, inode: Inode) -> bool:
-    is_bitmap = media_kind(inode) == IMAGE and not _is_vector(inode)
-    return options.has_thumbnails and is_bitmap and inode.size <= MAX_SOURCE_BYTES
+    is_decodable = has_picture(inode, options.has_thumbnails) and not _is_vector(inode)
+    return options.has_thumbnails and is_decodable and inode.size <= MAX_SOURCE_BYTES
 
 
 def _is_vector(inode: Inode) -> bool:

@@ -16,7 +16,7 @@ from callfs.web.semantics import conditional
 
 THUMBNAIL = Parameter(
     "thumbnail",
-    "Return a thumbnail of an image, whose longer side has at most this many pixels, or a square for a tile.",
+    "Return a thumbnail of an image or PDF, whose longer side has at most this many pixels, or a square tile.",
     Annotated[int, documented(enum=list(SIZES))] | Literal["square"],
     is_reserved=False,
 )

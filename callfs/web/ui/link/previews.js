@@ -24,6 +24,8 @@ for (const image of document.querySelectorAll("img.media[data-original]")) {
   onFailure(image, () => (image.src = image.dataset.original));
 }
 
+for (const image of document.querySelectorAll("img.document")) onFailure(image, () => image.remove());
+
 const loading = new Map();
 async function onApproach({ target: picture, isIntersecting }) {
   loading.get(picture)?.abort();

@@ -12,7 +12,7 @@ import { notify } from "../common/toasts.js";
 import { Action, Field, Loaded, Tool } from "../common/widgets.js";
 import { AccessList, useAccess } from "../sharing/access.js";
 import { share } from "../sharing/share.js";
-import { isFolder, kindOf, may } from "./kinds.js";
+import { hasThumbnail, isFolder, may } from "./kinds.js";
 import { markModified, restore, saveAs } from "./operations.js";
 import { stat } from "./stat.js";
 import { Thumbnail } from "./thumbnail.js";
@@ -95,7 +95,7 @@ function Sections({ entry }) {
     shown.current = entry;
   }, [entry]);
   const sections = (full) => html`
-    ${["image", "video"].includes(kindOf(entry)) && html`<${Thumbnail} entry=${entry} />`}
+    ${hasThumbnail(entry) && html`<${Thumbnail} entry=${entry} />`}
     <${Facts} entry=${full} />
     ${!isFolder(entry) && html`<${Tags} entry=${entry} tags=${full.tags} onChanged=${attributes.reload} />`}
     ${!isFolder(entry) && may("write", entry) && html`<${Versions} entry=${entry} />`}

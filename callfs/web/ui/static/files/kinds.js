@@ -6,7 +6,7 @@ const MARKDOWN = /\.(md|markdown)$/i;
 const EXTENSIONS = [
   ["text", /\.(md|markdown|rst|log|ini|cfg|conf|ya?ml|toml|json|csv|py|js|ts|c|h|cpp|rs|go|java|php|sh|sql|env|txt)$/i],
   ["text", /^(README|LICENSE|CHANGELOG|Dockerfile|Makefile)$/i],
-  ["image", /\.(jpe?g|png|gif|webp|avif|bmp|hei[cf]|hif)$/i],
+  ["image", /\.(jpe?g|png|gif|webp|avif|bmp|hei[cf]|hif|tiff?)$/i],
   ["video", /\.(mp4|m4v|mov|webm)$/i],
   ["audio", /\.(mp3|m4a|aac|ogg|opus|flac|wav)$/i],
   ["pdf", /\.pdf$/i],
@@ -28,12 +28,13 @@ export function kindOf(entry) {
 }
 
 export const isFolder = (entry) => entry.type === "directory";
+export const hasThumbnail = (entry) => ["image", "video", "pdf"].includes(kindOf(entry));
 export const isMarkdown = (entry) => typeOf(entry) === "text/markdown" || MARKDOWN.test(entry.name);
 
 const hasFormat = (pattern) => (entry) => pattern.test(typeOf(entry).replace(/^image\//, ".")) || pattern.test(entry.name);
 /** Return whether every browser can show a picture. */
 export const isWebImage = hasFormat(/\.(jpe?g|a?png|gif|webp|avif|bmp|svg\+xml|x-icon|vnd\.microsoft\.icon)$/i);
-export const isHeif = hasFormat(/\.(hei[cf]|hif)$/i);
+export const isSafariOnly = hasFormat(/\.(hei[cf]|hif|tiff?)$/i);
 export const mayBeAnimated = hasFormat(/\.(gif|webp|apng|avif)$/i);
 export const isVector = (entry) => typeOf(entry) === "image/svg+xml";
 

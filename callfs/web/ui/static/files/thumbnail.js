@@ -4,7 +4,7 @@ import { authorization, urlOf } from "../common/api.js";
 import { useLoad } from "../common/hooks.js";
 import { html, useRef } from "../common/preact.js";
 import { FileIcon } from "./file-icon.js";
-import { isVector, isWebImage, kindOf, may } from "./kinds.js";
+import { hasThumbnail, isVector, isWebImage, kindOf, may } from "./kinds.js";
 import { loadPoster, loadTile } from "./pictures.js";
 
 // The largest original that stands in for a missing thumbnail.
@@ -20,14 +20,14 @@ function load(element, entry, signal) {
   return loadTile(element, { thumbnail, original }, options);
 }
 
-/** The thumbnail of an image or a frame of a video. Any other entry, and one without a picture, has its icon. */
+/** The thumbnail of an image or PDF, or a frame of a video. Any other entry, and one without a picture, has its icon. */
 export function Thumbnail({ entry }) {
   const element = useRef();
   const kind = kindOf(entry);
-  const key = ["image", "video"].includes(kind) && may("read", entry) && `${kind} ${entry.etag} ${entry.path}`;
+  const key = hasThumbnail(entry) && may("read", entry) && `${kind} ${entry.etag} ${entry.path}`;
   const { data: isLoaded } = useLoad((signal) => key && load(element.current, entry, signal), [key]);
   const shared = { key, ref: element, hidden: !isLoaded };
-  const picture = key && isLoaded !== false && (kind === "image" ? html`<img alt="" draggable=${false} ...${shared} />` : html`<canvas ...${shared} />`);
+  const picture = key && isLoaded !== false && (kind !== "video" ? html`<img alt="" draggable=${false} ...${shared} />` : html`<canvas ...${shared} />`);
   return html`
     <span class="thumbnail">
       ${picture}

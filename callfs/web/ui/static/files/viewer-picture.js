@@ -2,7 +2,7 @@
 
 import { urlOf } from "../common/api.js";
 import { html, useState } from "../common/preact.js";
-import { isHeif, isVector, isWebImage, kindOf, mayBeAnimated } from "./kinds.js";
+import { isSafariOnly, isVector, isWebImage, kindOf, mayBeAnimated } from "./kinds.js";
 import { LARGEST_RENDITION, screenRendition } from "./pictures.js";
 
 // A rendition of a smaller file would save little.
@@ -14,8 +14,7 @@ function sourcesOf(entry, isFullSize) {
   const original = urlOf(entry.path, { etag: entry.etag }).href;
   const rendition = urlOf(entry.path, { thumbnail: isFullSize ? LARGEST_RENDITION : screenRendition(), etag: entry.etag }).href;
   if (isVector(entry)) return [original];
-  // Only Safari shows HEIF.
-  const prefersOriginal = isFullSize || (!isHeif(entry) && entry.size <= MAX_SMALL_BYTES) || (isWebImage(entry) && mayBeAnimated(entry));
+  const prefersOriginal = isFullSize || (!isSafariOnly(entry) && entry.size <= MAX_SMALL_BYTES) || (isWebImage(entry) && mayBeAnimated(entry));
   return prefersOriginal ? [original, rendition] : [rendition, original];
 }
 
