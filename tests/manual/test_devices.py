@@ -135,7 +135,7 @@ def test_edits_conflicts_and_revocations_lose_nothing(machine, laptop):
     machine.run("callfs revoke /family group:family")
     assert machine.attempt("rclone lsf callfs:"), "a revoked share must not look empty"
     assert "directory not found" in machine.output
-    laptop.assert_sync_stops("Bisync aborted")
+    laptop.assert_sync_stops("The folder is unavailable")
     machine.run(f"callfs grant /family group:family write; {SYNC}")
     laptop.assert_both_sides_have(files | {"here": "without the share"})
 
@@ -152,16 +152,15 @@ def test_restores_from_an_older_backup_lose_nothing(machine, laptop):
     laptop.start({"edited": "draft 0"})
     machine.run("systemctl start callfs-backup")
 
-    # Nobody notices two restores, so both runs set aside files of the same names.
-    for number in (1, 2):
-        files = {"edited": f"draft {number}", "new/photo": f"photo {number}"}
-        laptop.edit(files)
-        machine.run(SYNC)
-        restore(machine)
-        machine.run(SYNC)
-        laptop.assert_both_sides_have({"edited": "draft 0"})
-    assert laptop.replaced() == ["draft 1", "draft 2", "photo 1", "photo 2"]
-    machine.run(f"for RUN in $(ls -r Files-replaced); do {block('devices', '--update')} done")
+    # So few files are newer than the backup that rclone alone would undo them locally.
+    files = {"edited": "draft 1", "new/photo": "photo"}
+    laptop.edit(files)
+    machine.run(SYNC)
+    assert len(machine.run("rclone lsf callfs:.sync").split()) == 1
+    assert ".sync" not in machine.run("callfs trash list /home/alice")
+    restore(machine)
+    for _ in range(2):
+        laptop.assert_sync_stops("If the server was restored")
     machine.run(block("devices", "asks for --resync"))
     laptop.assert_both_sides_have(files)
 
@@ -171,9 +170,10 @@ def test_restores_from_an_older_backup_lose_nothing(machine, laptop):
     machine.run(SYNC)
     laptop.edit({"edited": "draft 3"})
     restore(machine)
-    laptop.assert_sync_stops("too many deletes")
+    laptop.assert_sync_stops("If the server was restored")
     machine.run(block("devices", "asks for --resync") + SYNC)
     laptop.assert_both_sides_have(files | {"edited": "draft 3"})
+    assert laptop.replaced() == []
 
 
 @pytest.mark.full
@@ -188,6 +188,6 @@ def test_backup_is_older_than_the_device(machine, laptop):
     laptop.assert_sync_stops("401")
     laptop.session = laptop.post("login", user="alice", password=PASSWORD)["key"]
     laptop.connect()
-    laptop.assert_sync_stops("Bisync aborted")
+    laptop.assert_sync_stops("The folder is unavailable")
     machine.run(block("devices", "asks for --resync") + SYNC)
     laptop.assert_both_sides_have({})
