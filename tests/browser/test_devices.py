@@ -162,8 +162,10 @@ def test_limited_key_gets_an_explanation(blank, node, admin):
     expect(blank.locator("main")).to_contain_text("cannot connect a device")
 
 
-def test_invalid_url_creates_no_key(node, admin):
+def test_invalid_url_or_path_creates_no_key(node, admin):
     key = admin.add_user("fay").key
     for url in ("files.example.org", f"{node.origin}/\nvendor = other", f"{node.origin}/?a", f"{node.origin}\n"):
         assert status(node, key, "POST", "devices", label="phone", path="/", url=url) == 400
+    for path in ("", ".", "//"):
+        assert status(node, key, "POST", "devices", label="phone", path=path, url=node.origin) == 400
     assert admin.account("fay").stored_keys == 1

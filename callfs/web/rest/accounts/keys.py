@@ -142,6 +142,8 @@ class KeyResource:
         """
         if not _BASE_URL.fullmatch(body.url):
             raise BadRequest("url must be the server's base URL, such as https://files.example.org")
+        if canonical(body.path) == "/" and body.path != "/":
+            raise BadRequest("path must name a directory; to give the device all files, specify /")
         order = KeyOrder(level="write", path=body.path, expiry_seconds=body.expiry_seconds, label=body.label)
         new = await self._issue(request, order)
         return _NewDevice(**asdict(describe_new_key(new)), settings=device_settings(body.url, new.key, new.token))
