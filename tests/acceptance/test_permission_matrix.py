@@ -152,6 +152,7 @@ READ_DIRECTORY = {
     "details": http("GET", "/v1/directories{path}?recursive=true&details=true"),
     "search": http("GET", "/v1/search{path}?name=*"),
     "word search": http("GET", "/v1/search{path}?words=e"),
+    "path search": http("GET", "/v1/search{path}?query=e"),
     "recent": http("GET", "/v1/recent{path}?actions=true"),
     "background copy of a tree": background_copy("{path}", "{own}/background-tree"),
     "policy": http("GET", "/v1/policy{path}"),

@@ -72,7 +72,10 @@ def test_users(daemon: Daemon) -> None:
         (("add", "alice"), "already"),
         (("remove", "nobody"), "no user"),
         (("add", "root"), "nothing was changed"),
-        (("add", "Jörg"), "allowed: 1 to 64 of A-Z a-z 0-9 . _ @ -\n"),
+        (
+            ("add", "Jörg"),
+            "allowed: 1 to 64 of A-Z a-z 0-9 . _ @ -; run: callfs user add NAME --display-name 'Jörg'\n",
+        ),
     ],
 )
 def test_refused_users(tmp_path: Path, arguments: tuple[str, ...], reason: str) -> None:
