@@ -59,7 +59,7 @@ def test_sharing_shows_both_names(blank, start_daemon):
         admin.set_policy("/d", history={"keep": 3600})
         alice.remove("/d/box/old.txt")
     sign_in(blank, node.origin, node.keys["alice"], "/d")
-    expect(entry(blank, "box").locator(".owner")).to_have_text("Alice Ång")
+    expect(entry(blank, "box").locator(".owner")).to_have_text("Alice Ång (alice)")
     share(blank, "box")
     picker, options = blank.get_by_label("Add a person or group"), dialog(blank).locator("[role=option] > bdi")
     assert_verbatim(picker)

@@ -58,6 +58,9 @@ class DisplayNames:
             raise BadRequest(
                 f"a display name must have a letter, digit or symbol, and at most {MAX_LENGTH} characters"
             )
+        # Joiners and some marks are invisible, so words of them would keep a run of spaces from collapsing.
+        if any(all(map(_is_modifier, word)) for word in name.split()):
+            raise BadRequest("a display name cannot contain a word of only accents or joiners; remove it")
         require(self._context.metadata, Feature.FORMAT_5, "setting a display name")
         return name
 
@@ -70,3 +73,7 @@ class DisplayNames:
             return Change(name, tuple(account.replace(replace(account.user, display_name=name))), invalidates=False)
 
         return await commit(self._context, plan)
+
+
+def _is_modifier(character: str) -> bool:
+    return character in _JOINERS or unicodedata.category(character).startswith("M")

@@ -30,7 +30,8 @@ class TestDisplayNames(GrantCase):
     async def test_refused_names_change_nothing(self):
         await self.rename("Alice")
         hidden = (f"a{each}b" for each in "\0\n\x1b\x85\u061c\u200b\u200f\u2028\u202e\u2069\u3164\ud800")
-        for text in (*hidden, "x" * 65, "\u200d", "x" + "\u0301\u200d" * 9, None, 7):
+        padded = ("bob" + f" {each}" * 30 for each in "\u200d\u034f\ufe0f")
+        for text in (*hidden, *padded, "x" * 65, "\u200d", "x" + "\u0301\u200d" * 9, None, 7):
             assert (await self.rename(text)).status == 400, ascii(text)
             order = {"user": "new", "display_name": text}
             assert (await self.send("POST", "/v1/users", order, principal=ADMIN)).status == 400

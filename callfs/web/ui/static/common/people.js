@@ -23,7 +23,7 @@ export async function loadDisplayNames(signal) {
 export const noteDisplayNames = (names) => displayNames.set(new Map([...displayNames.value, ...Object.entries(names)]));
 
 /**
- * Return a name for a narrow place, where no decision about access is made.
+ * Return the display name alone. It can equal another user's name, so show other people with `personText`.
  * @param {string} user
  */
 export const shortName = (user) => displayNames.value.get(user) || user;

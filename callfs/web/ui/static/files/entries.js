@@ -5,7 +5,7 @@ import { useUpdate } from "../common/hooks.js";
 import { Icon } from "../common/icons.js";
 import { below } from "../common/menu.js";
 import { parentOf } from "../common/paths.js";
-import { personText, shortName } from "../common/people.js";
+import { personText } from "../common/people.js";
 import { html, useLayoutEffect, useRef } from "../common/preact.js";
 import { notifyError } from "../common/toasts.js";
 import { dragSource, dropTarget } from "./dragging.js";
@@ -38,7 +38,7 @@ function Entry({ entry, isGrid, showsFolder, hasLink }) {
   if (isGrid) return html`${tick}<${Thumbnail} entry=${entry} />${name}${more}`;
   return html`
     ${tick}<${Thumbnail} entry=${entry} />${name}
-    <span class="owner" title=${personText(entry.owner)}>${shortName(entry.owner)}</span>
+    <span class="owner" title=${personText(entry.owner)}>${personText(entry.owner)}</span>
     <span class="size">${isFolder(entry) ? "" : sizeText(entry.size)}</span>
     <time datetime=${entry.mtime} title=${dateText(entry.mtime, true)}>${shortDateText(entry.mtime)}</time>
     ${more}
