@@ -18,10 +18,12 @@ from PIL import Image, ImageDraw, ImageOps
 from callfs.client import Client
 from tests.support.browser import PHONE, button, chromium, dialog, entry, select, sign_in, wait_for, window
 from tests.support.daemon import Daemon
+from tests.support.pdfs import pdf
 
 ALBUM = "/Family/Summer holiday"
 _SIZE = (1500, 1000)
 _PHOTOS = 13
+_TICKETS = "BT /F 70 Tf 60 600 Td (Train tickets) Tj /F 40 Tf 0 -90 Td (Munich - Bolzano) Tj ET 60 440 480 8 re f"
 _WIDTH = 1360
 _LOADED_IMAGES = "[...document.querySelectorAll('.thumbnail img')].filter((each) => !each.hidden).length"
 
@@ -61,7 +63,7 @@ def fill_album(client):
         path = f"{ALBUM}/IMG_{2041 + number}.jpg"
         client.write(path, landscape(number), content_type="image/jpeg", tags={"place": "Dolomites"})
     client.write(f"{ALBUM}/Budget.xlsx", bytes(18_000))
-    client.write(f"{ALBUM}/Tickets.pdf", bytes(240_000))
+    client.write(f"{ALBUM}/Booking.pdf", pdf(_TICKETS), content_type="application/pdf")
     client.set_grants("/Family", {"user:bob": "write", "user:dana": "write"})
 
 
@@ -70,7 +72,7 @@ def show_album(page):
     select(page, "IMG_2043.jpg")
     button(page, "Details").click()
     page.wait_for_selector("#details >> text=Other users")
-    wait_for(page, lambda: page.evaluate(_LOADED_IMAGES) == _PHOTOS + 1)
+    wait_for(page, lambda: page.evaluate(_LOADED_IMAGES) == _PHOTOS + 2)
     page.mouse.move(0, 0)
 
 
@@ -110,7 +112,8 @@ def take_screenshots(browser, daemon, target):
 
     with Client(daemon.origin, daemon.keys["alice"]) as alice, Client(daemon.origin, daemon.keys["carol"]) as admin:
         admin.set_policy("/", history={"keep": 7 * 86400})
-        keys = daemon.keys | {"dana": admin.add_user("dana", restricted=True, quota={"bytes": 50 * 10**9}).key}
+        dana = admin.add_user("dana", restricted=True, quota={"bytes": 50 * 10**9}, display_name="Dana Müller")
+        keys = daemon.keys | {"dana": dana.key}
         admin.create_share("/Recipes", {"user:dana": "read"})
         fill_album(alice)
         with signed_in("dana", ALBUM, 760) as page:
@@ -125,13 +128,13 @@ def take_screenshots(browser, daemon, target):
         with signed_in("alice", "/", 1000) as page:
             show_share_dialog(page)
             dialog(page).screenshot(path=target.with_name("share.png"))
-        with signed_in("alice", "/", 400) as page:
+        with signed_in("alice", "/", 480) as page:
             show_trash(page, alice)
             page.screenshot(path=target.with_name("trash.png"))
         with window(browser, viewport={"width": 900, "height": 560}) as page:
             show_gallery(page, alice)
             page.screenshot(path=target.with_name("gallery.png"))
-        with signed_in("carol", "admin/users", 480) as page:
+        with signed_in("carol", "admin/users", 540) as page:
             page.wait_for_selector("text=dana")
             page.screenshot(path=target.with_name("admin.png"))
 
