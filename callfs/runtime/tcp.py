@@ -6,8 +6,11 @@ import fcntl
 import socket
 import struct
 import termios
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, TypeGuard
 
+from twisted.internet.defer import CancelledError
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.internet.tcp import Connection
@@ -106,6 +109,37 @@ _MAX_POLL_SECONDS = 0.25
 
 async def wait_until_acked(transport: Any, clock: IReactorTime) -> bool:
     """Wait until the peer has acknowledged all written data. Return false if the connection ends first."""
+    await deferLater(clock, 0)  # the TLS layer holds small writes until the end of this reactor iteration
+    # A peer can receive everything and disconnect between two polls, which may also cancel the wait.
+    with _watch_delivery(transport) as is_delivered:
+        try:
+            return await _poll_until_acked(transport, clock) or is_delivered()
+        except CancelledError:
+            if is_delivered():
+                return True
+            raise
+
+
+@contextmanager
+def _watch_delivery(transport: Any) -> Iterator[Callable[[], bool]]:
+    """Provide a check that the peer has acknowledged the data written so far, even after the transport closes."""
+    duplicate = None
+    if unacked_bytes(transport) is not None and (original := underlying_socket(transport)) is not None:
+        with suppress(OSError):  # no descriptor is free
+            duplicate = original.dup()
+    if duplicate is None:
+        yield lambda: False
+        return
+    with duplicate:
+        while True:
+            acked, queued = bytes_acked(duplicate), unacked_bytes(transport)
+            if bytes_acked(duplicate) == acked:  # no acknowledgment arrived between the two readings
+                break
+        written = (acked or 0) + (queued or 0)
+        yield lambda: (bytes_acked(duplicate) or 0) >= written
+
+
+async def _poll_until_acked(transport: Any, clock: IReactorTime) -> bool:
     pause_seconds = _INITIAL_POLL_SECONDS
     while True:
         await deferLater(clock, pause_seconds)
