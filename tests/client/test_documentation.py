@@ -1,4 +1,4 @@
-"""The examples of the documentation work as they are."""
+"""The client keeps the promises of its guide, whose examples run in ``tests/manual``."""
 
 from __future__ import annotations
 
@@ -10,20 +10,6 @@ import pytest
 
 from callfs.client import Client
 from tests.support.daemon import Daemon
-from tests.support.manual import blocks
-
-
-@pytest.mark.parametrize("transport", ["http"], indirect=True)
-def test_examples(daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All the code of the page on the Python client, in its order."""
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("BASE", daemon.origin)
-    monkeypatch.setenv("KEY", daemon.keys["alice"])
-    monkeypatch.setenv("CALLFS_CLIENT_URL", daemon.origin)
-    monkeypatch.setenv("CALLFS_CLIENT_KEY", daemon.keys["alice"])
-    names: dict[str, object] = {}
-    for each in blocks("python"):
-        exec(each, names)
 
 
 @pytest.mark.parametrize("transport", ["http"], indirect=True)

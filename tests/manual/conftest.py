@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import fcntl
 from contextlib import ExitStack, closing
 
 import pytest
 
+from tests.support.home_server import HomeServer
 from tests.support.machine import Machine
 from tests.support.namespaces import Namespace
 
@@ -36,3 +38,19 @@ def node(machine):
     """A machine with the service running."""
     machine.run("systemctl start callfs")
     return machine
+
+
+@pytest.fixture
+def server(request, tmp_path_factory, needs_root):
+    """A running server after ``callfs setup``. The setup runs once, and all workers copy its result."""
+    shared = tmp_path_factory.getbasetemp()
+    if hasattr(request.config, "workerinput"):
+        shared = shared.parent
+    archive = shared / "home-server.tar"
+    with archive.with_suffix(".lock").open("w") as lock:
+        fcntl.lockf(lock, fcntl.LOCK_EX)
+        if not archive.exists():
+            with closing(HomeServer(tmp_path_factory.mktemp("machine"))) as first:
+                first.set_up(archive)
+    with closing(HomeServer(tmp_path_factory.mktemp("machine"))) as machine:
+        yield machine.start_from(archive)

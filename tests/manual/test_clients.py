@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 
-from tests.support.manual import block, blocks, fill, shown
+import pytest
+import yaml
 
-GENERATED_KEY = "3f9c1a7e" * 8
-"""A key that is also valid base64, which rclone takes for an obscured password unless it is told otherwise."""
+from tests.support.home_server import PASSWORD
+from tests.support.machine import CONFIG
+from tests.support.manual import block, blocks, fill, shown
 
 LINK_REQUESTS = r"""
 TOKEN=$(call -X POST -d '{"path": "/papers/2026/greeting.txt", "expiry_seconds": 600}' $BASE/v1/links/generate |
@@ -60,12 +62,13 @@ def test_readme(new_machine):
     assert machine.client(key).request("GET", "/v1/whoami").json()["is_admin"]
     transfer = block("README", "hello.txt")
     assert machine.run(fill(transfer, key=key)) == shown("README", transfer)
+    assert '"openapi"' in machine.run(block("routes"))
     assert "<html" in machine.run("curl -fsS -H 'Accept: text/html' http://127.0.0.1:8443/")
 
 
-def test_rest_api(node):
+def test_rest_api(server):
     """Only the requests fail that the page says will fail."""
-    node.run(fill(block("rest", "KEY=..."), key=node.key))
+    server.run(fill(block("rest", "KEY=..."), key=server.key))
     examples = [
         *blocks("rest", section="Upload a file"),
         *blocks("rest", section="Download a file"),
@@ -80,7 +83,7 @@ def test_rest_api(node):
         LINK_REQUESTS,
         *blocks("rest", section="Delete files"),
     ]
-    assert error_codes("".join(node.run(each) for each in examples)) == [
+    assert error_codes("".join(server.run(each) for each in examples)) == [
         "PRECONDITION_FAILED",
         "BAD_REQUEST",  # no bucket
         "BAD_REQUEST",  # no second node
@@ -88,118 +91,127 @@ def test_rest_api(node):
         "DIRECTORY_NOT_EMPTY",
     ]
     session = block("rest", language="console")
-    assert node.run(session).strip() == session.splitlines()[1]
-    assert '"openapi"' in node.run(block("routes"))
+    assert server.run(session).strip() == session.splitlines()[1]
+
+    server.run(TUS_REQUESTS)
+    assert not error_codes(server.output)
+    assert server.client().content("/films/film.mp4") == server.path("film.mp4").read_bytes()
+
+    found = [server.run(each) for each in blocks("rest", section="Tag and search files")][-1]
+    assert '"count":1' in found
+    assert '"tags":{"status":"paid"},"metadata":{"order":"4711","paid-on":"2026-06-01"}' in found
 
 
-def test_uploads(node):
-    node.run(TUS_REQUESTS)
-    assert not error_codes(node.output)
-    assert node.client().content("/films/film.mp4") == node.path("film.mp4").read_bytes()
-
-
-def test_command_line(node):
-    node.fork_commands()
-    assert "--verify" in node.run(block("cli"))
-    password = "correct horse battery\n"
-    node.run("callfs policy set / --sharing explicit --overwrites")
-    key = node.run("callfs user add alice --restricted --password", typed=password).strip()
+def test_command_line(server):
+    server.fork_commands()
+    assert "--verify" in server.run(block("cli"))
+    server.as_member().run("rm -r $XDG_CONFIG_HOME/callfs")
     login, *examples = blocks("commands")
-    assert node.run(login, typed=password).startswith("alice on ")
+    assert server.run(login, typed=PASSWORD).startswith(shown("commands", login))
     with_output = block("commands", "callfs sync"), block("commands", "callfs tag")
     for each in examples:
-        node.run(each)
+        server.run(each)
         if each in with_output:
-            assert shown("commands", each) in node.output
-    assert node.read("here/spring/1.jpg") == "one\n"
+            assert shown("commands", each) in server.output
+    assert server.read("here/spring/1.jpg") == "one\n"
 
-    node.run('callfs login "$BASE" --name work', typed=key)
-    node.run("callfs sync :/home/alice/mirror work:/home/alice/second")
-    node.run("callfs sync --delete work:/home/alice/second copy; diff -r photos copy")
-    node.run("callfs --server work tree /home/alice; callfs key list --server work; callfs upload list")
+    server.run('callfs login "$BASE" --name work', typed=server.key)
+    server.run("callfs sync :/home/alice/mirror work:/home/alice/second")
+    server.run("callfs sync --delete work:/home/alice/second copy; diff -r photos copy")
+    server.run("callfs --server work tree /home/alice; callfs key list --server work; callfs upload list")
 
     for each in blocks("links"):
-        assert node.run(each)
-    assert node.client(key).request("GET", "/v1/links").json()["links"] == []
+        assert server.run(each)
+    assert server.client().request("GET", "/v1/links").json()["links"] == []
 
 
-def test_search(node):
-    outputs = [node.run(each) for each in blocks("rest", section="Tag and search files")]
-    assert '"count":1' in outputs[-1]
-    assert '"tags":{"status":"paid"},"metadata":{"order":"4711","paid-on":"2026-06-01"}' in outputs[-1]
+def test_python(server):
+    server.as_member().write("examples.py", "\n".join(blocks("python")))
+    assert "FILE_NOT_FOUND 404" in server.run("python3 examples.py")
+    assert server.client().content("/home/alice/papers/old notes.txt") == b"hello"
 
 
-def test_rclone(machine):
+@pytest.mark.full  # tests/acceptance/s3_api/test_clients.py runs the same blocks
+def test_s3_clients(server):
+    """The administrator creates buckets, and a member uses a share as one."""
+    server.fork_commands().run("callfs setup --yes --s3; mkdir photos; seq 1000 | tee photos/1.jpg > film.mp4")
+    credentials = block("clients", "export S3_ENDPOINT") + "export $(callfs key create --s3)\n"
+    server.run(credentials + block("clients", "aws --endpoint-url") + "diff -r photos restored")
+    server.write("example.py", block("clients", "import boto3"))
+    server.run('curl -fsS "$(python3 example.py)" | cmp - film.mp4; cmp film.mp4 copy.mp4')
+    server.run("unset AWS_CA_BUNDLE; callfs mkdir /albums --share-with group:family")
+    server.as_member().run(credentials + block("clients", "rclone check"))
+    assert server.client().names("/albums/photos") == ["1.jpg"]
+
+
+def test_rclone(server):
     """rclone synchronizes a tree with its times, detects changes by checksum, and mounts it."""
-    machine.trust_new_certificate("/etc/callfs/server", "files.example.org")
-    machine.configure(block("https", "external_url: https://files.example.org:8443"))
-    machine.configure({"auth": {"api_key_users": {"alice": GENERATED_KEY}}})
-    machine.run(block("https", "chown root:callfs"))
-    machine.run(block("https", "--cacert"))
+    server.as_member()
     for number in range(12):
-        machine.write(f"photos/d{number % 4}/f {number} & é.txt", "x" * number)
-    commands, _, mount = fill(block("clients", "rclone mount"), key=GENERATED_KEY).strip().rpartition("\n")
+        server.write(f"photos/d{number % 4}/f {number} & é.txt", "x" * number)
+    commands, _, mount = fill(block("clients", "rclone mount"), key=server.key).strip().rpartition("\n")
 
     def transfers(script):
-        machine.run(f"export RCLONE_VERBOSE=1\n{script}")
-        return machine.output.count("Copied (")
+        server.run(f"export RCLONE_VERBOSE=1\n{script}")
+        return server.output.count("Copied (")
 
     assert transfers(commands) == 12
     sync = "rclone sync photos files:home/alice/photos"
     assert transfers(f"{sync}; {sync} --checksum") == 0
-    machine.write("photos/d3/f 11 & é.txt", "same length")
+    server.write("photos/d3/f 11 & é.txt", "same length")
     assert transfers(f"{sync} --checksum") == 1
-    machine.run(f"mkdir -p /mnt/files\n{mount} &")
-    machine.wait_for("test -d /mnt/files/home/alice/photos")
-    machine.run("diff -r photos /mnt/files/home/alice/photos; umount /mnt/files")
+    server.run(f"mkdir -p /mnt/files\n{mount} &")
+    server.wait_for("test -d /mnt/files/home/alice/photos")
+    server.run("diff -r photos /mnt/files/home/alice/photos; umount /mnt/files")
 
 
-def test_sftp(machine):
+def test_sftp(server):
     """A share is mounted and edited, and a partner can read and add files but change none."""
-    machine.configure(block("clients", 'listen_addr: ":2022"'))
-    machine.run("systemctl start callfs; mkdir -p ~/.ssh; rm -rf /root/.ssh; ln -s ~/.ssh /root/.ssh")
-    machine.run('echo "$KEY" | callfs login "$BASE"')
-    machine.run(block("clients", "id_ed25519.pub"))
-    printed = machine.output
-    assert "Connect with: sftp sftp://admin@" in printed
-    machine.run("ssh-keyscan -p 2022 localhost > ~/.ssh/known_hosts")
-    fingerprints = re.findall(r"SHA256:\S+", machine.run("ssh-keygen -lf ~/.ssh/known_hosts"))
+    server.fork_commands().run("callfs setup --yes --sftp; callfs mkdir /project --share-with group:family")
+    setting = yaml.safe_load(block("clients", 'listen_addr: ":2022"'))
+    assert yaml.safe_load(server.read(CONFIG))["sftp"] == setting["sftp"]
+    server.as_member().run("mkdir -p ~/.ssh; rm -rf /root/.ssh; ln -s ~/.ssh /root/.ssh")
+    server.run(block("clients", "id_ed25519.pub"))
+    printed = server.output
+    assert "Connect with: sftp sftp://alice@files.example.org" in printed
+    server.run("ssh-keyscan -p 2022 files.example.org > ~/.ssh/known_hosts")
+    fingerprints = re.findall(r"SHA256:\S+", server.run("ssh-keygen -lf ~/.ssh/known_hosts"))
     assert sorted(fingerprints) == sorted(re.findall(r"Host key: (\S+)", printed))
 
-    machine.write("site/index.html", "Draft\n")
-    machine.run("tar -czf site.tar.gz site; callfs group add team; callfs mkdir /project --share-with group:team")
-    machine.run(block("clients", "sshfs -p"))
-    assert machine.client().content("/project/site/index.html") == b"Final\n"
+    server.write("site/index.html", "Draft\n")
+    server.run("tar -czf site.tar.gz site")
+    server.run(block("clients", "sshfs -p"))
+    assert server.client().content("/project/site/index.html") == b"Final\n"
 
-    machine.run("ssh-keygen -q -t ecdsa -N '' -f acme; echo order > order.csv")
-    machine.run(block("clients", "user add acme"))
-    machine.client().stored("/exchange/prices.csv", b"prices")
-    machine.run(block("clients", "put order.csv"))
-    assert (machine.client().content("/exchange/order.csv"), machine.read("prices.csv")) == (b"order\n", "prices")
+    server.run("ssh-keygen -q -t ecdsa -N '' -f acme; echo order > order.csv")
+    server.as_administrator().run(block("clients", "user add acme"))
+    server.client().stored("/exchange/prices.csv", b"prices")
+    server.run(block("clients", "put order.csv"))
+    assert (server.client().content("/exchange/order.csv"), server.read("prices.csv")) == (b"order\n", "prices")
     for command in ("put order.csv", "rm order.csv", "rename order.csv other", "ls /project/site"):
-        assert machine.attempt(f"echo {command} | sftp -P 2022 -i acme -b - acme@localhost")
-    assert machine.client().names("/exchange") == ["order.csv", "prices.csv"]
+        assert server.attempt(f"echo {command} | sftp -P 2022 -i acme -b - acme@files.example.org")
+    assert server.client().names("/exchange") == ["order.csv", "prices.csv"]
 
 
-def test_changes(node):
+def test_changes(server):
     """The recipe handles an upload that arrives while it is stopped, and the receiver verifies its messages."""
-    node.run(f"{{ {block('changes', 'callfs watch')} }} > watched 2>&1 &")
-    node.wait_for("grep -q watching watched")
-    node.write("inbox.py", block("changes", "inbox.cursor"))
-    node.run(f"{{ {block('changes', 'python3 inbox.py')} }} > processed")
-    node.wait_for("grep -q 'hello.txt has 6 bytes' processed && grep -q 'created.*hello.txt' watched")
-    node.run("echo again | callfs put - /inbox/again.txt")
-    node.wait_for("grep -q again.txt processed && test -e inbox.cursor")
-    node.run("kill $!; echo late | callfs put - /inbox/late.txt; python3 inbox.py > resumed &")
-    node.wait_for("grep -q 'late.txt has 5 bytes' resumed")
-    assert '"path":"/notes/a.txt"' in node.run(block("changes", "CURSOR="))
+    server.run(f"{{ {block('changes', 'callfs watch')} }} > watched 2>&1 &")
+    server.wait_for("grep -q watching watched")
+    server.write("inbox.py", block("changes", "inbox.cursor"))
+    server.run(f"{{ {block('changes', 'python3 inbox.py')} }} > processed")
+    server.wait_for("grep -q 'hello.txt has 6 bytes' processed && grep -q 'created.*hello.txt' watched")
+    server.run("echo again | callfs put - /inbox/again.txt")
+    server.wait_for("grep -q again.txt processed && test -e inbox.cursor")
+    server.run("kill $!; echo late | callfs put - /inbox/late.txt; python3 inbox.py > resumed &")
+    server.wait_for("grep -q 'late.txt has 5 bytes' resumed")
+    assert '"path":"/notes/a.txt"' in server.run(block("changes", "CURSOR="))
 
-    node.configure(block("changes", "allowed_networks"))
-    node.run("systemctl reload callfs")
-    node.wait_for(block("changes", "webhook add") + 'test -n "$WEBHOOK_SECRET"')
-    node.write("receiver.py", block("changes", "class Receiver"))
-    node.run(f"{{ {block('changes', 'python3 receiver.py')} }} > received")
-    node.run("echo new | callfs put - /inbox/new.txt")
-    node.wait_for("grep -q 'created /inbox/new.txt' received")
-    assert "accepted the test message" in node.run(block("changes", "webhook test"))
-    node.run(block("changes", "webhook remove"))
+    server.configure(block("changes", "allowed_networks"))
+    server.run("systemctl reload callfs")
+    server.wait_for(block("changes", "webhook add") + 'test -n "$WEBHOOK_SECRET"')
+    server.write("receiver.py", block("changes", "class Receiver"))
+    server.run(f"{{ {block('changes', 'python3 receiver.py')} }} > received")
+    server.run("echo new | callfs put - /inbox/new.txt")
+    server.wait_for("grep -q 'created /inbox/new.txt' received")
+    assert "accepted the test message" in server.run(block("changes", "webhook test"))
+    server.run(block("changes", "webhook remove"))

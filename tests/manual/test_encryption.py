@@ -11,6 +11,7 @@ from tests.manual.test_containers import OWNER, SERVICE, directory, printed_key
 from tests.manual.test_setup import SELF_SIGNED, STATE, fail, on_first
 from tests.support.containers import Host
 from tests.support.encryption import files_with, keygen
+from tests.support.home_server import BACKUPS
 from tests.support.manual import block, blocks, shown
 
 pytestmark = pytest.mark.timeout(300)
@@ -87,9 +88,26 @@ def test_setup_encrypts_before_its_first_backup(node, new_machine):
     other.write(COPY, node.read(COPY))
     node.run("tar -C / -cf /run/backup.tar backup")
     other.path("/run/backup.tar").write_bytes(node.path("/run/backup.tar").read_bytes())
-    other.run("tar -C / -xf /run/backup.tar")
+    other.run(f"tar -C / -xf /run/backup.tar; mkdir -p /mnt/backup; mv /backup {BACKUPS}")
     other.run(block("encryption", section="Restore on another machine"))
     assert {path: other.path(f"/srv/files{path}").read_bytes() for path in FILES} == FILES
+
+
+@pytest.mark.full
+def test_a_home_server(server):
+    """The nightly backup keeps working through each step of the guide."""
+    for path, content in FILES.items():
+        server.client().stored(path, content)
+    server.fork_commands().run(block("encryption", "callfs setup").strip() + " --yes")
+    run_as_shown(server, block("encryption", "encryption status"))
+    assert "Rewrote 2 files" in server.run(block("encryption", section="Rotate the key"))
+    server.run(f"systemctl start callfs-backup; rm {KEYS}; systemctl stop callfs")
+    server.run(block("encryption", section="Restore on another machine"))
+    assert {path: server.path(f"/srv/files{path}").read_bytes() for path in FILES} == FILES
+    server.run(block("encryption", section="If the key file is missing"))
+    assert "Rewrote 2 files" in server.run(block("encryption", section="Disable it"))
+    server.run("systemctl start callfs-backup")
+    assert has_files(server)
 
 
 def test_setup_refuses_a_bad_place_for_the_copy(node):

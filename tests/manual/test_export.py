@@ -7,12 +7,12 @@ from tests.support.manual import block
 pytestmark = pytest.mark.full
 
 
-def test_export(node):
-    client = node.client()
+def test_export(server):
+    client = server.client()
     client.stored("/projects/plan.txt", b"plan")
-    node.run("install -d -o callfs /backup; runuser -u callfs -- callfs backup -c /etc/callfs/config.yaml /backup")
+    server.run("systemctl start callfs-backup")
     client.delete("/projects", "recursive=true")
-    node.run(block("backup", "--path /projects"))
-    node.run(block("import-export", "callfs export"))
-    node.run(block("import-export", "callfs restore"))
-    assert node.read("/srv/export/projects/plan.txt") == node.read("/srv/projects/plan.txt") == "plan"
+    server.run(block("backup", "--path /projects"))
+    server.run(block("import-export", "callfs export"))
+    server.run(block("import-export", "callfs restore"))
+    assert server.read("/srv/export/projects/plan.txt") == server.read("/srv/projects/plan.txt") == "plan"

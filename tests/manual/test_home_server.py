@@ -11,14 +11,12 @@ import pytest
 
 from tests.manual.test_quick_starts import check_backup_target, follow
 from tests.manual.test_setup_restore import reinstall
+from tests.support.home_server import PASSWORD, URL
 from tests.support.loop_disks import loop_disks
 from tests.support.manual import block, shown
 from tests.support.pebble import Pebble
 
 pytestmark = pytest.mark.timeout(300)
-
-URL = "https://files.example.org"
-PASSWORD = "correct horse battery"
 
 
 @pytest.fixture
@@ -194,7 +192,9 @@ def test_scripted_setup(node, backup_disk):
     assert node.run(state) == before
 
     node.write("/etc/systemd/system/callfs-backup.service.d/override.conf", block("backup", "BACKUP_KEEP"))
-    session = node.run(f"on-terminal {block('backup', 'callfs setup')}", typed="\n\n\n\n\ny\n")
+    schedule = f"on-terminal {block('backup', 'callfs setup')}"
+    assert "Nothing to change." in node.run(schedule, typed="\n" * 5), "the guides name different directories"
+    session = node.run("on-terminal callfs setup --backup-dir /backup", typed="\n\n\n\n\ny\n")
     assert "Warning: /backup is not on a separate disk" in session
     assert "the service" not in session.partition("Changes:")[2]
     assert '"monthly": 24' in node.run("cat /backup/*/backup.json")

@@ -8,6 +8,7 @@ import pytest
 import yaml
 
 from tests.support.archives import unpack
+from tests.support.home_server import BACKUPS
 from tests.support.manual import ROOT, block, blocks, fill, shown
 from tests.support.receivers import HttpReceiver, MailReceiver
 
@@ -46,15 +47,18 @@ def test_drop_in_files(machine):
     assert "callfs" not in machine.output
 
 
-def test_users(node):
-    node.fork_commands()
-    assert "alice" not in node.run(block("users", "callfs user add alice")).partition("USER")[2]
-    assert "disabled" in node.run(block("users", "callfs user set bob"))
-    assert "admin bob" in node.run(block("users", "callfs group add"))
-    assert "CI job" in node.run(block("users", "callfs key list"))
-    assert "AWS_SECRET_ACCESS_KEY=" in node.run("callfs key create --s3 --user bob --path /home/bob")
-    node.run("ssh-keygen -q -t ed25519 -N '' -f scanner")
-    assert "SHA256:" in node.run("callfs key create --ssh scanner.pub --user bob --path /home/bob --level append")
+def test_users(server):
+    server.fork_commands()
+    assert "frank" not in server.run(block("users", "callfs user add frank")).partition("USER")[2]
+    assert "disabled" in server.run(block("users", "callfs user set bob"))
+    assert "admin bob" in server.run(block("users", "callfs group add"))
+    assert "CI job" in server.run(block("users", "callfs key list"))
+    assert "AWS_SECRET_ACCESS_KEY=" in server.run("callfs key create --s3 --user bob --path /home/bob")
+    server.run("ssh-keygen -q -t ed25519 -N '' -f scanner")
+    assert "SHA256:" in server.run("callfs key create --ssh scanner.pub --user bob --path /home/bob --level append")
+
+    server.client().stored("/shared/reports/a")
+    assert "alice  (quota: 5.0 GiB)" in server.run("".join(blocks("users", section="Limit space with quotas")))
 
 
 def test_self_signed_certificate(machine):
@@ -69,7 +73,7 @@ def test_self_signed_certificate(machine):
     machine.wait_for(check.splitlines()[-1])
 
 
-def test_configuration_and_monitoring(machine):
+def test_configuration(machine):
     for name in ("alice", "internal", "links"):
         machine.write(f"/etc/callfs/secrets/{name}", f"a-secret-of-its-own-for-{name}-0123456789\n")
     machine.configure(block("configuration", "api_key_users"))
@@ -77,8 +81,6 @@ def test_configuration_and_monitoring(machine):
     session = block("configuration", language="console")
     assert machine.attempt(session)
     assert machine.output == session.partition("\n")[2]
-    assert '"auto"  # default' in machine.run(block("monitoring", "grep workers"))
-    machine.configure(block("monitoring", "workers: 1"))
     machine.run("systemctl start callfs")
     assert machine.client(machine.read("/etc/callfs/secrets/alice").strip()).names("/") == []
     preflight = {"Origin": "https://app.example.org", "Access-Control-Request-Method": "PUT"}
@@ -87,58 +89,63 @@ def test_configuration_and_monitoring(machine):
     machine.run(block("configuration", "systemctl reload"))
     machine.wait_for(f"KEY={'b' * 40} call $BASE/v1/whoami")
 
-    assert re.findall(r'\{"status":"(\w+)"', machine.run(block("monitoring", "/health/ready"))) == [
+
+def test_monitoring(server):
+    assert '"auto"  # default' in server.run(block("monitoring", "grep workers"))
+    server.configure(block("monitoring", "workers: 1"))
+    assert re.findall(r'\{"status":"(\w+)"', server.run(block("monitoring", "/health/ready"))) == [
         "ok",
         "ready",
     ]
-    assert "callfs_ready" in machine.run(block("metrics"))
-    machine.configure(block("monitoring", "listen_addr"))
-    machine.run("systemctl restart callfs")
+    assert "callfs_ready" in server.run(block("metrics"))
+    server.configure(block("monitoring", "listen_addr"))
+    server.run("systemctl restart callfs")
     prometheus = yaml.safe_load(block("monitoring", "scrape_configs"))
     assert (ROOT / "etc/prometheus" / prometheus["rule_files"][0]).exists()
     (target,) = prometheus["scrape_configs"][0]["static_configs"][0]["targets"]
-    assert "callfs_ready" in machine.run(f"curl -fsS http://{target}/metrics")
+    assert "callfs_ready" in server.run(f"curl -fsS http://{target}/metrics")
 
 
 @pytest.mark.full
-def test_troubleshooting(node):
-    node.client().stored("/file")
-    assert "FINDING" not in node.run(block("troubleshooting", "callfs doctor"))
+def test_troubleshooting(server):
+    server.fork_commands().client().stored("/file")
+    assert "FINDING" not in server.run(block("troubleshooting", "callfs doctor"))
     status = block("monitoring", "callfs status\n")
-    assert "no verified backup" in node.run(f"! {status.strip()}")
-    assert "/file" in node.run(fill(block("troubleshooting", "metadata find"), blob=blob_id(node, "/file")))
-    node.run("systemctl stop callfs")
+    assert "another disk" in server.run(f"! {status.strip()}"), "the test machine has only one"
+    assert "/file" in server.run(fill(block("troubleshooting", "metadata find"), blob=blob_id(server, "/file")))
+    assert "scrubbing" in server.run(block("monitoring", "redundancy scrub"))
+    server.run("systemctl stop callfs")
     for each in blocks("troubleshooting", "callfs fsck"):
-        assert "Clean" in node.run(each)
+        assert "Clean" in server.run(each)
 
 
-def test_backup(node):
+def test_backup(server):
     """A restore brings back the files that were changed or deleted, and so do the labels of the blobs."""
-    node.run("install -d -o callfs /backup")
-    client = node.client()
+    client = server.client()
     contents = {f"/d/{number}": b"%d" % number * 20_000 for number in range(4)} | {"/inline": b"small"}
     for path, content in contents.items():
         client.stored(path, content)
-        if path in ("/d/1", "/inline"):  # the second backup of a day replaces the first, unless that is the oldest
-            node.run(block("backup", "--keep-weekly"))
+        if path == "/d/1":
+            server.run(block("backup", "--keep-weekly"))
+    server.run(block("backup", "systemctl start"))
     client.delete("/d/1")
     client.put("/d/2", b"changed")
     client.stored("/later")
-    assert node.run(block("backup", "--verify /backup")).count("is intact") == 2
+    assert server.run(block("backup", "--verify /mnt")).count("is intact") == 3
 
     def files():
-        return {path: node.client().content(path) for path in contents}
+        return {path: server.client().content(path) for path in contents}
 
-    node.run("kill -KILL $(cat /run/callfs.pid); cd /var/lib/callfs; rm -r callfs.sqlite3 */; chown root: .")
-    node.run(block("recovery", "install -d"))
-    assert list(node.path("/var/lib/callfs").glob("*-wal.*")), "the log of the lost database was not set aside"
+    server.run("kill -KILL $(cat /run/callfs.pid); cd /var/lib/callfs; rm -r callfs.sqlite3 */; chown root: .")
+    server.run(block("recovery", "install -d"))
+    assert list(server.path("/var/lib/callfs").glob("*-wal.*")), "the log of the lost database was not set aside"
     assert files() == contents
-    assert not node.client().exists("/later")
-    node.run("systemctl stop callfs; rm /var/lib/callfs/callfs.sqlite3*")
-    assert node.attempt(blocks("recovery", "--rebuild-metadata")[0]), "the loss of inline files is not an error"
-    assert "NOT recovered" in node.output
-    node.run("systemctl start callfs")
-    assert not node.client().exists("/inline")
+    assert not server.client().exists("/later")
+    server.run("systemctl stop callfs; rm /var/lib/callfs/callfs.sqlite3*")
+    assert server.attempt(blocks("recovery", "--rebuild-metadata")[0]), "the loss of inline files is not an error"
+    assert "NOT recovered" in server.output
+    server.run("systemctl start callfs")
+    assert not server.client().exists("/inline")
     del contents["/inline"]
     assert files() == contents
 
@@ -170,21 +177,22 @@ def test_upgrade_and_rollback(machine):
     assert len(machine.client().content(largest)) == upgraded[largest]
 
 
-def test_notifications(node):
-    """The receivers are on loopback and have no TLS. The backup unit fails because it has no directory."""
+def test_notifications(server):
+    """The receivers are on loopback and have no TLS. The backup unit fails because its directory is gone."""
 
     def without_tls(text):
         return re.sub(r"\b(mailto|ntfy|json|http)s\b", r"\1", text)
 
-    with node.network.entered():
+    with server.network.entered():
         mail, http = MailReceiver(), HttpReceiver()
     with mail, http:
         settings = without_tls(block("monitoring", "heartbeat_url: https")).replace(
             "smtp.example.org", mail.address
         )
-        node.configure(re.sub(r"(?<=://)\w+\.example\.org", http.address, settings))
+        server.configure(re.sub(r"(?<=://)\w+\.example\.org", http.address, settings))
         mail.to_login, commands = b"535 no", block("monitoring", "--test-notification")
-        assert node.attempt(commands) == ["callfs status --test-notification"]
-        assert node.output == without_tls(shown("monitoring", commands))
-        assert node.attempt("systemctl start callfs-backup")
+        assert server.attempt(commands) == ["callfs status --test-notification"]
+        assert server.output.startswith(without_tls(shown("monitoring", commands)))
+        server.run(f"rm -r {BACKUPS}")
+        assert server.attempt("systemctl start callfs-backup")
         assert sum("the scheduled backup failed" in each["message"] for each in http.messages) == 2

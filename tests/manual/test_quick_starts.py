@@ -29,6 +29,7 @@ def https_node(machine):
     """A node with a self-signed certificate, on which the administrator is logged in."""
     machine.run(block("https", "self-signed"))
     machine.configure(block("https", "cert_file"))
+    machine.run(block("https", "chown root:callfs"))
     machine.run(block("https", "--cacert"))
     machine.run(f"callfs login --ca-file /etc/callfs/server.crt {URL}", typed=machine.key)
     return machine
@@ -41,14 +42,16 @@ def test_a_login_needs_a_name_of_the_certificate(https_node):
         assert f"not valid for '{host}'. Use a host name" in https_node.output
 
 
-def test_application_backend(node):
+def test_application_backend(server):
     setup, store, refused, link, changes = blocks("application")
-    node.run(setup)
+    server.fork_commands().run(setup)
     for each in (store, changes):
-        assert node.run(each) == shown("application", each)
-    assert node.attempt(refused)
-    assert node.output.startswith(shown("application", refused))
-    assert node.run(link) == shown("application", link)
+        assert server.run(each) == shown("application", each)
+    assert server.attempt(refused)
+    assert server.output.startswith(shown("application", refused))
+    for version in ("http1.1", "http2"):
+        server.write(".curlrc", version)
+        assert server.run(link * 5) == shown("application", link) * 5
 
 
 def check_backup_target(node):

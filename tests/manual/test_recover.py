@@ -38,12 +38,13 @@ def follow(node, examples):
 
 
 @pytest.fixture
-def node(node):
-    """A new installation with the files that the page assumes."""
-    node.write("projects/report/summary.txt", "Summary\n")
-    node.write("projects/plan.txt", "The real plan\n")
-    node.fork_commands().run('echo "$KEY" | callfs login "$BASE"; callfs sync projects :/projects')
-    return node
+def node(server):
+    """A server on which Alice manages a share with the files that the page assumes."""
+    server.write("projects/report/summary.txt", "Summary\n")
+    server.write("projects/plan.txt", "The real plan\n")
+    server.fork_commands().run("callfs mkdir /projects --share-with alice=manage")
+    server.as_member().run("callfs sync projects :/projects")
+    return server
 
 
 def test_recover_from_a_mistake(node):
@@ -65,7 +66,7 @@ def test_recover_from_a_mistake(node):
 
 @pytest.mark.full
 def test_history(node):
-    assert re.search(r"keep +7d +/\n", node.run("callfs policy show /"))
+    assert re.search(r"keep +7d +/\n", node.run("callfs policy show /projects"))
     node.run("callfs rm -r /projects/report")
     node.run("VERSION=$(callfs trash ls /projects/report --json | jq -r .version)")
     assert "summary.txt" in node.run("callfs trash ls /projects/report --version $VERSION")
@@ -77,7 +78,7 @@ def test_history(node):
     node.run("callfs versions /projects/plan.txt --get $VERSION --output old-plan.txt")
     assert node.read("old-plan.txt") == "The real plan\n"
     node.run(block("history", section="Delete permanently"))
-    node.run(block("history", "--firm"))
+    node.as_administrator().run(block("history", "--firm"))
 
     node.client().stored("/projects/report/final.txt", b"final")
     node.run(block("rest", "/v1/history"))

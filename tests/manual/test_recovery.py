@@ -17,40 +17,40 @@ from tests.support.raftcluster import RaftCluster
 pytestmark = pytest.mark.timeout(300)
 
 
-def test_damaged_and_lost_database(node, tmp_path):
+def test_damaged_and_lost_database(server, tmp_path):
     def damage_inline_files():
-        node.run("systemctl stop callfs")
-        database = node.path("/var/lib/callfs/callfs.sqlite3")
+        server.run("systemctl stop callfs")
+        database = server.path("/var/lib/callfs/callfs.sqlite3")
         with closing(sqlite3.connect(shutil.copy(database, tmp_path))) as connection:
             overwrite(database, connection.execute("SELECT pageno FROM dbstat WHERE name = 'contents'").fetchone())
 
-    node.client().stored("/small")
-    node.client().stored("/report.txt")
-    node.run("install -d -o callfs /backup; callfs backup /backup")
-    node.client().stored("/later", later := bytes(20_000))
+    server.client().stored("/small")
+    server.client().stored("/report.txt")
+    server.run("systemctl start callfs-backup")
+    server.client().stored("/later", later := bytes(20_000))
     damage_inline_files()
-    assert "Nothing was lost" in node.run(block("recovery", "--salvage --backup"))
-    assert (node.client().content("/small"), node.client().content("/later")) == (b"content", later)
+    assert "Nothing was lost" in server.run(block("recovery", "--salvage --backup"))
+    assert (server.client().content("/small"), server.client().content("/later")) == (b"content", later)
 
     damage_inline_files()
     stop, salvage, start = block("recovery", "--salvage --config").splitlines()
-    node.run(stop)
-    assert node.attempt(salvage)
-    assert "content damaged or missing: /small" in node.output
-    node.run(start)
-    assert node.client().content("/later") == later
+    server.run(stop)
+    assert server.attempt(salvage)
+    assert "content damaged or missing: /small" in server.output
+    server.run(start)
+    assert server.client().content("/later") == later
 
-    assert node.client().put("/report.txt", newer := b"n" * 20_000).status == 200
-    node.run(f"{stop}; rm /var/lib/callfs/callfs.sqlite3")
-    assert "unclaimed_blob: /later" in node.run(block("recovery", "install -d").splitlines()[2])
-    (directory,) = re.findall(r"files under (\S+)", node.run(block("recovery", "--adopt-unclaimed") + start))
-    node.fork_commands().run(f"callfs login http://127.0.0.1:8443 <<< {node.key}")
+    assert server.client().put("/report.txt", newer := b"n" * 20_000).status == 200
+    server.run(f"{stop}; rm /var/lib/callfs/callfs.sqlite3")
+    assert "unclaimed_blob: /later" in server.run(block("recovery", "install -d").splitlines()[2])
+    (directory,) = re.findall(r"files under (\S+)", server.run(block("recovery", "--adopt-unclaimed") + start))
+    server.fork_commands()
     for mode in ("0640", "0644"):
-        node.run(f"callfs chmod {mode} /report.txt")
-        node.run(block("recovery", "--force --share").replace("/recovered-TIME", directory))
-        assert mode in node.run("callfs ls -l /report.txt")
-        assert node.client().content("/report.txt") == newer
-    assert (node.client().content("/small"), node.client().content("/later")) == (b"content", later)
+        server.run(f"callfs chmod {mode} /report.txt")
+        server.run(block("recovery", "--force --share").replace("/recovered-TIME", directory))
+        assert mode in server.run("callfs ls -l /report.txt")
+        assert server.client().content("/report.txt") == newer
+    assert (server.client().content("/small"), server.client().content("/later")) == (b"content", later)
 
 
 @pytest.mark.full_if(grows=True)

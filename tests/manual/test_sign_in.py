@@ -11,18 +11,17 @@ from tests.support.manual import block
 pytestmark = pytest.mark.full
 
 
-def test_sign_in(machine):
+def test_sign_in(server):
     """These commands do not contact the provider."""
-    machine.configure(block("users", "client_id:"))
-    machine.run("systemctl start callfs; cd")
-    machine.run(block("users", "callfs user passwd"))
+    server.configure(block("users", "client_id:"))
+    server.fork_commands().run("systemctl reload callfs")
+    server.wait_for("""grep -q '"event":"reloaded"' /var/log/callfs.log""")
+    server.run(block("users", "callfs user passwd"))
     credentials = json.dumps({"user": "dana", "password": "correct horse battery"}).encode()
-    assert machine.client(None).request("POST", "/v1/login", credentials).status == 201
-    assert machine.run(block("users", "callfs user invite")).count("/#invitation?token=erin.") == 1
-    machine.run("callfs user invite erin --expires 12h; callfs user invite erin --revoke")
-    assert "dana has no second factor" in machine.run(block("users", "callfs user second-factor"))
-    assert "DEVICE" in machine.run(block("users", "callfs user sessions"))
-    assert "https://id.example.org/realms/staff  248289761001" in machine.run(block("users", "user identity"))
-    machine.use_key(machine.run("callfs user add lee --admin").strip())
-    machine.run('echo "$KEY" | callfs login "$BASE"')
-    machine.run(block("users", "callfs grant"))
+    assert server.client(None).request("POST", "/v1/login", credentials).status == 201
+    assert server.run(block("users", "callfs user invite")).count("/#invitation?token=erin.") == 1
+    server.run("callfs user invite erin --expires 12h; callfs user invite erin --revoke")
+    assert "dana has no second factor" in server.run(block("users", "callfs user second-factor"))
+    assert "DEVICE" in server.run(block("users", "callfs user sessions"))
+    assert "https://id.example.org/realms/staff  248289761001" in server.run(block("users", "user identity"))
+    server.run(block("users", "callfs grant"))

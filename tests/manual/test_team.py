@@ -1,14 +1,15 @@
 """The pages on teams and permissions."""
 
 import pytest
+import yaml
 from playwright.sync_api import expect
 
 from tests.manual.test_cluster_setup import start_on_one_machine
-from tests.manual.test_quick_starts import URL, https_node
 from tests.support.browser import button, chromium, entry, sign_in, window
+from tests.support.daemon import merged
+from tests.support.home_server import URL
+from tests.support.machine import CONFIG
 from tests.support.manual import block, blocks, fill, shown
-
-__all__ = ["https_node"]
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -55,31 +56,29 @@ def test_set_up_a_team(new_machine):
 
 @pytest.mark.browser
 @pytest.mark.tools
-def test_a_working_day(https_node):
+def test_a_working_day(server):
     """Two people edit one document in turn, the share is renamed, and a rollback restores the morning's state."""
-    node = https_node.fork_commands()
-    node.configure(block("home-server", "restrict_new_users"))
-    node.run("systemctl reload callfs")
-    node.run(RECOMMENDED_POLICY)
-    add_people(node)
-    node.run(block("home-server", "callfs mkdir"))
-    keys = {name: node.read(f"keys/{name}").strip() for name in ("alice", "bob", "erin")}
+    configured = yaml.safe_load(server.read(CONFIG))
+    assert merged(configured, yaml.safe_load(block("home-server", "restrict_new_users"))) == configured
+    server.fork_commands()
+    server.run(block("home-server", "callfs mkdir"))
+    keys = {name: server.run(f"callfs key create --user {name}").strip() for name in ("alice", "bob", "erin")}
 
     def on_computer_of(name, commands):
         home = f"/computers/{name}"
-        environment = f"HOME={home} XDG_CONFIG_HOME={home}/.config RCLONE_CA_CERT=/etc/callfs/server.crt"
-        return node.run(f"(mkdir -p {home}; cd {home}; export {environment}\n{commands}\n)")
+        environment = f"HOME={home} XDG_CONFIG_HOME={home}/.config"
+        return server.run(f"(mkdir -p {home}; cd {home}; export {environment}\n{commands}\n)")
 
     def plan(directory="/family"):
         (text,) = {on_computer_of(name, f"callfs cat {directory}/plan.txt") for name in keys}
         return text
 
     for name, key in keys.items():
-        on_computer_of(name, f"echo {key} | callfs login --ca-file /etc/callfs/server.crt {URL}")
+        on_computer_of(name, f"echo {key} | callfs login {URL}")
     on_computer_of("alice", fill(block("clients", "rclone mount"), key=keys["alice"]).partition("rclone sync")[0])
     on_computer_of("alice", "echo Monday: paint the fence > plan.txt; callfs put plan.txt /family/")
     morning = plan()
-    node.run("MORNING=$(date -u +%Y-%m-%dT%H:%M:%S.%6NZ)")
+    server.run("MORNING=$(date -u +%Y-%m-%dT%H:%M:%S.%6NZ)")
 
     on_computer_of("bob", "callfs get /family/plan.txt; echo Tuesday: mow the lawn >> plan.txt")
     on_computer_of("bob", "callfs put plan.txt /family/")
@@ -88,8 +87,8 @@ def test_a_working_day(https_node):
     on_computer_of("alice", "rclone copy plan.txt files:family")
     noon = plan()
     assert noon == morning + "Tuesday: mow the lawn\nWednesday: rest\n"
-    with node.network.entered(), chromium() as browser, window(browser) as page:
-        sign_in(page, "https://127.0.0.1:8443", keys["bob"], "/family")
+    with server.network.entered(), chromium() as browser, window(browser) as page:
+        sign_in(page, "https://127.0.0.1", keys["bob"], "/family")
         entry(page, "plan.txt").click()
         button(page, "Edit").click()
         expect(page.get_by_label("Content")).to_have_value(noon)
@@ -98,7 +97,7 @@ def test_a_working_day(https_node):
         expect(page.locator("#editor [role=status]")).to_have_text("Saved")
     assert plan() == "Cancel everything\n"
 
-    node.run("callfs mv /family /household")
+    server.run("callfs mv /family /household")
     on_computer_of("bob", "callfs mv /household/plan.txt /household/old-plan.txt")
     output = on_computer_of("alice", "callfs rollback /household --to $MORNING --renames")
     assert output == "1 file restored, 1 rename undone, 0 newer files left in place.\n"
@@ -107,14 +106,14 @@ def test_a_working_day(https_node):
     assert len(on_computer_of("bob", "callfs versions /household/plan.txt --json").splitlines()) >= 3
 
 
-def test_permissions(node):
-    node.fork_commands()
-    node.run('echo "$KEY" | callfs login "$BASE"; callfs user add bob --restricted; callfs group add team bob')
-    node.run("call -X POST $BASE/v1/files/projects/")
+def test_permissions(server):
+    server.fork_commands()
+    server.run("callfs group add team bob")
+    server.run("call -X POST $BASE/v1/files/projects/")
     for each in blocks("sharing"):
-        output = node.run(each)
+        output = server.run(each)
         if "--user bob" in each:
             assert output.startswith(shown("sharing", each))
-    node.run("""call -X PATCH -d '{"others_may_create": false}' $BASE/v1/policy/projects""")
-    node.run(block("rest", "/v1/grants"))
-    assert "others-may-create" not in node.run("callfs policy show /projects")
+    server.run("""call -X PATCH -d '{"others_may_create": false}' $BASE/v1/policy/projects""")
+    server.run(block("rest", "/v1/grants"))
+    assert "others-may-create" not in server.run("callfs policy show /projects")

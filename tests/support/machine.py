@@ -72,6 +72,8 @@ class Machine:
     :param folder: an empty directory to mount the machine's file system on.
     """
 
+    base = "http://127.0.0.1:8443"
+
     def __init__(self, folder):
         self.network = Namespace()
         self.key = None
@@ -152,8 +154,13 @@ class Machine:
     def install(self):
         """Install the package, without starting the service. Define ``KEY``, ``BASE`` and ``call``."""
         self.run("apt-get install ./callfs_*.deb")
-        self.use_key(yaml.safe_load(self.read(CONFIG))["auth"]["api_key_users"]["admin"])
+        self.use_key(self.administrator_key)
         return self
+
+    @property
+    def administrator_key(self):
+        """The key of ``admin`` in the node's configuration."""
+        return yaml.safe_load(self.read(CONFIG))["auth"]["api_key_users"]["admin"]
 
     def fork_commands(self):
         """
@@ -168,7 +175,7 @@ class Machine:
     def use_key(self, key):
         """Define ``KEY``, ``BASE`` and ``call``, which fails if the response is an error."""
         self.key = key
-        self.run(f"export KEY={shlex.quote(key)} BASE=http://127.0.0.1:8443")
+        self.run(f"export KEY={shlex.quote(key)} BASE={self.base}")
         self.run('call() { curl -sS --fail-with-body -H "Authorization: Bearer $KEY" "$@"; }')
 
     def configure(self, settings):
