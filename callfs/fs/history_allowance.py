@@ -175,6 +175,6 @@ async def check_restore(context: FileContext, principal: Principal, entry: Inode
         if growth and used + growth > _ceiling(unit, limit, grace):
             raise QuotaExceeded(
                 f"the quota of the user {principal.user} would be exceeded more than twice: with "
-                f"{amount_text(used, unit)} in use, restoring {amount_text(growth, unit)} goes "
+                f"{amount_text(used, limit, unit)} in use, restoring {amount_text(growth, limit, unit)} goes "
                 f"{excess_text(used + growth, limit, unit)}; delete files, or ask an administrator to raise it"
             )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from decimal import Decimal
 
-_UNITS = ("KiB", "MiB", "GiB", "TiB")
+_UNITS = {1024: ("KiB", "MiB", "GiB", "TiB"), 1000: ("KB", "MB", "GB", "TB")}
 _DURATION_UNITS = {
     "ms": Decimal("0.001"),
     "s": Decimal(1),
@@ -99,22 +99,25 @@ def text_from_bytes(size: int) -> str:
     return str(size)
 
 
-def size_text(size: float) -> str:
+def size_text(size: float, base: int = 1024) -> str:
     """Format a byte count in human-readable form, such as ``3.2 GiB``."""
-    for power, unit in reversed(tuple(enumerate(_UNITS, start=1))):
-        if round(size / 1024 ** (power - 1), 1) >= 1024:
-            return f"{size / 1024**power:.1f} {unit}"
+    for power, unit in reversed(tuple(enumerate(_UNITS[base], start=1))):
+        if round(size / base ** (power - 1), 1) >= base:
+            return f"{size / base**power:.1f} {unit}"
     return f"{size} B"
 
 
-def amount_text(amount: int, unit: str) -> str:
-    """Format an amount in one of the units of a quota, ``bytes`` or ``files``."""
-    return size_text(amount) if unit == "bytes" else count_text(amount, "file")
+def amount_text(amount: int, limit: int, unit: str) -> str:
+    """Format an amount of a quota's ``bytes`` or ``files``. A limit such as 10 GB selects decimal units."""
+    if unit == "files":
+        return count_text(amount, "file")
+    is_decimal = limit % 1000**2 == 0 and limit % 1024**2 != 0
+    return size_text(amount, 1000 if is_decimal else 1024)
 
 
 def excess_text(amount: int, limit: int, unit: str) -> str:
     """Describe an amount above a limit by their difference, because both may round to the same text."""
-    return f"{amount_text(amount - limit, unit)} over the limit of {amount_text(limit, unit)}"
+    return f"{amount_text(amount - limit, limit, unit)} over the limit of {amount_text(limit, limit, unit)}"
 
 
 def count_text(count: int, singular: str, plural: str = "") -> str:

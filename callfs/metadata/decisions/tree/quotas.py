@@ -126,8 +126,8 @@ def check_demands(principal: Principal, demands: Sequence[Demand], usage: Usage)
             limit, total, growth = (getattr(each, unit) for each in (demand.quota, used, demand.growth))
             if limit is not None and growth > 0 and total + growth > limit:
                 figures = (
-                    f": with {amount_text(total, unit)} in use, adding {amount_text(growth, unit)} goes "
-                    f"{excess_text(total + growth, limit, unit)}"
+                    f": with {amount_text(total, limit, unit)} in use, adding {amount_text(growth, limit, unit)} "
+                    f"goes {excess_text(total + growth, limit, unit)}"
                 )
                 raise _exceeded(principal, demand, figures if demand.is_visible_to(principal) else "")
 
