@@ -305,8 +305,8 @@ class Follower:
 
     def _checkpoint(self) -> tuple[Mapping[str, bool], str | None]:
         """Return the paths that were pending at the saved cursor, and the position in the target's own feed."""
-        # A local directory may have been changed since the state was saved.
-        if not isinstance(self._task.target, str):
+        # A local directory may have been changed since the state was saved. --checksum asks to compare all files.
+        if not isinstance(self._task.target, str) and not self._task.options.checksum:
             with suppress(ValueError, TypeError, AttributeError):
                 settings, cursor, paths = json.loads(self._session.state.checkpoint)
                 if settings == self._settings() and all(map(is_relative, paths)):

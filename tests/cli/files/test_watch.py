@@ -12,6 +12,7 @@ import pytest
 
 from callfs.cli.files import selection
 from callfs.cli.files.selection import Selection
+from callfs.cli.files.sync import Synchronizer
 from callfs.cli.syncing.state import TakenOver
 from callfs.client import Client, resumed_uploads
 from callfs.client.connections import ConnectionPool
@@ -154,6 +155,17 @@ def test_checksum_applies_to_a_restarted_watch(site, folder):
     damage(folder / "copy/keep")
     site.follow(folder / "copy", checksum=True)
     assert (folder / "copy/keep").read_bytes() == b"keep"
+
+
+def test_checksum_applies_to_a_restarted_watch_between_servers(site, monkeypatch):
+    for _ in range(2):  # the first restart still checks the files that the sync has just written
+        site.follow().close()
+    compared = []
+    monkeypatch.setattr(Synchronizer, "_has_same_content", lambda _, item, __: compared.append(item.path) or True)
+    for checksum, expected in ((False, []), (True, ["keep"]), (True, ["keep"])):
+        compared.clear()
+        site.follow(checksum=checksum).close()
+        assert compared == expected
 
 
 @pytest.mark.parametrize("options", [(), ("--watch",)])
