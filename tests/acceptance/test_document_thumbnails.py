@@ -1,5 +1,7 @@
 """Thumbnails of PDFs and TIFF scans."""
 
+import struct
+
 import pytest
 from PIL import ExifTags, Image
 
@@ -100,6 +102,19 @@ def test_a_fax_on_its_side(render, compression):
     )
     assert image.size == (320, 240)
     assert is_near(image.getpixel((310, 9)), BLACK)
+
+
+@pytest.mark.parametrize(("mode", "compression"), [("1", "group4"), ("L", "jpeg")])
+def test_a_scan_that_ends_early_shows_nothing_of_an_earlier_one(render, mode, compression):
+    """libtiff accepts such a strip, and decoders are shared among users. The missing rows must be blank."""
+    short = scan(mode, (200, 16), compression=compression)
+    for tag in (ExifTags.Base.ImageLength, ExifTags.Base.RowsPerStrip):
+        short = short.replace(struct.pack("<HHIH", tag, 3, 1, 16), struct.pack("<HHIH", tag, 3, 1, 300))
+    render(scan(mode, (200, 300), compression=compression))
+    image = render(short)
+    assert image.size == (200, 300)
+    darkest, lightest = image.crop((0, 32, 200, 300)).convert("L").getextrema()
+    assert darkest == lightest
 
 
 def test_refusals(alice, home):
