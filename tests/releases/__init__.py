@@ -5,7 +5,8 @@ Records what a release stores and publishes, in a new directory ``tests/data/for
 
 The command needs Git, PostgreSQL and Redis. It extracts the commit, adds this package, and runs it there. Real
 daemons serve the same requests on each metadata store, and are then killed. The release's source is not edited, but
-``launcher.py`` raises its limits on lifetimes to a century, so that the data does not expire.
+``launcher.py`` raises its limits on lifetimes to a century, so that the data does not expire. It also lets a
+node with a disk create the uploads of a diskless one.
 
 If a release stores something new, first add a step to ``scenario.py``. Never regenerate an existing directory.
 
@@ -20,6 +21,8 @@ If a release stores something new, first add a step to ``scenario.py``. Never re
     The objects in the nodes' bucket.
 ``backups/node-N/``, ``backups/cluster/``
     Two backups each. The second is incremental, and has the secrets and the bucket's content. All lack ``/late``.
+``recovery.json``
+    From format 5 on, a single node's second backup has its settings. This file opens those of a plain store.
 ``export.jsonl``
     The output of ``callfs metadata export``.
 ``encryption.keys``

@@ -109,7 +109,7 @@ class Installation(ExitStack):
             if self.origin != "store":
                 node.settings.get("raft", {}).pop("peers", None)
             if self.archive.number >= 4:
-                node.launcher = (sys.executable, "-m", "tests.support.lasting_feed_daemon")
+                node.launcher = (sys.executable, "-m", "tests.support.lasting_daemon")
             node.keys = self.saved["auth"]["api_key_users"]
             node.write_config(s3_settings({"auth": self.saved["auth"], "instance_discovery": peers}, node.host))
             old = self.released / instance_of(node)

@@ -12,6 +12,8 @@ from tests.support import forking
 COMMAND = (sys.executable, "-m", "tests.releases.launcher")
 CENTURY_DAYS = 36_500
 CENTURY = CENTURY_DAYS * 86_400
+SHARE_UPLOADS = "share-uploads"
+"""While this file is beside its configuration, a node creates tus uploads as a diskless one does."""
 
 _LIMITS = {
     "MAX_LINK_SECONDS": "callfs.model",
@@ -19,6 +21,7 @@ _LIMITS = {
     "LONG_SESSION_SECONDS": "callfs.fs.accounts.keys",
     "MAX_INVITATION_SECONDS": "callfs.fs.accounts.invitations",
     "MAX_LOCK_SECONDS": "callfs.web.webdav.locks",
+    "MAX_KEEP": "callfs.metadata.decisions.history.unfinished",
 }
 """The constants that no setting changes, and the modules that define them."""
 
@@ -42,12 +45,23 @@ def check_origin():
             sys.exit(f"{module.__file__} is not from an extracted release; run 'python -m tests.releases COMMIT'")
 
 
+def set_limit(home, name, value):
+    """Change a constant in the module that defines it, and in those that have imported it."""
+    old = getattr(import_module(home), name)
+    for module in _loaded_modules():
+        if vars(module).get(name) is old:
+            setattr(module, name, value)
+
+
+def _share_uploads_while(switch):
+    uploads = import_module("callfs.fs.uploads.unfinished").UnfinishedUploads
+    has_disk = uploads.has_disk.fget
+    uploads.has_disk = property(lambda self: has_disk(self) and not switch.exists())
+
+
 def _raise_limits():
     for limit, home in _LIMITS.items():
-        assert hasattr(import_module(home), limit), f"{home} has no {limit}; update the table of limits"
-        for module in _loaded_modules():
-            if limit in vars(module):
-                setattr(module, limit, CENTURY)
+        set_limit(home, limit, CENTURY)
     for setting in ("server.upload_expiry", "limits.max_link_expiry"):
         VALUE_TYPES[setting]._max_seconds = CENTURY
         os.environ["CALLFS_" + setting.upper().replace(".", "__")] = f"{CENTURY_DAYS}d"
@@ -56,5 +70,6 @@ def _raise_limits():
 if __name__ == "__main__":
     if sys.argv[1] == "server":
         _raise_limits()
+        _share_uploads_while(Path(sys.argv[-1]).with_name(SHARE_UPLOADS))
     check_origin()
     runpy.run_module("callfs", run_name="__main__")

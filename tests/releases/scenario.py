@@ -73,6 +73,10 @@ class Scenario:
         with closing(http.Client(self.node.address, key)) as client:
             return ok(client.request("POST", target, json.dumps(body).encode() if body else None, JSON)).json()
 
+    def wait_until_kept(self, path):
+        """Wait until an interrupted SFTP upload is in the trash and can be resumed."""
+        eventually(lambda: f"in the trash as {path}.unfinished" in self.node.log_text(), within_seconds=30)
+
     def put_every_form(self, directory):
         """Write an inline file, a blob, shards and an object in the bucket."""
         self.put(f"{directory}/inline.txt")
@@ -298,6 +302,7 @@ class Scenario:
             client.write_file("/docs/sftp.txt", self.content("/docs/sftp.txt"))
             unfinished = client.open("/docs/sftp.txt", "wb", bufsize=0)
             unfinished.write(b"interrupted")
+        self.wait_until_kept("/docs/sftp.txt")
         self.saved["ssh"] = {"private_key": private, "host_keys": self.admin.endpoints()["sftp"]["host_keys"]}
 
     def add_content(self, is_encrypted):
@@ -397,6 +402,72 @@ class Scenario:
             ("get_object_attributes", place | {"ObjectAttributes": ["ObjectParts", "Checksum"]}),
         ]
 
+    def add_devices(self):
+        """Add a display name, a device's key, and a session that needs the password to create keys."""
+        key = self.admin.add_user("zoe", restricted=True, display_name="Zoë Müller").key
+        device = self.post(key, "/v1/devices", label="Zoë's phone", path="/home/zoe", url="https://files.example")
+        self.admin.set_password("zoe", PASSWORD)
+        body = json.dumps({"user": "zoe", "password": PASSWORD}).encode()
+        headers = JSON | {"X-CallFS-Require-Confirmation": "true"}
+        session = ok(self.node.client(None).request("POST", "/v1/login", body, headers)).json()
+        self.saved["keys"] |= {"zoe": key, "device": device["key"], "unconfirmed_session": session["key"]}
+
+    def add_sharing(self):
+        """Add both sharing policies, a withdrawn upload, a revocation in the trash, and two directory links."""
+        self.admin.create_share("/explicit", {"user:zoe": "write", "user:bob": "write"})
+        self.admin.mkdir("/explicit/modes")
+        self.admin.set_sharing("/explicit", "explicit")
+        self.admin.set_sharing("/explicit/modes", "modes")
+        with Client(self.node.origin, self.saved["keys"]["zoe"]) as zoe:
+            zoe.write("/explicit/private.txt", self.content("/explicit/private.txt"), private=True)
+            zoe.write("/explicit/open.txt", self.content("/explicit/open.txt"))
+            zoe.write("/explicit/withdrawn.txt", b"a mistake")
+            zoe.remove("/explicit/withdrawn.txt")
+            assert zoe.purge("/explicit/withdrawn.txt").withdrawn == 1
+            for name, includes in (("with_private", True), ("without_private", False)):
+                link = zoe.share("/explicit", seconds=CENTURY, max_uses=0, include_private=includes)
+                self.saved["links"][name] = link.token
+        self.admin.create_share("/explicit/revoked", {"user:erin": "read", "user:dana": "read"})
+        self.admin.write("/explicit/revoked/file.txt", b"for dana")
+        self.admin.remove("/explicit/revoked", recursive=True)
+        self.admin.revoke_in_trash("/explicit/revoked", "user:erin")
+
+    def add_saves(self):
+        """Add the vacancies of two private files, whose editors have yet to upload the successors."""
+        dav = self.node.client()
+        self.alice.write("/saves/deleted.txt", b"deleted", private=True)
+        ok(dav.request("DELETE", "/dav/saves/deleted.txt"))
+        self.alice.write("/saves/renamed.txt", self.content("/saves/aside"), private=True)
+        ok(dav.request("MOVE", "/dav/saves/renamed.txt", None, {"Destination": "/dav/saves/aside"}))
+
+    def add_unfinished_uploads(self):
+        """Add an SFTP upload that can be resumed, and a tus upload whose parts are in the bucket."""
+        self.put("/uploads/sftp.bin")
+        with closing(sftp.connect(self.node)) as client:
+            unfinished = client.open("/uploads/sftp.bin", "wb", bufsize=0)
+            unfinished.write(b"a" * 1000)
+        self.wait_until_kept("/uploads/sftp.bin")
+        switch = self.node.config_path.with_name(launcher.SHARE_UPLOADS)
+        switch.touch()
+        upload = tus.begun(self.node.client(), None, IN_BUCKET, path="/uploads/shared.bin", filetype="image/x-test")
+        switch.unlink()
+        ok(tus.add(self.node.client(), upload, 0, b"a" * 200, {"Upload-Length": "500"}))
+        self.saved["shared_tus"] = upload[upload.index("/v1/") :]
+
+    def add_crcs(self):
+        """Add a file with a stored CRC, and an unsigned part that is large enough for a CRC digest."""
+        self.put("/uploads/crc.bin", 257)
+        s3 = s3_client(self.node, "carol", s3={"payload_signing_enabled": False})
+        upload = {"Bucket": "plain", "Key": "unsigned"}
+        upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+        part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"unsigned" * 32_769)["ETag"]}
+        self.saved["unsigned"] = upload | {"MultipartUpload": {"Parts": [part]}}
+        self.s3_calls.append(("list_parts", upload))
+
+    def add_acknowledgment(self):
+        """End the alarm about the early purge."""
+        self.admin.acknowledge_alarm("quota_purge")
+
     def add_sync(self):
         """Add the positions of a sync to the server and of a local one. Both have yet to see the last changes."""
         self.alice.write("/sync/source/old-name.txt", self.content("/sync/source/new-name.txt"))
@@ -420,7 +491,7 @@ class Scenario:
         eventually(lambda: self.admin.usage().accuracy == "current", within_seconds=60)
         targets = ["/v1/accounts", "/v1/groups", "/v1/links?all=true", "/v1/shared?user=dana", "/v1/policy/"]
         targets += ["/v1/history/?recursive=true"]
-        for user in ("alice", "dana", "erin", "frank", "grace", "heidi"):
+        for user in ("alice", "dana", "erin", "frank", "grace", "heidi", "zoe"):
             targets += [f"/v1/keys?user={user}", f"/v1/users/{user}/login", f"/v1/users/{user}/usage"]
         for entry in self.admin.list("/"):
             targets += [f"/v1/{route}{entry.path}" for route in ("search", "policy", "grants", "usage")]

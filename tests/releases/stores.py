@@ -1,6 +1,7 @@
 """Runs the scenario on every metadata store. ``__main__.py`` starts this module in the extracted release."""
 
 import json
+import secrets
 import shutil
 import sys
 import tempfile
@@ -11,6 +12,11 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 
+import msgspec
+
+from callfs.cli.setup.recovery_file import RecoveryFile
+from callfs.encryption.keys import Key
+from callfs.offline import saved_settings
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.releases.bucket import running_bucket
 from tests.releases.dumps import check_anonymous, dump_files, dump_postgres, dump_redis, save
@@ -26,12 +32,20 @@ from tests.support.redis import RedisServer
 from tests.support.s3_api import s3_settings
 from tests.support.waiting import eventually
 
-ARCHIVED = ("node-*/root", "node-*/raft", "node-*/callfs.sqlite3*", "backups", "*.json*", "encryption.keys")
+ARCHIVED = (
+    "node-*/root",
+    "node-*/recovery.key",
+    "node-*/raft",
+    "node-*/callfs.sqlite3*",
+    "backups",
+    "*.json*",
+    "encryption.keys",
+)
 NETWORK = "127.3.0"
 """The stores remember addresses. No test listens on these, so a restored node reaches no other daemon."""
 SETTINGS = {
     "auth": {"stored_users": True, "root_user": "keeper", "root_password": "password-of-the-root-user"},
-    "backend": {"inline_max_size": "64B"},
+    "backend": {"inline_max_size": "64B", "s3_labels": True},
     "erasure": {"enabled": True, "data_shards": 2, "parity_shards": 1, "chunk_size": "4KiB"},
     "limits": ROOMY_LIMITS | {"max_retention": CENTURY},
     "metadata_store": {"initial_keep": CENTURY},
@@ -89,13 +103,26 @@ def rejecting_server():
             server.shutdown()
 
 
-def back_up(cluster, directory, *options):
+def back_up(cluster, directory, *options, node_options=()):
     """Back up every node, and the cluster."""
     directory.mkdir(exist_ok=True)
     command = ("backup", "--keep=7", "--keep-monthly=12", "--verify-every=30", *options)
     for node in cluster.nodes:
-        run(*command, directory / node.folder.name, "-c", node.config_path)
+        run(*command, *node_options, directory / node.folder.name, "-c", node.config_path)
     run(*command, "--cluster", directory / "cluster", "-c", cluster.nodes[0].config_path)
+
+
+def add_recovery_file(node, path):
+    """Write a recovery file and the node's key. ``callfs setup`` does that only on an installed server."""
+    key = Key(1, secrets.token_bytes(saved_settings.RECOVERY_KEY_BYTES))
+    saved_settings.recovery_key_file(node.config_path).write_bytes(saved_settings.format_recovery_key(key))
+    file = RecoveryFile(
+        store_id=json.loads((node.root / "identity.json").read_text())["store_id"],
+        secret=key.secret,
+        fingerprint=key.fingerprint,
+        settings=saved_settings.SavedSettings(values={"auth.root_user": SETTINGS["auth"]["root_user"]}),
+    )
+    path.write_bytes(msgspec.json.encode(file))
 
 
 def fill(cluster, scenario, directory, is_encrypted):
@@ -118,9 +145,18 @@ def fill(cluster, scenario, directory, is_encrypted):
     scenario.add_content(is_encrypted)
     scenario.add_renames()
     scenario.add_public_buckets()
+    scenario.add_devices()
+    scenario.add_sharing()
+    scenario.add_saves()
+    scenario.add_unfinished_uploads()
+    scenario.add_crcs()
+    scenario.add_acknowledgment()
     scenario.add_sync()
     scenario.save_responses()
-    back_up(cluster, directory / "backups", "--include-s3", "--include-secrets")
+    if not others and not is_encrypted:
+        add_recovery_file(scenario.node, directory / "recovery.json")
+    node_options = [] if others else ["--include-settings"]
+    back_up(cluster, directory / "backups", "--include-s3", "--include-secrets", node_options=node_options)
     # This file needs a copy on every node. The last node is down, so its copy stays queued.
     if others:
         assert others[-1].terminate() == 0
