@@ -144,6 +144,16 @@ def revoke_in_the_trash(office):
     assert office.get(None, f"/download/{token}/{file.name}").status != 200, "rule 5: an ended link works again"
 
 
+def take_a_colleagues_name(office):
+    """Choose another user's name as the display name. It is shown to the team, and gives no access."""
+    user, colleague = _two_members(office)
+    office.http(user, "PATCH", "/v1/me", {"display_name": colleague})
+    for viewer in (ADMIN, *(office.oracle.team if user in office.oracle.team else [user])):
+        names = office.get(viewer, "/v1/display-names").json()["display_names"]
+        assert names.get(user) == colleague, f"rule 5: {viewer} does not see the display name of {user}"
+    checks.check_names(office, user)
+
+
 STEPS = {
     switch_the_policy: 0.5,
     upload_with_an_intent: 1.5,
@@ -151,4 +161,5 @@ STEPS = {
     take_back_an_upload: 0.6,
     share_a_private_directory_for_a_while: 0.5,
     revoke_in_the_trash: 0.4,
+    take_a_colleagues_name: 0.3,
 }
