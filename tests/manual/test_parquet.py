@@ -1,6 +1,5 @@
 """The section on pandas of the page on clients."""
 
-
 import pytest
 
 from tests.support.manual import block, shown
