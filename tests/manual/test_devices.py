@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.machine import CONFIG
-from tests.support.manual import block
+from tests.support.manual import block, blocks
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -32,18 +32,22 @@ def rclone():
 
 
 class Laptop:
-    """Alice's synchronized directory, and her session in the web UI."""
+    """A member's synchronized directory, and their session in the web UI."""
 
-    def __init__(self, machine):
+    def __init__(self, machine, user="alice"):
         self.machine = machine
         self.session = machine.key
-        token = self.post("users/alice/invitation")["url"].partition("token=")[2]
+        token = self.post(f"users/{user}/invitation")["url"].partition("token=")[2]
         self.session = self.post("login/invitation/accept", token=token, password=PASSWORD)["key"]
         self._times = count(int(time.time()) - 3600, 10)  # edits are seconds apart, without waiting
 
     def request(self, method, route, body="", options=""):
         command = ["curl", "-sS", "--fail-with-body", "-X", method, "--oauth2-bearer", self.session, "-d", body]
         return self.machine.run(f"{shlex.join(command)} {options} {URL}/v1/{route}")
+
+    def status(self, route):
+        command = f"curl -sS -o /dev/null -w '%{{http_code}}' --oauth2-bearer {self.session} {URL}/v1/{route}"
+        return int(self.machine.run(command))
 
     def post(self, route, **body):
         return json.loads(self.request("POST", route, json.dumps(body)))
@@ -123,7 +127,7 @@ def test_edits_conflicts_and_revocations_lose_nothing(machine, laptop):
     laptop.edit_on_server({"there": "other", "both": "bobby", "new-there": "2"})
     machine.run(f"rm Files/deleted-here; callfs rm /family/deleted-there /family/rescued; {SYNC}")
     files |= {"here": "local", "there": "other", "rescued": "saved", "new-here": "1", "new-there": "2"}
-    files |= {"both.conflict1": "alice", "both.conflict2": "bobby"}
+    files |= {"both": "alice", "both.conflict1": "bobby"}
     laptop.assert_both_sides_have(files)
     assert laptop.replaced() == ["early", "first", "first"]
 
@@ -156,12 +160,12 @@ def test_restores_from_an_older_backup_lose_nothing(machine, laptop):
     files = {"edited": "draft 1", "new/photo": "photo"}
     laptop.edit(files)
     machine.run(SYNC)
-    assert len(machine.run("rclone lsf callfs:.sync").split()) == 1
-    assert ".sync" not in machine.run("callfs trash list /home/alice")
+    assert len(machine.run("rclone lsf callfs:.sync-markers").split()) == 1
+    assert ".sync-markers" not in machine.run("callfs trash list /home/alice")
     restore(machine)
     for _ in range(2):
         laptop.assert_sync_stops("If the server was restored")
-    machine.run(block("devices", "asks for --resync"))
+    machine.run(blocks("devices", "sync-files merge")[-1])
     laptop.assert_both_sides_have(files)
 
     # Most files are newer than the backup, and one edit has never reached the server.
@@ -171,7 +175,7 @@ def test_restores_from_an_older_backup_lose_nothing(machine, laptop):
     laptop.edit({"edited": "draft 3"})
     restore(machine)
     laptop.assert_sync_stops("If the server was restored")
-    machine.run(block("devices", "asks for --resync") + SYNC)
+    machine.run(blocks("devices", "sync-files merge")[-1] + SYNC)
     laptop.assert_both_sides_have(files | {"edited": "draft 3"})
     assert laptop.replaced() == []
 
@@ -189,5 +193,67 @@ def test_backup_is_older_than_the_device(machine, laptop):
     laptop.session = laptop.post("login", user="alice", password=PASSWORD)["key"]
     laptop.connect()
     laptop.assert_sync_stops("The folder is unavailable")
-    machine.run(block("devices", "asks for --resync") + SYNC)
+    machine.run(blocks("devices", "sync-files merge")[-1] + SYNC)
     laptop.assert_both_sides_have({})
+
+
+@pytest.mark.full
+def test_plain_run_recovers_from_refused_uploads(machine, laptop):
+    machine.run("callfs user set alice --quota 5MiB")
+    laptop.connect()
+    laptop.start({"first": "1" * 3_000_000})
+    machine.run("rm Files/first")
+    files = {"second": "2" * 3_000_000}
+    laptop.edit(files)
+    for _ in range(2):
+        laptop.assert_sync_stops("Must run --resync")
+    laptop.request("DELETE", "files/home/alice/first")
+    machine.run(SYNC)
+    laptop.assert_both_sides_have(files)
+
+    laptop.edit({"back\\slash": "text"})
+    laptop.assert_sync_stops("Must run --resync")
+    machine.run(f"mv Files/back?slash Files/renamed; {SYNC}")
+    laptop.assert_both_sides_have(files | {"renamed": "text"})
+
+
+@pytest.mark.full
+def test_two_laptops_start_empty(machine, laptop):
+    laptop.connect()
+    machine.run(block("devices", "rclone bisync"))
+    machine.run("mkdir second; cp -r .config second")
+    second = f"env HOME=$PWD/second TZ=Asia/Tokyo {SYNC}"
+    for arguments in ("merge --dry-run", ""):
+        assert machine.attempt(f"{second} {arguments}")
+        assert "Run without options" in machine.output
+    assert len(machine.run("rclone lsf callfs:.sync-markers").split()) == 1
+    machine.run(f"{second} merge")
+    laptop.edit({"new": "text"})
+    machine.run(f"{SYNC}; {second}")
+    assert laptop.files("second/Files") == {"new": "text", "RCLONE_TEST": ""}
+
+
+@pytest.mark.full
+def test_privacy_survives_conflicts_but_not_local_renames(machine, laptop):
+    machine.run("callfs mkdir /family --share-with group:family; callfs user add bob --group family")
+    bob = Laptop(machine, "bob")
+    laptop.connect("/family")
+    laptop.start(dict.fromkeys(("both", "file", "directory/file", "remote"), "first"))
+    as_alice = f"CALLFS_CLIENT_URL={URL} CALLFS_CLIENT_KEY={laptop.session} callfs"
+    machine.run(f"{as_alice} chmod go-rwx /family/{{both,file,directory,remote}}")
+    for text in ("once", "twice"):
+        laptop.edit({"both": f"local {text}"})
+        laptop.edit_on_server({"both": f"other {text}"})
+        machine.run(SYNC)
+    machine.run(f"mv Files/file{{,2}}; mv Files/directory{{,2}}; {as_alice} mv /family/remote{{,2}}; {SYNC}")
+    private = {
+        "both": "local twice",
+        "both.conflict1": "other once",
+        "both.conflict2": "other twice",
+        "remote2": "first",
+    }
+    readable = {"file2": "first", "directory2/file": "first"}
+    laptop.assert_both_sides_have(private | readable)
+    for names, status in ((private, 403), (readable, 200)):
+        for name in names:
+            assert bob.status(f"files/family/{name}") == status, name
