@@ -1,4 +1,4 @@
-"""Names the user's home directory after a command was refused a target that they cannot write to."""
+"""Names the user's home directory as the alternative to a target that they cannot write to."""
 
 from __future__ import annotations
 
@@ -20,19 +20,24 @@ def suggest_home_if_denied(failures: Failures, servers: Servers, *targets: Remot
 
 
 def _suggest_home(failures: Failures, servers: Servers, targets: tuple[RemotePath, ...]) -> None:
+    for target in targets:
+        if home := home_instead_of(servers, target):
+            failures.note(f"you can write to your home directory, {quoted(home)}")
+            return
+
+
+def home_instead_of(servers: Servers, target: RemotePath) -> RemotePath | None:
+    """Return the user's home if they can write to it, but not to a target."""
     from callfs.sharing import HOMES  # its imports would slow down the start of every file command
 
-    for target in targets:
-        with suppress(*EXPECTED_ERRORS):  # the user has no home, or the key does not cover it
-            client = servers.client(target)
-            if _may_write(client, posixpath.normpath(target.path)):
-                continue  # the refusal concerned a source, or a single entry
-            home = client.access(f"{HOMES}/{client.me().user}", links=False)
-            if home.owner == home.user and home.level in _WRITING_LEVELS:
-                failures.note(
-                    f"you can write to your home directory, {quoted(RemotePath(target.server, home.path))}"
-                )
-                return
+    with suppress(*EXPECTED_ERRORS):  # the user has no home, the key does not cover it, or there is no server
+        client = servers.client(target)
+        if _may_write(client, posixpath.normpath(target.path)):
+            return None
+        home = client.access(f"{HOMES}/{client.me().user}", links=False)
+        if home.owner == home.user and home.level in _WRITING_LEVELS:
+            return RemotePath(target.server, home.path)
+    return None
 
 
 def _may_write(client: Client, path: str) -> bool:

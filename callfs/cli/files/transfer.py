@@ -14,7 +14,7 @@ from callfs.cli.files.common import F, implied_option, jobs_option, printable
 from callfs.cli.files.copiers import Downloader, Uploader
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import STATUS_HELP, NameCollision, UsageFailure, hint, report_failures
-from callfs.cli.files.home_hint import suggest_home_if_denied
+from callfs.cli.files.home_hint import home_instead_of, suggest_home_if_denied
 from callfs.cli.files.local_tree import LocalTree, fold
 from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.files.remote_paths import (
@@ -211,7 +211,10 @@ def put(
     """
     exit_on_signals("put")
     with report_failures("put") as failures:
-        target = require_target("put", sources, target, "/NAME" if target == STDIO else "/")
+        example = "/"
+        if target and not sources and (home := home_instead_of(Servers(), parse("/"))):
+            example = _as_directory(home.path)
+        target = require_target("put", sources, target, f"{example}NAME" if target == STDIO else example)
         check_not_empty(*sources)
         if private and default_modes:
             raise UsageFailure("--private cannot be combined with --default-modes")

@@ -41,6 +41,7 @@ def test_a_refused_target_names_the_home_once(run, team, folder, daemon):
         errors = run(*command.split(), user="ann", status=4).stderr
         assert errors.endswith(hint), command
         assert errors.count(hint) == 1, command
+    assert f"callfs put photos {team.home}/\n" in run("put", "photos", user="ann", status=2).stderr
     run("put", "photos", team.home, user="ann")
 
     team.ann.write(f"{team.share}/private", b"a", private=True)
