@@ -73,6 +73,7 @@ def names_on(page):
 def test_order(alice, nobody, home):
     for number, name in enumerate(("10.jpg", "Été.jpg", "2.jpg", "zoo.jpg", "day 2/a.jpg", "._2.jpg", ".DS_Store")):
         alice.stored(f"{home}/{name}", bytes(100 - number))
+    alice.stored(f"{home}/.sync-markers/a")
     link = share(alice, home)
 
     def page(target):
@@ -87,7 +88,7 @@ def test_order(alice, nobody, home):
     query = html.unescape(re.search(r'rel="next" href="[^?]*(.*?)"', page(target))[1])
     assert names + names_on(page(f"{link}/{query}")) == ["day 2", "zoo.jpg", "2.jpg", "Été.jpg", "10.jpg"]
     assert nobody.request("GET", f"{link}?sort=color", None, HTML).status == 400
-    assert len(nobody.request("GET", f"{link}/").json()["items"]) == 7
+    assert len(nobody.request("GET", f"{link}/").json()["items"]) == 8
 
 
 def test_the_order_survives_the_password(alice, nobody, album):

@@ -122,6 +122,10 @@ def test_password(page, node, admin):
     admin.set_password("dana", "the first one")
     page.goto(node.origin)
     page.click("#use-password")
+    page.fill("#user", "Dana")
+    page.fill("#password", "the first one")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("password. Enter your user name, not your display name")
     page.fill("#user", "dana")
     for password, result in (("wrong", "Incorrect user name or password"), ("the first one", "folder is empty")):
         page.fill("#password", password)

@@ -150,6 +150,7 @@ def test_public_url_takes_precedence(blank, node, admin):
     blank.route("**/v1/endpoints", lambda route: route.fulfill(json={"url": public}))
     sign_in(blank, node.origin, admin.add_user("erin").key)
     open_form(blank, "phone")
+    expect(blank.locator("main")).to_contain_text("Same as the account")
     expect(dialog(blank)).to_contain_text("has no HTTPS")
     button(blank, "Connect").click()
     address, _, key = shown_values(blank)

@@ -104,11 +104,11 @@ def test_the_view_the_order_and_the_position_are_remembered(page, alice, home):
 
 
 def test_system_files_are_hidden_but_counted(page, alice, home):
-    for name in (".DS_Store", "._a.jpg", ".env"):
+    for name in (".DS_Store", "._a.jpg", ".sync-markers/a", ".env"):
         alice.stored(f"{home}/{name}")
     shows(page, ".env")
-    button(page, "Show 2 system files").click()
-    expect(page.get_by_role("option")).to_have_count(3)
+    button(page, "Show 3 system files").click()
+    expect(page.get_by_role("option")).to_have_count(4)
 
 
 def test_formats_have_their_own_icons(page, alice, home):
@@ -119,6 +119,24 @@ def test_formats_have_their_own_icons(page, alice, home):
     assert len(
         {each.get_attribute("fill") for each in page.locator(".entry .file-icon :first-child").all()}
     ) == len(names)
+
+
+def test_labels_fit_on_small_phones_and_tiles_name_their_folder(blank, daemon, alice, home):
+    folders = [f"{home}/Taxes/{year}" for year in (2023, 2024)]
+    for folder in folders:
+        alice.stored(f"{folder}/tax-return.pdf")
+    sign_in(blank, daemon.origin, daemon.keys["carol"], home)
+    entry(blank, "Taxes").wait_for()
+    clipped = "all => all.filter(each => each.scrollWidth > each.clientWidth).map(each => each.textContent)"
+    for width in (390, 320):
+        blank.set_viewport_size(PHONE | {"width": width})
+        expect(button(blank, "More")).to_be_visible()
+        boxes = blank.locator("#menu, #menu > a:not(#account) span, [role=toolbar], [role=toolbar] .tool")
+        assert boxes.evaluate_all(clipped) == []
+    button(blank, "Grid view").click()
+    blank.fill("#search", "tax-return")
+    blank.keyboard.press("Enter")
+    expect(blank.locator(".grid .place")).to_have_text(folders)
 
 
 def test_a_phone_has_labels_dates_and_sorting(page, alice, home):

@@ -136,8 +136,11 @@ def has_picture(inode: Inode, has_thumbnails: bool) -> bool:
 
 
 def is_system_file(inode: Inode) -> bool:
-    """Return whether a file holds only the bookkeeping of macOS or Windows."""
-    return not inode.is_directory and _SYSTEM_FILE.fullmatch(paths.name(inode.path)) is not None
+    """Return whether an entry holds only the bookkeeping of macOS, Windows or the manual's bisync recipe."""
+    name = paths.name(inode.path)
+    if inode.is_directory:
+        return name == ".sync-markers"
+    return _SYSTEM_FILE.fullmatch(name) is not None
 
 
 def file_page(options: Presentation, inode: Inode, trail: Trail | None) -> bytes:

@@ -106,6 +106,12 @@ function identityOf({ id, access_key_id: accessKey, ssh_fingerprint: fingerprint
   return accessKey ? `S3 key ${accessKey}` : `API key ${id}`;
 }
 
+/** Describe the limits of a key, which never has more access than its user. */
+function accessOf({ level, path }) {
+  if (path !== "/") return `${LEVELS[level]} in ${path}`;
+  return level === "manage" ? "Same as the account" : `${LEVELS[level]} where the account can`;
+}
+
 async function createKey(user, isS3, endpoints, onCreated) {
   const fields = limitFields("For example: laptop backup");
   const submit = (values) => postKey({ ...values, user, s3: isS3 });
@@ -128,7 +134,7 @@ export function KeyTable({ me, result }) {
   }
   const columns = [
     ["Key", (key) => html`${key.label || "No label"}<small>${identityOf(key)}</small>`],
-    ["Access", (key) => `${LEVELS[key.level]} in ${key.path}`],
+    ["Access", accessOf],
     ["Created", (key) => dateText(key.created_at)],
     ["Expires", (key) => (key.expires_at ? dateText(key.expires_at) : "Never")],
     ["", (key) => html`<${Action} class="danger" run=${() => revoke(key)}>Revoke<//>`],

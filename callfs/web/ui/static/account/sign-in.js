@@ -43,6 +43,12 @@ async function loadMethods() {
   return { hasPassword: refusal === null, needsHttps: refusal?.status === 403, provider: name };
 }
 
+/** Extend the error of a refused sign-in if the name looks like a display name. */
+function withNameHint(error, user) {
+  if (error.status !== 401 || !/[A-Z]|\P{ASCII}/u.test(user)) return error;
+  return new Error(`${error.message}. Enter your user name, not your display name. It is case-sensitive.`);
+}
+
 const Card = ({ title, children }) => html`
   <main id="sign-in">
     <p class="brand"><img src="page/icon.svg" alt="" width="40" height="40" /> CallFS</p>
@@ -73,7 +79,7 @@ export function SignIn({ problem }) {
     try {
       await signIn((await startSession("login", { ...credentials, code, stay_signed_in: stay })).key, stay);
     } catch (error) {
-      if (!error.details?.needs_code) throw error;
+      if (!error.details?.needs_code) throw accepted ? error : withNameHint(error, credentials.user);
       setAccepted(credentials);
     }
   }

@@ -16,6 +16,7 @@ import { Thumbnail } from "./thumbnail.js";
 const ROW_HEIGHT = 44;
 const MIN_TILE_WIDTH = 150;
 const CAPTION_HEIGHT = 30;
+const PLACE_HEIGHT = 16;
 const EXTRA_ROWS = 2;
 // Browsers limit the height of an element. Beyond this, one pixel of scrolling moves the entries further.
 const MAX_HEIGHT = 15_000_000;
@@ -23,19 +24,20 @@ const MAX_HEIGHT = 15_000_000;
 const Mark = ({ icon, text }) => html`<span class="mark" title=${text}><${Icon} name=${icon} /><span class="invisible">${text}</span></span>`;
 
 function Entry({ entry, isGrid, showsFolder, hasLink }) {
+  const place = showsFolder && html`<span class="place"><bdi dir="ltr">${parentOf(entry.path)}</bdi></span>`;
   const name = html`
     <span class="label" title=${entry.path}>
       <bdi class="name">${entry.name}</bdi>
       ${entry.is_shared && html`<${Mark} icon="people" text="shared" />`}
       ${hasLink && html`<${Mark} icon="link" text="has a link" />`}
       ${isPrivate(entry) && !entry.is_shared && !hasLink && html`<${Mark} icon="lock" text="private" />`}
-      ${showsFolder && !isGrid && html`<bdi class="place">${parentOf(entry.path)}</bdi>`}
+      ${!isGrid && place}
     </span>
   `;
   const tick = html`<span class="tick" title="Select" />`;
   // An option cannot contain a button. The keyboard has the menu key, and a screen reader the toolbar.
   const more = html`<span class="more" title="Actions"><${Icon} name="more" /></span>`;
-  if (isGrid) return html`${tick}<${Thumbnail} entry=${entry} />${name}${more}`;
+  if (isGrid) return html`${tick}<${Thumbnail} entry=${entry} />${name}${place}${more}`;
   return html`
     ${tick}<${Thumbnail} entry=${entry} />${name}
     <span class="owner" title=${personText(entry.owner)}>${personText(entry.owner)}</span>
@@ -45,12 +47,13 @@ function Entry({ entry, isGrid, showsFolder, hasLink }) {
   `;
 }
 
-/** Return the arrangement of `count` entries in a scrolling box. */
-function measure(box, count, isGrid) {
+/** Return the arrangement of a listing's entries in a scrolling box. */
+function measure(box, listing, isGrid) {
   const { clientWidth = 0, clientHeight = 0, scrollTop = 0 } = box ?? {};
   const columns = isGrid ? Math.max(Math.floor(clientWidth / MIN_TILE_WIDTH), 2) : 1;
-  const rowHeight = isGrid ? Math.round(clientWidth / columns) + CAPTION_HEIGHT : ROW_HEIGHT;
-  const fullHeight = Math.ceil(count / columns) * rowHeight;
+  const captionHeight = CAPTION_HEIGHT + (listing.isFolder ? 0 : PLACE_HEIGHT);
+  const rowHeight = isGrid ? Math.round(clientWidth / columns) + captionHeight : ROW_HEIGHT;
+  const fullHeight = Math.ceil(listing.count / columns) * rowHeight;
   const height = Math.min(fullHeight, MAX_HEIGHT);
   const scale = fullHeight > height ? (fullHeight - clientHeight) / (height - clientHeight) : 1;
   return { columns, rowHeight, height, scale, offset: scrollTop * scale, scrollTop, clientHeight };
@@ -90,7 +93,7 @@ export function Entries({ listing, isGrid, linked, selection, onSelect, onOpen, 
   useLayoutEffect(() => void (viewed && listing.indexOf(viewed) >= 0 && moveTo(listing.indexOf(viewed))), [viewed]);
 
   const { count } = listing;
-  const { columns, rowHeight, height, offset, scrollTop, clientHeight } = measure(box.current, count, isGrid);
+  const { columns, rowHeight, height, offset, scrollTop, clientHeight } = measure(box.current, listing, isGrid);
 
   function active() {
     const found = cursor.path === undefined ? -1 : listing.indexOf(cursor.path);
@@ -99,7 +102,7 @@ export function Entries({ listing, isGrid, linked, selection, onSelect, onOpen, 
   }
 
   function moveTo(index) {
-    const layout = measure(box.current, listing.count, isGrid);
+    const layout = measure(box.current, listing, isGrid);
     const top = Math.floor(index / layout.columns) * layout.rowHeight;
     const wanted = Math.min(Math.max(layout.offset, top + layout.rowHeight - layout.clientHeight), top);
     Object.assign(cursor, { index, path: listing.at(index)?.path });
@@ -111,12 +114,12 @@ export function Entries({ listing, isGrid, linked, selection, onSelect, onOpen, 
   /** Record the first visible entry. Unlike a number of pixels, it also holds in another view or window size. */
   function remember() {
     if (settled.current !== listing || listing.filter || !box.current.clientHeight) return;
-    const layout = measure(box.current, listing.count, isGrid);
+    const layout = measure(box.current, listing, isGrid);
     rememberPosition(listing, { first: (layout.offset / layout.rowHeight) * layout.columns, path: cursor.path });
   }
 
   function restore({ first = 0, path }) {
-    const layout = measure(box.current, listing.count, isGrid);
+    const layout = measure(box.current, listing, isGrid);
     cursor.path = path;
     box.current.scrollTop = Math.round(((first / layout.columns) * layout.rowHeight) / layout.scale);
     update();

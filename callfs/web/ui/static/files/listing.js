@@ -19,6 +19,8 @@ const RECENT_FILES = 100;
 const RETRY_MS = 3000;
 // Files that macOS and Windows create for themselves.
 const SYSTEM_FILE = /^(\.DS_Store|\._.+|Thumbs\.db|desktop\.ini)$/is;
+// The folder that the manual's bisync recipe creates.
+const SYNC_MARKERS = ".sync-markers";
 
 const byName = new Intl.Collator(undefined, { numeric: true, sensitivity: "base" });
 const ORDERS = {
@@ -27,7 +29,7 @@ const ORDERS = {
   mtime: (a, b) => (a.mtime < b.mtime ? -1 : a.mtime > b.mtime ? 1 : 0),
 };
 
-const isSystemFile = (entry) => !isFolder(entry) && SYSTEM_FILE.test(entry.name);
+const isSystemFile = (entry) => (isFolder(entry) ? entry.name === SYNC_MARKERS : SYSTEM_FILE.test(entry.name));
 
 /** Return a text that identifies the source of a listing. */
 export const keyOf = ({ folder, search, isRecent = false, otherHomes = false }) => JSON.stringify([folder, search, isRecent, otherHomes]);
