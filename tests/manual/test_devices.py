@@ -58,7 +58,7 @@ class Laptop:
 
     def start(self, files):
         self.edit(UNTOUCHED | files)
-        self.machine.run(block("devices", "rclone bisync"))
+        self.machine.run(block("devices", "bisync()"))
 
     def edit(self, files):
         for name, text in files.items():
@@ -95,7 +95,7 @@ def laptop(machine, rclone):
     machine.write("/run/password", PASSWORD)
     machine.fork_commands().run(
         "callfs setup --yes --host files.example.org --certificate self-signed --port 443 "
-        "--password-file /run/password --backup-dir /backup --sharing explicit\n"
+        "--password-file /run/password --backup-dir /backup --sharing explicit --s3\n"
         "export {SSL_CERT_FILE,CURL_CA_BUNDLE}=/etc/callfs/self-signed.crt\n"
         "callfs user add alice --group family"
     )
@@ -132,8 +132,8 @@ def test_edits_conflicts_and_revocations_lose_nothing(machine, laptop):
     assert laptop.replaced() == ["early", "first", "first"]
 
     machine.run("callfs mkdir /family/gifts; callfs chmod 700 /family/gifts")
-    laptop.assert_sync_stops("403")
-    machine.run(f"{SYNC} --exclude '/gifts/**'; callfs rm -r /family/gifts")
+    laptop.assert_sync_stops("After a 403")
+    machine.run(f"echo '/gifts/**' > .sync-private; {SYNC}; callfs rm -r /family/gifts")
 
     laptop.edit({"here": "without the share"})
     machine.run("callfs revoke /family group:family")
@@ -185,7 +185,7 @@ def test_backup_is_older_than_the_device(machine, laptop):
     """The first sync starts with two empty sides. The restore then loses the key and all files."""
     machine.run("systemctl start callfs-backup")
     laptop.connect()
-    machine.run(block("devices", "rclone bisync"))
+    machine.run(block("devices", "bisync()"))
     laptop.edit({name: text for name, text in UNTOUCHED.items() if text})
     machine.run(SYNC)
     restore(machine)
@@ -220,7 +220,7 @@ def test_plain_run_recovers_from_refused_uploads(machine, laptop):
 @pytest.mark.full
 def test_two_laptops_start_empty(machine, laptop):
     laptop.connect()
-    machine.run(block("devices", "rclone bisync"))
+    machine.run(block("devices", "bisync()"))
     machine.run("mkdir second; cp -r .config second")
     second = f"env HOME=$PWD/second TZ=Asia/Tokyo {SYNC}"
     for arguments in ("merge --dry-run", ""):
@@ -233,27 +233,50 @@ def test_two_laptops_start_empty(machine, laptop):
     assert laptop.files("second/Files") == {"new": "text", "RCLONE_TEST": ""}
 
 
-@pytest.mark.full
-def test_privacy_survives_conflicts_but_not_local_renames(machine, laptop):
-    machine.run("callfs mkdir /family --share-with group:family; callfs user add bob --group family")
-    bob = Laptop(machine, "bob")
+def test_private_entries_in_a_share_stop_the_sync(machine, laptop):
+    """They became private after the last run, and are then renamed, edited and copied on the laptop."""
+    machine.run("callfs mkdir /family --share-with group:family")
     laptop.connect("/family")
-    laptop.start(dict.fromkeys(("both", "file", "directory/file", "remote"), "first"))
+    laptop.start({"diary": "secret", "gifts/list": "secret"})
     as_alice = f"CALLFS_CLIENT_URL={URL} CALLFS_CLIENT_KEY={laptop.session} callfs"
-    machine.run(f"{as_alice} chmod go-rwx /family/{{both,file,directory,remote}}")
-    for text in ("once", "twice"):
-        laptop.edit({"both": f"local {text}"})
-        laptop.edit_on_server({"both": f"other {text}"})
-        machine.run(SYNC)
-    machine.run(f"mv Files/file{{,2}}; mv Files/directory{{,2}}; {as_alice} mv /family/remote{{,2}}; {SYNC}")
-    private = {
-        "both": "local twice",
-        "both.conflict1": "other once",
-        "both.conflict2": "other twice",
-        "remote2": "first",
-    }
-    readable = {"file2": "first", "directory2/file": "first"}
-    laptop.assert_both_sides_have(private | readable)
-    for names, status in ((private, 403), (readable, 200)):
-        for name in names:
-            assert bob.status(f"files/family/{name}") == status, name
+    machine.run(f"{as_alice} chmod o-r /family/{{diary,gifts}}; mv Files/diary{{,2}}; cp -r Files/gifts{{,2}}")
+    laptop.edit({"diary2": "more secrets", "new": "shared"})
+    laptop.assert_sync_stops("/diary\n/gifts/list\nThese files are private")
+    assert machine.attempt(f"{SYNC} merge")
+    assert "These files are private" in machine.output
+
+    machine.run("mv Files/diary2 Files/gifts2 .")
+    machine.write(".sync-private", "/diary\n/gifts/**\n")
+    laptop.assert_sync_stops("gifts/list\nMove these private files")
+    machine.run(f"mv Files/gifts .; {SYNC}")
+    assert laptop.files() == UNTOUCHED | {"new": "shared"}
+    on_server = machine.run("rclone lsf -R --files-only callfs:").splitlines()
+    assert set(on_server) == {*UNTOUCHED, "new", "diary", "gifts/list"}
+
+
+@pytest.mark.full
+def test_private_entries_in_a_home_sync_and_survive_conflicts(machine, laptop):
+    laptop.connect()
+    laptop.start({"both": "first"})
+    machine.run("callfs chmod 600 /home/alice/both")
+    laptop.edit({"both": "local"})
+    laptop.edit_on_server({"both": "other"})
+    machine.run(SYNC)
+    laptop.assert_both_sides_have({"both": "local", "both.conflict1": "other"})
+    machine.run("callfs grant /home/alice group:family read")
+    laptop.assert_sync_stops("/both\n/both.conflict1\nThese files are private")
+
+
+@pytest.mark.full
+def test_a_versioned_bucket_is_refused_from_the_start(machine, laptop):
+    machine.run("callfs mkdir /family --share-with group:family")
+    key = json.loads(machine.run("callfs key create --s3 --level manage --json"))
+    machine.run(
+        "rclone backend versioning :s3:family Enabled --s3-provider Other "
+        f"--s3-endpoint {URL}:9000 --s3-access-key-id {key['access_key_id']} --s3-secret-access-key {key['key']}"
+    )
+    laptop.connect("/family")
+    laptop.edit({"new": "text"})
+    assert machine.attempt(block("devices", "bisync()"))
+    assert "is a bucket with S3 versioning" in machine.output
+    assert machine.run("rclone lsf -R --files-only callfs:") == ""

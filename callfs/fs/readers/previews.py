@@ -119,6 +119,13 @@ class Previews:
             return Preview(loses=await self._only_in(principal, before, after), is_private=True)
         return Preview()
 
+    async def excludes_readers(self, principal: Principal, chain: Sequence[Inode]) -> bool:
+        """Return whether a private entry keeps out any reader of its parent. Each link to the parent counts."""
+        if not reads(principal, chain):
+            return True
+        parent = await self._current(principal, chain[:-1])
+        return bool(await self._only_in(principal, parent, _State(chain, ())))
+
     async def _of_move(self, principal: Principal, request: MoveRequest) -> Preview:
         context, path = self._context, request.destination
         access = await access_to(context.metadata, principal, request.source)

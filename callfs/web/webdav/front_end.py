@@ -40,6 +40,7 @@ class WebdavFrontEnd(RestFrontEnd):
             "Overwrite",
             "Prefer",
             "Timeout",
+            "X-CallFS-Filter",
         ),
         response_headers=(
             "DAV",

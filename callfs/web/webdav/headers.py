@@ -48,6 +48,18 @@ def depth(request: Request, *allowed: str) -> str:
     return value
 
 
+def wants_private_files(request: Request, depth: str) -> bool:
+    """
+    Return whether ``X-CallFS-Filter`` limits a listing to private files.
+
+    :raises BadRequest: the header has another value, or the listing is recursive.
+    """
+    value = request.header("x-callfs-filter")
+    if value is not None and (value != "private" or depth == INFINITY):
+        raise BadRequest("X-CallFS-Filter must be private, with Depth 0 or 1")
+    return value is not None
+
+
 def overwrites(request: Request) -> bool:
     """
     Return whether an existing destination may be replaced.

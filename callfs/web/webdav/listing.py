@@ -9,6 +9,7 @@ from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.listing import Listing
+from callfs.fs.readers.private_files import only_private_files
 from callfs.metadata.commands import WriteLock
 from callfs.model import ROOT_INODE, Inode
 from callfs.permissions import may_read_entry
@@ -72,6 +73,7 @@ async def propfind(
     :param disk_space: the free and used bytes on this node's disk, if known.
     """
     depth = headers.depth(request, headers.INFINITY, "0", "1")
+    is_filtered = headers.wants_private_files(request, depth)
     locks: dict[str, list[WriteLock]] = {}
     for lock in await filesystem.locks(inode.path, below=depth != "0"):
         locks.setdefault(lock.path, []).append(lock)
@@ -95,6 +97,8 @@ async def propfind(
         return multistatus(target_response)
     if depth == "1":
         listing = await filesystem.session(request.principal).listing(inode.path)
+        if is_filtered:
+            listing = await only_private_files(filesystem.previews, listing)
         if listing.first.after is None:
             await space.load(selection, listing.first.entries)
             chunks = _entries(selection, listing.first.entries)
