@@ -26,8 +26,11 @@ def names(node):
 
 @pytest.fixture
 def page(blank, node, names):
+    blank.clock.install()
     sign_in(blank, node.origin, node.keys["carol"], "/large")
     blank.wait_for_selector(f"text={len(names):,} items, in byte order")
+    # Before it follows the changes, the page pauses for a multiple of the time that the listing took.
+    blank.clock.fast_forward("02:00")
     return blank
 
 

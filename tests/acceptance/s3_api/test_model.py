@@ -218,10 +218,10 @@ class Model:
 @pytest.mark.full_if(nodes=["postgres", "redis", "raft"], is_versioned=False)
 @pytest.mark.parametrize("is_versioned", [False, True], ids=["plain", "versioned"])
 @pytest.mark.full_if(nodes=["redis", "raft"])
-def test_random_operations(nodes, is_versioned):
+@pytest.mark.parametrize("seed", range(sized(1, 10)))
+def test_random_operations(nodes, is_versioned, seed):
     clients = [s3_client(node) for node in nodes]
-    for seed in range(sized(1, 10)):
-        Model(clients, random.Random(seed), is_versioned).run(sized(120, 400))
+    Model(clients, random.Random(seed), is_versioned).run(sized(120, 400))
 
 
 def test_the_last_deletes_race_a_write(nodes):
