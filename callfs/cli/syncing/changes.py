@@ -28,7 +28,8 @@ class _Move:
     """
     A move to repeat in the target.
 
-    :param is_stale: whether the target's entry may lack changes that the source's had before the move.
+    :param is_stale: whether the target's entry may lack changes that the source's had before the move, or the
+        source may have another entry at the new path by now.
     """
 
     old: str
@@ -41,10 +42,11 @@ class _Move:
         def moved(path: str) -> str:
             return new + path[len(old) :] if _is_within(path, old) else path
 
-        if not (_is_within(self.old, old) or _is_within(self.new, old)):
+        # The entry may have been changed in between, or is being replaced.
+        is_affected = _is_within(self.new, old) or _is_within(self.new, new)
+        if not (is_affected or _is_within(self.old, old)):
             return self
-        # The entry may have been changed in between.
-        is_stale = self.is_stale or _is_within(self.new, old)
+        is_stale = self.is_stale or is_affected
         return _Move(moved(self.old) if is_done else self.old, moved(self.new), is_stale)
 
 
@@ -70,7 +72,11 @@ class Changes:
         self._prepare = prepare
         self._save = save
         self._postponed: list[_Move] = []
-        """The moves whose new directory is not known to be as private as its source yet."""
+        """The moves whose entry or new directory is not known to be as private as its source yet."""
+        self._postponed_paths = Selection()
+        """At least their old and new paths, so that an unrelated move need not examine them all."""
+        self._changed_later = Selection()
+        """The paths that were modified or deleted while moves were postponed."""
         self._prepared: dict[str, bool | None] = {}
         self._vacated = Selection()
         """The old paths of the moves that the saved cursor has not passed."""
@@ -101,6 +107,8 @@ class Changes:
             recursive = kind not in ("created", "modified", "attributes")
             self.due.add(path, recursive)
             self.touched.add(path, recursive)
+            if self._postponed and kind != "created":
+                self._changed_later.add(path, recursive)
 
     def add_move(self, old: str, new: str, is_directory: bool) -> None:
         """Record a move, and repeat it in the target if possible."""
@@ -121,11 +129,14 @@ class Changes:
             is_done = move is not None and is_ready and self._repeat(move)
         finally:
             # The cursor has passed the move, so this must happen even if an outage has interrupted it.
-            self._postponed = [
-                each.after(old, new, is_done) for each in self._postponed if not _is_within(each.old, new)
-            ]
+            if self._postponed_paths.overlaps(old) or self._postponed_paths.overlaps(new):
+                self._postponed_paths.add(new, True)
+                self._postponed = [
+                    each.after(old, new, is_done) for each in self._postponed if not _is_within(each.old, new)
+                ]
             if move is not None and not is_done and len(self._postponed) < _MAX_POSTPONED:
                 self._postponed.append(move)
+                self._postponed_paths.update({old: False, new: False})
             self.touched.update({old: True, new: True})
             self.due.discard(old)
             self.due.update(carried)
@@ -141,24 +152,25 @@ class Changes:
         if self._vacated or self._postponed:
             self._save({})
         while self._postponed:
-            self._repeat(self._postponed[0], may_replace=False)
+            self._repeat(self._postponed[0], is_postponed=True)
             del self._postponed[0]
         self._prepared.clear()
+        self._postponed_paths, self._changed_later = Selection(), Selection()
         self._vacated, self.unconfirmed = Selection(), Selection()
 
-    def _repeat(self, move: _Move, may_replace: bool = True) -> bool:
+    def _repeat(self, move: _Move, is_postponed: bool = False) -> bool:
         """Move an entry in the target. Return whether that was possible."""
         try:
             target = self._task.target_tree()
             if (item := _find(target, move.old)) is None or not item.is_copyable:
                 return False
-            if parent(move.old) != parent(move.new) and not self._make_safe(target, item, move):
+            if parent(move.old) != parent(move.new) and not self._make_safe(target, item, move, is_postponed):
                 return False
             if self._would_unprotect(target, item, move):
                 return False
             existing = _find(target, move.new)
             # A batch that was ahead of the feed may already have put the right entry there.
-            if existing and not (may_replace and existing.is_copyable and not self.unconfirmed.overlaps(move.new)):
+            if existing and (is_postponed or not existing.is_copyable or self.unconfirmed.overlaps(move.new)):
                 return False
             self._move(target, item, move.new, existing)
         except EXPECTED_ERRORS as error:
@@ -180,17 +192,37 @@ class Changes:
             for each in target.walk(item, lambda error, _: errors.append(error))
         ) or bool(errors)
 
-    def _make_safe(self, target: Tree, item: Item, move: _Move) -> bool:
+    def _make_safe(self, target: Tree, item: Item, move: _Move, is_postponed: bool) -> bool:
         """Prepare a move to another directory. Return false if it could make something more readable."""
         directory = parent(move.new)
         left = (path for path in lineage(parent(move.old)) if not _is_within(directory, path))
-        # The source may have removed confidential content before it moved the entry out of a private directory.
-        if move.is_stale and any(target.stat(path).private for path in left):
-            return False
+        if any(target.stat(path).private for path in left):
+            # The source may have removed confidential content before it moved the entry out of a private directory.
+            if move.is_stale:
+                return False
+            may_be_exposed = self._task.options.keep_private and not item.private
+            if may_be_exposed and not (is_postponed and self._copy_privacy(target, item, move.new)):
+                return False
         if directory not in self._prepared:
             self._prepared[directory] = self._prepare(directory)
         must_be_private = self._prepared[directory]
         return must_be_private is not None and (not must_be_private or target.restrict(item))
+
+    def _copy_privacy(self, target: Tree, item: Item, new: str) -> bool:
+        """
+        Make an entry private if its move has done so in the source. Return false if that is unknown or impossible.
+
+        The feed does not report the new mode, so it is read from the source at the end of the feed.
+        """
+        if any(path in self._changed_later for path in lineage(new)):
+            return False
+        source = _find(self._task.source_tree(), new)
+        if source is None or source.kind is not item.kind:
+            return False
+        if source.private:
+            return target.restrict(item)
+        # The file may have been replaced since the feed was read.
+        return item.is_directory or (source.size, source.mtime) == (item.size, item.mtime)
 
     def _move(self, target: Tree, item: Item, new: str, existing: Item | None) -> None:
         aside = None

@@ -54,6 +54,15 @@ class Task:
                     ) from error
             raise
 
+    def source_tree(self) -> RemoteTree:
+        """Return the source as it is now."""
+        return RemoteTree(
+            self.servers.client(self.source),
+            self.source.path,
+            details=not isinstance(self.target, str),
+            checksums=self.options.checksum,
+        )
+
     def target_tree(self) -> RemoteTree | LocalTree:
         """Return the target as it is now. A tree remembers what it has seen, so it serves only one run."""
         self.servers.forget_modes()
@@ -73,12 +82,7 @@ class Task:
 
         :param lookups: the threads that look up the selected paths in the source, which may be far away.
         """
-        source = RemoteTree(
-            self.servers.client(self.source),
-            self.source.path,
-            details=isinstance(target, RemoteTree),
-            checksums=self.options.checksum,
-        )
+        source = self.source_tree()
         root = source.stat("")
         if not root.is_directory:
             command = "get" if isinstance(target, LocalTree) else "cp"

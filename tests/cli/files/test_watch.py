@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from callfs.cli.files import selection
+from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.selection import Selection
 from callfs.cli.files.sync import Synchronizer
 from callfs.cli.syncing.state import TakenOver
@@ -417,6 +418,43 @@ def test_content_that_was_removed_before_it_was_published_stays_private(files, s
     files.remove(f"{site.main}/private/report/names")
     site.move("private/report", "report")
     assert following.catch_up() == ["copy report", "copy report/summary", "delete private/report"]
+
+
+@pytest.mark.parametrize("afterward", ["nothing", "rewritten", "replaced"])
+def test_an_entry_that_its_move_makes_private_is_never_readable(files, alice, site, monkeypatch, afterward):
+    site.write("private/secret")
+    files.change(f"{site.main}/private", mode=0o700)
+    following, secret, exposed = site.follow(), files.read(f"{site.main}/private/secret"), []
+    assert alice.patch(f"{site.main}/private/secret", destination=f"{site.main}/moved", mode="0600").status == 200
+    if afterward == "rewritten":
+        files.remove(f"{site.main}/moved")
+        site.write("moved")
+    elif afterward == "replaced":
+        site.write("new")
+        replacing = {"destination": f"{site.main}/moved", "overwrite": True, "mode": "0644"}
+        assert alice.patch(f"{site.main}/new", **replacing).status == 200
+    move = RemoteTree.move
+
+    def move_and_check(tree, item, path, replaced=None):
+        move(tree, item, path, replaced)
+        if not files.stat(f"{site.copy}/{path}").is_private:
+            exposed.append(files.read(f"{site.copy}/{path}"))
+
+    monkeypatch.setattr(RemoteTree, "move", move_and_check)
+    assert ("rename moved" in following.catch_up()) == (afterward == "nothing")
+    assert secret not in exposed
+    assert files.read(f"{site.copy}/moved") == files.read(f"{site.main}/moved")
+
+
+def test_a_move_out_of_a_private_directory_is_repeated(files, site):
+    site.write("private/report/summary", "private/note")
+    files.change(f"{site.main}/private", mode=0o700)
+    following = site.follow()
+    site.move("private/report", "report")
+    site.move("private/note", "note")
+    site.write("report/new")
+    assert following.catch_up() == ["copy report/new", "rename note", "rename report"]
+    assert not files.stat(f"{site.copy}/report").is_private
 
 
 @pytest.mark.parametrize("is_private", [False, True])
