@@ -16,9 +16,12 @@ _LOST_ACL = re.compile(r"the ACL public-read of \S+ no longer works")
 
 def _has_recovered(office, result):
     """Return whether a recovery has succeeded, except for ACLs. They end with their content, and it must say so."""
+    return result.exit_code == 0 or (office.published.has_begun and _reports_only(result, _LOST_ACL))
+
+
+def _reports_only(result, loss):
     problems = [line for line in result.stderr.splitlines() if ": reopened " not in line]
-    lacks_only_acls = problems and all(_LOST_ACL.search(line) for line in problems)
-    return result.exit_code == 0 or (office.published.has_begun and lacks_only_acls)
+    return bool(problems) and all(loss.search(line) for line in problems)
 
 
 def _restore(office, user, *command):
@@ -102,7 +105,11 @@ def take_a_version_home(office):
     )
     file = oracle.add(office.homes[user], office.new_name(".txt"))
     file.content = Content(content.size, file, {user})
-    office.cli(user, "trash", "restore", content.file.path, "--version", version, "--to", file.path)
+    command = ("trash", "restore", content.file.path, "--version", version, "--to", file.path)
+    result = office.cli(user, *command, check=False)
+    # A deleted file has its links, but those of other users cannot reach the home.
+    lost_link = re.compile(rf"the download link of user:(?!{user} )\S+ to \S+ no longer works")
+    assert result.exit_code == 0 or _reports_only(result, lost_link), f"rule 4: {user} cannot restore"
     checks.check_tree(office)
     oracle.learn_names()
     office.cli(user, "rm", "--permanent", file.path)
