@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
+from collections import Counter
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -14,14 +16,21 @@ from tests.support.engine import FAST_FOLDER
 from tests.support.s3_api import s3_settings
 from tests.support.sftp import sftp_settings
 
+SEEDS_PER_DAEMON = 10
+"""A seed takes longer with each earlier one whose users and files are still on its daemon."""
+
 
 @pytest.fixture(scope="module")
 def daemons(commands_in_this_process):
     """A daemon for each set-up. Every seed has its own users and directories there."""
     with TemporaryDirectory(prefix="callfs-workday-", dir=FAST_FOLDER) as folder:
-        started = {}
+        started, uses = {}, Counter()
 
         def daemon_for(is_current):
+            uses[is_current] += 1
+            if uses[is_current] % SEEDS_PER_DAEMON == 0:
+                started.pop(is_current).close()
+                shutil.rmtree(Path(folder, str(is_current)))
             if is_current not in started:
                 settings = {
                     "auth": {"stored_users": True, **({"restrict_new_users": True} if is_current else {})},
@@ -30,7 +39,7 @@ def daemons(commands_in_this_process):
                     "log": {"level": "warn"},
                     **sftp_settings(),
                 }
-                (own := Path(folder, str(len(started)))).mkdir()
+                (own := Path(folder, str(is_current))).mkdir()
                 launcher = (sys.executable, "-m", "tests.model.workday.server")
                 started[is_current] = Daemon(own, s3_settings(settings), launcher=launcher)
                 started[is_current].start()
