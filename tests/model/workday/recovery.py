@@ -12,6 +12,7 @@ from tests.model.workday.oracle import Content, Entry, is_within
 LARGE = 20_000
 
 _LOST_ACL = re.compile(r"the ACL public-read of \S+ no longer works")
+_LOST_LINK = re.compile(r"the download link of \S+ to \S+ no longer works")
 
 
 def _has_recovered(office, result):
@@ -107,9 +108,9 @@ def take_a_version_home(office):
     file.content = Content(content.size, file, {user})
     command = ("trash", "restore", content.file.path, "--version", version, "--to", file.path)
     result = office.cli(user, *command, check=False)
-    # A deleted file has its links, but those of other users cannot reach the home.
-    lost_link = re.compile(rf"the download link of user:(?!{user} )\S+ to \S+ no longer works")
-    assert result.exit_code == 0 or _reports_only(result, lost_link), f"rule 4: {user} cannot restore"
+    # The home gets a copy, so the links of a deleted file stay in the share's trash.
+    lacks_only_links = not content.file.is_live and _reports_only(result, _LOST_LINK)
+    assert result.exit_code == 0 or lacks_only_links, f"rule 4: {user} cannot restore"
     checks.check_tree(office)
     oracle.learn_names()
     office.cli(user, "rm", "--permanent", file.path)
