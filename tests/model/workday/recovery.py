@@ -25,8 +25,12 @@ def _reports_only(result, loss):
     return bool(problems) and all(loss.search(line) for line in problems)
 
 
-def _restore(office, user, *command):
-    assert _has_recovered(office, office.cli(user, *command, check=False)), f"rule 4: {user} cannot restore"
+def _restore(office, user, command, path, *options):
+    result = office.cli(user, *command.split(), path, *options, check=False)
+    # A file that returns without its deleted directory lacks the links to that directory.
+    leaves_links = any(not target.is_live and path.startswith(f"{target.path}/") for target, _, _ in office.links)
+    is_restored = _has_recovered(office, result) or (leaves_links and _reports_only(result, _LOST_LINK))
+    assert is_restored, f"rule 4: {user} cannot restore"
 
 
 def _pick_old(office, condition):
@@ -64,7 +68,7 @@ def restore_from_the_trash(office):
         office, lambda content, _: content.file.content is content and content.file.path not in oracle.tree
     )
     file = content.file
-    _restore(office, user, "trash", "restore", file.path, "--version", version)
+    _restore(office, user, "trash restore", file.path, "--version", version)
     file.is_deleted = False
     return {file: oracle.readers(file)}
 
@@ -83,7 +87,7 @@ def delete_and_restore_a_directory(office):
     if directory.is_private:  # its files cannot return before it does, because they would become readable
         deleted.reverse()
     for entry in deleted:
-        _restore(office, user, "trash", "restore", entry.path)
+        _restore(office, user, "trash restore", entry.path)
         entry.is_deleted = False
     office.listed.clear()
     for entry in entries:
