@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
 from dataclasses import dataclass, field
 
-from tests.model.workday import checks
 from tests.model.workday.office import ADMIN
 from tests.support.s3_api import RawS3
 
@@ -126,7 +126,9 @@ def check_visitors(office, after_recovery):
         active = [each for each in grants if not each["blocked_by"] and not each.get("is_suspended")]
         is_reported = any(each.get("allows") == "download" for each in active)
         assert is_reported == is_served, f"rule 1: the report about visitors to {file.path} is wrong"
-    names = set(checks.NAME.findall(visitor("GET", f"{share.path}?list-type=2").body.decode()))
+    # A rollback can leave a file at a program's temporary name, so every name counts.
+    keys = re.findall("<Key>(.*?)</Key>", visitor("GET", f"{share.path}?list-type=2").body.decode())
+    names = {name for key in keys for name in key.split("/") if name}
     listed = office.oracle.below(share)[1:] if published.is_listed and not published.is_suspended else ()
     assert names == {each.name for each in listed if not each.private_to}, f"rule 1: visitors list {names}"
 
