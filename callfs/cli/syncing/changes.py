@@ -57,6 +57,7 @@ class Changes:
     :param prepare: creates a directory and its ancestors in the target, as private as they are in the source.
         Returns whether its entries must be private themselves, or ``None`` if it fails.
     :param save: saves the progress, with the given paths in addition to the pending ones.
+    :param has_unread_change: returns whether a path or an ancestor may have changed after the cursor.
     :ivar due: the paths for the next batch.
     :ivar unconfirmed: the paths that were compared since the end of the feed was last reached.
     :ivar failed: the paths that wait for a retry.
@@ -66,11 +67,16 @@ class Changes:
     """
 
     def __init__(
-        self, task: Task, prepare: Callable[[str], bool | None], save: Callable[[Mapping[str, bool]], object]
+        self,
+        task: Task,
+        prepare: Callable[[str], bool | None],
+        save: Callable[[Mapping[str, bool]], object],
+        has_unread_change: Callable[[str], bool],
     ) -> None:
         self._task = task
         self._prepare = prepare
         self._save = save
+        self._has_unread_change = has_unread_change
         self._postponed: list[_Move] = []
         """The moves whose entry or new directory is not known to be as private as its source yet."""
         self._postponed_paths = Selection()
@@ -196,33 +202,33 @@ class Changes:
         """Prepare a move to another directory. Return false if it could make something more readable."""
         directory = parent(move.new)
         left = (path for path in lineage(parent(move.old)) if not _is_within(directory, path))
-        if any(target.stat(path).private for path in left):
-            # The source may have removed confidential content before it moved the entry out of a private directory.
-            if move.is_stale:
-                return False
-            may_be_exposed = self._task.options.keep_private and not item.private
-            if may_be_exposed and not (is_postponed and self._copy_privacy(target, item, move.new)):
-                return False
+        leaves_private = any(target.stat(path).private for path in left)
+        # The source may have removed confidential content before it moved the entry out of a private directory.
+        if leaves_private and move.is_stale:
+            return False
+        may_be_exposed = leaves_private and self._task.options.keep_private and not item.private
+        if may_be_exposed and not is_postponed:
+            return False
         if directory not in self._prepared:
             self._prepared[directory] = self._prepare(directory)
         must_be_private = self._prepared[directory]
-        return must_be_private is not None and (not must_be_private or target.restrict(item))
+        if must_be_private is None or (may_be_exposed and not self._copy_privacy(target, item, move.new)):
+            return False
+        return not must_be_private or target.restrict(item)
 
     def _copy_privacy(self, target: Tree, item: Item, new: str) -> bool:
         """
         Make an entry private if its move has done so in the source. Return false if that is unknown or impossible.
 
-        The feed does not report the new mode, so it is read from the source at the end of the feed.
+        The feed does not report the new mode, so it is read from the source. That is valid only if the feed
+        then has no later change to the entry or an ancestor.
         """
         if any(path in self._changed_later for path in lineage(new)):
             return False
         source = _find(self._task.source_tree(), new)
-        if source is None or source.kind is not item.kind:
+        if source is None or source.kind is not item.kind or self._has_unread_change(new):
             return False
-        if source.private:
-            return target.restrict(item)
-        # The file may have been replaced since the feed was read.
-        return item.is_directory or (source.size, source.mtime) == (item.size, item.mtime)
+        return not source.private or target.restrict(item)
 
     def _move(self, target: Tree, item: Item, new: str, existing: Item | None) -> None:
         aside = None

@@ -15,7 +15,7 @@ from callfs.cli.files.failures import EXPECTED_ERRORS, Failures, UsageFailure, e
 from callfs.cli.files.selection import Selection
 from callfs.cli.files.sync import Synchronizer
 from callfs.cli.files.transfer_pool import TransferPool
-from callfs.cli.files.trees import is_relative
+from callfs.cli.files.trees import is_relative, lineage
 from callfs.cli.syncing.changes import Changes
 from callfs.cli.syncing.drift import Drift
 from callfs.cli.syncing.feed import REFUSED, Feed, SourceReplaced, SourceRestored
@@ -94,7 +94,7 @@ class Follower:
         self._failures = failures
         self._position = session.state
         """The cursor up to which :attr:`_changes` has the changes, and the store that it belongs to."""
-        self._changes = Changes(task, self._prepare, self._save)
+        self._changes = Changes(task, self._prepare, self._save, self._has_unread_change)
         self._lookups = ThreadPoolExecutor(task.jobs, thread_name_prefix="callfs-lookup")
         self._notes: set[str] = set()
         self._problem = ""
@@ -288,6 +288,12 @@ class Follower:
         with TransferPool(1, collected) as pool:
             synchronizer = self._task.start(self._task.target_tree(), pool, Selection({directory: False}))
         return None if collected.errors else synchronizer.is_exposed.get(directory)
+
+    def _has_unread_change(self, path: str) -> bool:
+        """See :class:`~callfs.cli.syncing.changes.Changes`."""
+        page = self._feed.read(self._position)
+        changed = {self._feed.relative(change.path) for change in page.changes}
+        return page.more or not changed.isdisjoint(lineage(path))
 
     def _save(self, more: Mapping[str, bool] | None = None) -> None:
         pending, limit = self._changes.pending(), _MAX_SAVED_PATHS

@@ -446,6 +446,20 @@ def test_an_entry_that_its_move_makes_private_is_never_readable(files, alice, si
     assert files.read(f"{site.copy}/moved") == files.read(f"{site.main}/moved")
 
 
+def test_a_directory_that_is_published_after_the_feed_was_read_is_copied_again(files, alice, site, monkeypatch):
+    site.write("private/report/names", "private/report/summary")
+    files.change(f"{site.main}/private", mode=0o700)
+    following = site.follow()
+    assert alice.patch(f"{site.main}/private/report", destination=f"{site.main}/report", mode="0700").status == 200
+
+    def publish():
+        files.remove(f"{site.main}/report/names")
+        files.change(f"{site.main}/report", mode=0o755)
+
+    after_request(monkeypatch, lambda request: request.target.startswith(f"/v1/changes{site.main}"), publish)
+    assert following.catch_up() == ["copy report", "copy report/summary", "delete private/report"]
+
+
 def test_a_move_out_of_a_private_directory_is_repeated(files, site):
     site.write("private/report/summary", "private/note")
     files.change(f"{site.main}/private", mode=0o700)
