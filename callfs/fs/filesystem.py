@@ -20,10 +20,12 @@ from callfs.fs.imports.service import Imports
 from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
+from callfs.fs.listing import Listing
 from callfs.fs.people import People
 from callfs.fs.policies import Policies
 from callfs.fs.publishing import Publishing
 from callfs.fs.readers.previews import Previews
+from callfs.fs.readers.private_files import only_private_files
 from callfs.fs.session import Session
 from callfs.fs.sync_targets import SyncTargets
 from callfs.fs.thumbnails.service import Thumbnails
@@ -107,6 +109,10 @@ class Filesystem:
     def session(self, principal: Principal, recheck: Recheck | None = None) -> Session:
         """Return the file operations of a principal. See :class:`callfs.fs.session.Session`."""
         return Session(self.context, principal, recheck)
+
+    async def private_files(self, principal: Principal, path: str) -> Listing:
+        """Begin a filtered listing. See :func:`callfs.fs.readers.private_files.only_private_files`."""
+        return await only_private_files(self.previews, await self.session(principal).listing(path))
 
     def drive_session(self, principal: Principal, recheck: Recheck | None = None) -> DriveSession:
         """Like :meth:`session`, but for a WebDAV client, whose upload takes several requests."""

@@ -9,7 +9,6 @@ from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.listing import Listing
-from callfs.fs.readers.private_files import only_private_files
 from callfs.metadata.commands import WriteLock
 from callfs.model import ROOT_INODE, Inode
 from callfs.permissions import may_read_entry
@@ -96,9 +95,10 @@ async def propfind(
     if depth == "0" or not inode.is_directory:
         return multistatus(target_response)
     if depth == "1":
-        listing = await filesystem.session(request.principal).listing(inode.path)
         if is_filtered:
-            listing = await only_private_files(filesystem.previews, listing)
+            listing = await filesystem.private_files(request.principal, inode.path)
+        else:
+            listing = await filesystem.session(request.principal).listing(inode.path)
         if listing.first.after is None:
             await space.load(selection, listing.first.entries)
             chunks = _entries(selection, listing.first.entries)
