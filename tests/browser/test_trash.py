@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 
 from callfs.client import Client
 from tests.support.accessibility import assert_accessible
-from tests.support.browser import PHONE, button, dialog, entry, select, sign_in
+from tests.support.browser import PHONE, button, dialog, entry, select, set_constant, sign_in
 from tests.support.waiting import eventually
 
 WEEK = 7 * 86_400
@@ -106,7 +106,7 @@ def test_the_empty_state_says_that_there_is_no_trash(page, admin, home):
 
 
 def test_a_long_trash(page, alice, home):
-    """It starts with the latest deletion, and says when an action or a selection does not cover everything."""
+    """It starts with the latest deletion, and says when a selection does not cover everything."""
     for name in ("Old résumé", *(f"{number:03}" for number in range(202)), "zebra"):
         alice.delete(alice.stored(f"{home}/{name}"))
     open_trash(page, home)
@@ -118,10 +118,19 @@ def test_a_long_trash(page, alice, home):
     page.reload()
     page.get_by_label("Search the trash").fill("RESUME old")
     expect(names(page)).to_have_text(["Old résumé"])
+
+
+def test_restore_only_the_loaded_items(page, alice, home):
+    for name in "abcdefgh":
+        alice.delete(alice.stored(f"{home}/{name}"))
+    # Each item takes a request. With 200 of them, the wait below would measure the speed of the machine.
+    set_constant(page, "files/trash.js", "ROWS_PER_STEP", 5)
+    open_trash(page, home)
     page.reload()
     bulk(page, "Restore")
-    page.wait_for_selector("text=Restored 200 items. More items were not loaded yet")
-    expect(names(page)).to_have_text(["002", "001", "000", "Old résumé"])
+    page.wait_for_selector("text=Restored 5 items. More items were not loaded yet")
+    expect(names(page)).to_have_text(list("cba"))
+    assert alice.names(home) == list("defgh")
 
 
 @pytest.mark.parametrize("folder", ["box", "box (2)"])

@@ -5,7 +5,6 @@ import os
 import re
 import threading
 from contextlib import closing
-from importlib import resources
 from urllib.parse import urlsplit
 
 import pytest
@@ -14,7 +13,7 @@ from playwright.sync_api import expect
 from tests.acceptance.test_webdav import LOCK, asked
 from tests.browser.samples import picture
 from tests.support.accessibility import assert_accessible
-from tests.support.browser import button, enter_key, entry, select, sign_in, wait_for, window
+from tests.support.browser import button, enter_key, entry, select, set_constant, sign_in, wait_for, window
 from tests.support.daemon import callfs
 from tests.support.diskless import RecordedBucket
 from tests.support.tcpswitch import TcpSwitch
@@ -40,10 +39,7 @@ def folder(tmp_path):
 
 def use_small_chunks(page):
     """Shrink the chunks for a test that intercepts them. Playwright copies each body, and 32 MiB takes seconds."""
-    script = (resources.files("callfs.web.ui") / "static/uploads/sending.js").read_text()
-    script, count = re.subn(r"CHUNK_BYTES = .*;", f"CHUNK_BYTES = {SMALL_CHUNK};", script)
-    assert count == 1
-    page.route("**/uploads/sending.js*", lambda route: route.fulfill(body=script, content_type="text/javascript"))
+    set_constant(page, "uploads/sending.js", "CHUNK_BYTES", SMALL_CHUNK)
 
 
 def contents(folder):

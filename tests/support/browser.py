@@ -1,8 +1,10 @@
 """Starts Debian's Chromium, and operates the web UI."""
 
+import re
 import shutil
 import time
 from contextlib import contextmanager
+from importlib import resources
 from urllib.parse import quote
 
 from playwright.sync_api import expect, sync_playwright
@@ -53,6 +55,14 @@ def window(browser, **options):
         context.on("console", lambda line: errors.append(line.text) if "Security Policy" in line.text else None)
         yield context.new_page()
     assert not errors, errors
+
+
+def set_constant(page, module, name, value):
+    """Change a constant of a script, such as ``files/trash.js``, from the next page load on."""
+    script = (resources.files("callfs.web.ui") / "static" / module).read_text()
+    script, count = re.subn(rf"\b{name} = .*;", f"{name} = {value};", script)
+    assert count == 1
+    page.route(f"**/{module}*", lambda route: route.fulfill(body=script, content_type="text/javascript"))
 
 
 def sign_in(page, origin, key, fragment=""):
