@@ -15,11 +15,12 @@ from __future__ import annotations
 import json
 import re
 import stat
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from tests.model.workday.office import ADMIN
 from tests.model.workday.oracle import WRITE
 from tests.model.workday.player import SCRATCH
+from tests.support.caller import Caller
 
 NAME = re.compile(r"n\d+x(?:\.txt)?")
 CONTENT = re.compile(rb"content (\d+)")
@@ -166,6 +167,25 @@ def check_names(office, user):
         feed = office.get(user, f"/v1/changes{area.path}?cursor={office.cursors[user]}")
         names = set(NAME.findall(feed.body.decode())) - oracle.known_names[user]
         assert not names, f"rule 1: the feed of {area.path} shows {names} to {user}"
+
+
+def check_private_files(office, user, area):
+    """Check that a sync client finds each file that would gain readers if it were uploaded again."""
+    oracle, listed = office.oracle, set()
+    directories = [each for each in oracle.below(area) if each.content is None and user in oracle.readers(each)]
+    key = office.cli(user, "key", "create", "--path", area.path).stdout.strip()
+    with closing(Caller(office.daemon, user, key)) as device:
+        for each in directories:
+            answer = device.request(
+                "PROPFIND", f"/dav{each.path}/", None, {"Depth": "1", "X-CallFS-Filter": "private"}
+            )
+            assert answer.status == 207, f"rule 5: {user} cannot list the private files of {each.path}"
+            listed.update(re.findall("<D:href>/dav([^<]*[^/])</D:href>", answer.body.decode()))
+    files = [each for each in oracle.below(area) if each.content is not None and each.parent in directories]
+    missing = {each.path for each in files if oracle.readers(each) < oracle.readers(area)} - listed
+    assert not missing, f"rule 2: a sync by {user} could expose {missing}"
+    extra = listed - {each.path for each in files if each.private_to}
+    assert not extra, f"rule 10: the private files of {user} include {extra}"
 
 
 def history(office, user=ADMIN):

@@ -26,6 +26,7 @@ def toggle_private(office):
             return None
     entry.is_private = not entry.is_private
     oracle.note("obstacle")
+    checks.check_private_files(office, entry.owner, entry.area)
     return {each: oracle.readers(each) for each in oracle.below(entry)}
 
 
