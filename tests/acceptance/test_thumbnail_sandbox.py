@@ -42,7 +42,9 @@ def attempt():
 parent = os.getppid()
 restrict_process()
 attempt()
-threading.Thread(target=attempt).start()
+thread = threading.Thread(target=attempt)
+thread.start()
+thread.join()
 """
 WITHOUT_SECCOMP = """
 import ctypes, errno, os, sys
