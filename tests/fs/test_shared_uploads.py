@@ -14,6 +14,7 @@ from callfs.errors import (
     Conflict,
     FileNotFound,
     MetadataUnavailable,
+    NotFound,
     OutcomeUnknown,
     PayloadTooLarge,
     PermissionDenied,
@@ -29,7 +30,7 @@ from callfs.fs.write.spec import ExpectedDigest
 from callfs.jobs.maintenance.expiry import Expiry
 from callfs.jobs.maintenance.fsck_repair import remove_lost_file
 from callfs.jobs.maintenance.upload_results import delete_expired_results
-from callfs.metadata.buckets.multipart import CLAIMS, MAX_PARTS, Claim, upload_path
+from callfs.metadata.buckets.multipart import CLAIMS, MAX_PARTS, Claim, PutPart, upload_path
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature
 from callfs.model import Level, Quota
@@ -187,6 +188,20 @@ class TestSharedUploads(EngineCase):
     async def test_a_part_needs_the_permission_to_write(self):
         await self.put("/f", b"bob's", BOB)
         await self.refused(PermissionDenied, self.add(0, b"x"))
+
+    async def test_the_permission_is_checked_again_when_a_part_is_committed(self):
+        request, feed = await self.stalled(b"x")
+        await self.put("/f", b"bob's", BOB)
+        feed.give(None)
+        await self.refused(PermissionDenied, request)
+        assert await self.sizes() == []
+
+    async def test_the_store_refuses_a_part_for_another_user_or_path(self):
+        with mock.patch.object(self.store, "apply", wraps=self.store.apply) as apply:
+            await self.add(0, b"x")
+        (part,) = (call.args[0] for call in apply.call_args_list if isinstance(call.args[0], PutPart))
+        for changes in ({"object_path": "/g"}, {"object_path": "/", "principal": BOB}):
+            await self.refused(NotFound, self.store.apply(replace(part, offset=1, **changes)))
 
     async def test_uploads_and_results_expire(self):
         idle = await self.uploads.create(ALICE, plan(5, "/idle"))

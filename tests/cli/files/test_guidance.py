@@ -52,6 +52,15 @@ def test_a_refused_target_names_the_home_once(run, team, folder, daemon):
         assert "your home" not in run("put", "photos", "/", user="ann", status=4).stderr
 
 
+def test_the_home_is_named_for_a_readable_target_unless_it_is_another_users(run, team, folder):
+    create(folder, "a")
+    run("grant", team.share, team.group, "read", user="carol")
+    assert "your home" in run("put", "a", f"{team.share}/", user="ann", status=4).stderr
+    run("mv", team.home, f"{team.home}-former", user="carol")
+    run("mkdir", team.home, "--share-with", team.group, user="carol")
+    assert "your home" not in run("put", "a", f"{team.share}/", user="ann", status=4).stderr
+
+
 @pytest.mark.parametrize("local", [None, "file", "directory"])
 def test_restore_names_commands_that_recover_a_path(run, team, folder, local):
     path = f"{team.share}/Ann's plan"

@@ -21,6 +21,7 @@ from callfs.daemon.tls import acme_order, acme_renewal
 from callfs.jobs.health.acme import OrderFailed, Reason, check_acme
 from callfs.runtime.threads import SynchronousRunner
 from tests.support.advice import follows_advice
+from tests.support.disk_calls import DiskCalls
 
 HOUR, DAY = 3600, 86400
 AUTHORITY = bytes.fromhex("69885B6B87464041E1B37B847BA0AE2CDE01C8D4")
@@ -125,6 +126,14 @@ def test_the_chosen_time_outlasts_checks_restarts_and_outages(ca):
         assert (ca.renewal_day, ca.orders) == (day, [None])
     ca.advance(3 * DAY)
     assert (ca.orders, ca.renewal_day) == ([None, FIRST_ID], 42 + 60)
+
+
+def test_the_chosen_time_is_durable(ca, tmp_path):
+    ca.suggest(40, 42)
+    with DiskCalls(tmp_path) as calls:
+        ca.start_node()
+    file = f".acme/{acme_renewal.RENEWAL_FILE}"
+    assert calls.of("fsync", "rename")[-3:] == [("fsync", f"{file}.new"), ("rename", file), ("fsync", ".acme")]
 
 
 def test_a_window_in_the_past_renews_at_once_but_not_in_a_loop(ca):

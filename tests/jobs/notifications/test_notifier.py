@@ -18,6 +18,7 @@ from callfs.storage.alarms import Alarms
 from callfs.storage.findings import Assessment, Finding, Verdict, limitation, warning
 from callfs.telemetry.metrics import Metrics
 from tests.support.advice import follows_advice
+from tests.support.disk_calls import DiskCalls
 
 MAIL, CHAT, MONITOR = Secret("mail://x"), Secret("chat://x"), Secret("http://monitor")
 FULL = warning("disk", "3 MiB free", "free up space")
@@ -197,6 +198,17 @@ def test_restarts_repeat_nothing_and_lose_nothing(world, monkeypatch, is_disk_fu
         assert world.after(90) + world.after(300, FULL) == []
     world.start()
     assert world.after(600) == [RESOLVED]
+
+
+def test_receipts_are_durable_also_when_overwritten_in_place(tmp_path):
+    file = tmp_path / "receipts"
+    with DiskCalls(tmp_path) as calls:
+        assert receipts.write_saved([file], receipts.Saved())
+    assert calls.of("fsync", "rename") == [("fsync", "receipts.new"), ("rename", "receipts"), ("fsync", ".")]
+    (tmp_path / "receipts.new").mkdir()
+    with DiskCalls(tmp_path) as calls:
+        assert receipts.write_saved([file], receipts.Saved())
+    assert calls.of("fsync", "rename") == [("fsync", "receipts")]
 
 
 def test_a_hung_disk(world):

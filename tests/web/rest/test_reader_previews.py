@@ -153,6 +153,21 @@ class TestPreviews(RouteCase):
         await self.put("/own/his")
         assert (await self.preview("move", "/team", "/own/his", overwrite=True))["links_ended"] == 0
 
+    async def test_an_impossible_move_reveals_nothing(self):
+        await self.directory("/his", BOB)
+        await change_grants(self.filesystem.context, ADMIN, "/his", {"user:alice": Level.READ})
+        await self.directory("/his/secret", BOB)
+        assert await self.preview("move", "/own", "/his/secret") == NOTHING
+        for path in ("/own/f", "/open/f"):
+            await self.put(path)
+        below_a_file = MoveRequest(source="/own/f", destination="/open/f/f")
+        assert not (await self.filesystem.previews.of_move(ALICE, below_a_file)).gains
+
+    async def test_a_colleagues_link_survives_a_move_within_their_reach(self):
+        await self.put("/team/d/f")
+        await self.link("/team/d/f", BOB)
+        assert await self.preview("move", "/team", "/team/d/f") == NOTHING
+
     async def test_a_key_sees_nothing_outside_its_path(self):
         await self.put("/team/f")
         key = replace(ALICE, scope="/own")
