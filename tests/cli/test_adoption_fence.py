@@ -1,7 +1,11 @@
-"""An adoption from a bucket that cannot quarantine the original object."""
+"""An adoption from a bucket that cannot copy or quarantine the original object."""
 
+from unittest.mock import AsyncMock
+
+import pytest
 from msgspec.structs import replace
 
+from callfs.backends.interfaces import BlobDamaged
 from callfs.errors import ServiceUnavailable
 from callfs.model import S3Placement
 from callfs.offline.salvage.fencing import Fence
@@ -27,3 +31,16 @@ class TestFence(EngineCase):
         (problem,) = problems
         assert "/file" in problem
         assert "the bucket refuses" in problem
+
+    async def test_a_wrong_copy_is_not_adopted_and_the_original_stays(self):
+        await self.put("/file", b"content")
+        file, create = await self.store.get("/file"), AsyncMock()
+        unclaimed = replace(file.blob, id=new_id(), placement=S3Placement())
+        await self.backend.store(unclaimed.id, b"CONTENT")
+        self.store.may_rewind = True
+        with pytest.raises(BlobDamaged):
+            await Fence(self.store, self.backend, self.fail).adopt(
+                replace(file, blob=unclaimed), self.now(), create
+            )
+        create.assert_not_called()
+        assert await get(self.backend, unclaimed.id) == b"CONTENT"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -11,7 +12,9 @@ from click.testing import CliRunner
 from callfs.cli.accounts.user import user
 from callfs.cli.config import TEMPORARY_PREFIX, init
 from callfs.cli.metadata.commands import open_output
+from callfs.cli.setup.backups import receiving
 from callfs.client import servers
+from callfs.runtime import disk_check
 from tests.support.disk_calls import DiskCalls
 from tests.support.mounts import SmallDisk
 
@@ -73,3 +76,20 @@ def test_new_user(tmp_path):
     (synced, *rest) = calls.of("fsync", "rename")
     assert (synced.kind, synced.path[:5]) == ("fsync", ".new-")
     assert rest == [("rename", "config.yaml"), ("fsync", ".")]
+
+
+def test_received_backup(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)  # the recorder ignores dir_fd
+    with DiskCalls(tmp_path) as calls, receiving(tmp_path, "backup") as place:
+        (place / "backup").mkdir()
+    assert calls.of("fsync", "rename") == [("rename", "backup"), ("fsync", ".")]
+
+
+def test_record_of_a_disk(tmp_path, monkeypatch):
+    on_another_disk = Mock(stat=lambda: Mock(st_dev=-1))
+    monkeypatch.setattr(disk_check, "_nearest", lambda _: on_another_disk)
+    monkeypatch.setattr(disk_check, "_identify", lambda _: b"another disk")
+    with DiskCalls(tmp_path) as calls:
+        disk_check.require_disk(tmp_path / "backups", tmp_path, remember=True)
+    (name,) = os.listdir(tmp_path)
+    assert calls.seen == [("fsync", f"{name}.new"), ("rename", name), ("fsync", ".")]

@@ -123,6 +123,9 @@ class TestBucket:
                 assert done.returncode == 1
                 assert word in done.stderr
                 assert bucket.state() == before
+            adoption = node.fsck("--adopt-unclaimed")
+            assert (adoption.returncode, "the bucket was not examined" in adoption.stderr) == (1, True)
+            assert bucket.state() == before
             node.write_config(bucket.settings())
             assert node.fsck("--deep").returncode == 0
 

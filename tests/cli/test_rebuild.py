@@ -22,12 +22,15 @@ from callfs.metadata.export_format import GarbageRecord, InodeRecord
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import ErasurePlacement, Instance
 from callfs.offline.blob_tree import BlobTree
-from callfs.offline.catalog import File
+from callfs.offline.catalog import File, Inventory
+from callfs.offline.keys import confirm_backup
 from callfs.offline.salvage import reassembly, survey
 from callfs.offline.salvage.file_content import ContentFinder
 from callfs.offline.salvage.recovered_tree import RecoveredTree
 from callfs.runtime.written_file import WrittenFile
 from callfs.storage.shards.upload import StripeEncoder
+from tests.cli.backups.test_making import Node
+from tests.support.disk_calls import DiskCalls
 
 LAYOUT = ErasurePlacement(2, 2, 4096)
 CONTENT = os.urandom(50_001)
@@ -190,3 +193,25 @@ def test_conflicting_options(options):
     result = CliRunner().invoke(fsck, options.split())
     assert result.exit_code == 2
     assert "--rebuild-metadata" in result.output
+
+
+def test_a_whole_part_is_intact_only_if_it_matches_its_crc(disks):
+    for path, data in (("/intact", PART), ("/wrong", PART[::-1])):
+        with disks.write(0, data).open() as file:
+            write_label(file.fileno(), "", Keyring(), WrittenFile(path, "alice", 0), PART_DIGEST)
+    files = disks.rebuild()
+    assert files["/intact"].inode.blob.sha256 == hashlib.sha256(PART).digest()
+    assert damaged_ids(files["/wrong"].inode) == ids(files["/wrong"])
+
+
+def test_a_blob_that_is_salvaged_from_a_backup_is_durable(disks, tmp_path):
+    node = Node(tmp_path, "0", tmp_path / "backups")
+    node.write("/a", CONTENT)
+    backup, nodes = node.backup()[1], disks.nodes()
+    (file,) = Inventory(backup, node.name, confirm_backup(None, backup)).blob_files()
+    node.blob("/a").unlink()
+    finder = ContentFinder(Mock(saved=lambda *_: file.record), nodes[0], nodes, backup)
+    with DiskCalls(node.root) as calls:
+        assert finder.complete(file) == (file.record, True)
+    blob = node.blob("/a").relative_to(node.root)
+    assert calls.seen[-4:] == [("fsync", str(each)) for each in (blob, *blob.parents)]

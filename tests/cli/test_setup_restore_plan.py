@@ -20,11 +20,13 @@ from callfs.cli.setup.settings import Answers
 from callfs.cli.store_job import TERMINAL
 from callfs.encryption.keys import Key
 from callfs.jobs.health.last_backup import LastBackup, record_backup
+from callfs.offline.backup.verify import verify_backups
 from callfs.offline.generation import IDENTITY, MANIFEST, read_manifest
 from callfs.offline.offsite.repository import ADDRESS, KEEP_ALL, PASSWORD, Repository
 from callfs.offline.reporting import CommandFailed
-from callfs.offline.saved_settings import SettingsOrder, format_recovery_key, recovery_key_file
-from tests.cli.backups.test_making import STORE, Node
+from callfs.offline.saved_settings import SettingsOrder, format_recovery_key, recovery_key_file, settings_digest
+from tests.cli.backups.test_making import NOW, STORE, Node, blob_id
+from tests.support.disk_calls import DiskCalls
 from tests.support.postgres import shared_server
 from tests.support.redis import RedisServer
 
@@ -77,8 +79,11 @@ class Site:
         return plan.RestorePlan(Options(**options), self.installation, Prompter(True, True), scratch, TERMINAL)
 
     def write_settings(self, **given):
+        self.run_steps("Write", **given)
+
+    def run_steps(self, prefix, **given):
         for step in self.plan(**given).steps:
-            if step.text.startswith("Write"):
+            if step.text.startswith(prefix):
                 step.run()
 
 
@@ -252,3 +257,71 @@ def test_an_empty_database_server_is_refused_until_the_advice_is_followed(site, 
         site.plan()
     assert site.installation.run("restore", "--no-secrets", str(site.node.backups)) == 0
     assert any(step.text.startswith("Keep and check") for step in site.plan().steps)
+
+
+def damage(generation):
+    next((generation / "blobs").rglob(blob_id("/file"))).write_bytes(b"CONTENT")
+
+
+def test_a_damaged_backup_is_refused(site):
+    damage(site.backup())
+    with pytest.raises(CommandFailed, match="damaged in the backup"):
+        site.plan()
+
+
+@pytest.mark.parametrize("is_downloaded", [False, True])
+def test_a_damaged_snapshot_is_refused(site, monkeypatch, is_downloaded):
+    generation, credentials = site.backup(), site.directory / "credentials"
+    credentials.write_text(f"{PASSWORD}=password")
+    damage(generation)
+    remote = shutil.copytree(generation, site.directory / "remote")
+    if not is_downloaded:
+        shutil.rmtree(generation)
+    monkeypatch.setattr(offsite, "find_snapshot", lambda *_: "snapshot")
+    monkeypatch.setattr(offsite, "snapshots_like", lambda *_: [])
+    monkeypatch.setattr(
+        offsite, "download_description", lambda *args: shutil.copytree(remote, args[-1], dirs_exist_ok=True)
+    )
+    monkeypatch.setattr(offsite, "download", lambda *_: shutil.copytree(remote, generation))
+    with pytest.raises(CommandFailed, match="damaged in the backup"):
+        site.run_steps("Download", restore=f"local:{site.variables[ADDRESS]}", offsite_credentials=str(credentials))
+
+
+def test_damaged_settings_fail_the_verification(site):
+    generation = site.backup()
+    manifest = json.loads((generation / MANIFEST).read_text())
+    (generation / MANIFEST).write_text(json.dumps(manifest | {"settings_sha256": settings_digest(generation)}))
+    assert verify_backups(generation, NOW)
+    next(generation.glob("settings-*")).write_bytes(b"damaged")
+    assert not verify_backups(generation, NOW)
+
+
+def test_the_acme_account_and_the_replaced_configuration_are_durable(site):
+    settings = json.loads(site.config_file.read_text())
+    settings["server"] = {"listen_addr": "127.0.0.1:8443", "acme_domains": ["files.example.com"]}
+    site.config_file.write_text(json.dumps(settings))
+    (site.node.root / ".acme").mkdir()
+    (site.node.root / ".acme" / "account.key").write_bytes(b"key")
+    site.backup()
+    site.configure()
+    with DiskCalls(site.directory) as calls:
+        site.write_settings()
+    assert ("fsync", "node-1/.acme/account.key.new") in calls.seen
+    assert ("fsync", "config.json.old-1.new") in calls.seen
+
+
+def test_an_unused_store_is_set_aside_durably(site):
+    site.backup()
+    site.database.touch()
+    with DiskCalls(site.directory) as calls:
+        site.run_steps("Set aside")
+    (moved,) = site.directory.glob(".unused-store-*/db")
+    assert calls.seen[-2:] == [("rename", f"{moved.parent.name}/db"), ("fsync", ".")]
+
+
+def test_the_attempt_is_recorded_durably(site):
+    store = target.Target(site.installation, read_manifest(site.backup()), "source", True, False)
+    with DiskCalls(site.directory) as calls:
+        store.begin()
+    name = site.installation.restore_record.name
+    assert calls.seen == [("fsync", f"{name}.new"), ("rename", name), ("fsync", ".")]

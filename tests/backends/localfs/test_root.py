@@ -11,6 +11,7 @@ import pytest
 
 from callfs.backends.localfs.identity import Identity
 from callfs.backends.localfs.root import DataDirectory, RootInUse, RootUnusable
+from tests.support.disk_calls import DiskCalls
 from tests.support.mounts import SmallDisk
 
 STORE = "5" * 32
@@ -203,3 +204,13 @@ def test_no_permission(tmp_path: Path) -> None:
         [sys.executable, "-c", LOCK_AS_NOBODY, str(tmp_path / "root")], capture_output=True, text=True, check=True
     )
     assert "No permission to use the data directory" in result.stdout
+
+
+def test_the_directories_that_are_created_on_btrfs_are_durable(tmp_path, monkeypatch):
+    monkeypatch.setattr("callfs.backends.localfs.root.btrfs_of", lambda _: True)
+    directory = root_folder(tmp_path)
+    with DiskCalls(tmp_path) as calls:
+        directory.lock()
+    directory.unlock()
+    assert ("mkdir", "blobs") in calls.seen
+    assert calls.lost_names() == []

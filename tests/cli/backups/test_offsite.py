@@ -2,19 +2,23 @@
 
 import json
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
+from callfs.backends.localfs import syncfs
 from callfs.cli import main
-from callfs.cli.setup.offsite import untrusted_variables
-from callfs.jobs.health.offsite import OffsiteRecord, describe
+from callfs.cli.setup.offsite import changes, untrusted_variables
+from callfs.jobs.health.offsite import OffsiteRecord, describe, write_record
 from callfs.offline.generation import About, Periods
+from callfs.offline.offsite import transfer
 from callfs.offline.offsite.repository import Repository
-from callfs.offline.offsite.restic import Restic
+from callfs.offline.offsite.restic import Restic, ResticFailed
 from callfs.offline.offsite.snapshots import parse_snapshots, select_expired, select_snapshot, series_of, tags_for
 from callfs.offline.reporting import CommandFailed
+from tests.support.disk_calls import DiskCalls
 
 DAY = 86_400 * 1_000_000
 REPOSITORY = Repository({"RESTIC_REPOSITORY": "rest:https://me:p@ss@host/x", "RESTIC_PASSWORD": 'it\'s $\\ "é" #1'})
@@ -123,3 +127,46 @@ def test_a_remote_directory_is_refused(tmp_path, monkeypatch, directory):
     monkeypatch.chdir(tmp_path)
     result = CliRunner().invoke(main, ["backup", directory])
     assert (result.exit_code, "--offsite" in result.stderr, list(tmp_path.iterdir())) == (2, True, [])
+
+
+def test_the_record_is_durable(tmp_path):
+    with DiskCalls(tmp_path) as calls:
+        write_record(tmp_path / "record", OffsiteRecord(repository="r", since=DAY))
+    assert calls.seen == [("fsync", "record.new"), ("rename", "record"), ("fsync", ".")]
+
+
+def test_the_previous_password_is_kept_durably_before_it_is_replaced(tmp_path):
+    (tmp_path / "offsite.env").write_bytes(REPOSITORY.as_file())
+    new = Repository({"RESTIC_REPOSITORY": f"{tmp_path}/new", "RESTIC_PASSWORD": "new"})
+    _, first_step = next(changes(new, True, tmp_path / "config.yaml", Mock()))
+    with DiskCalls(tmp_path) as calls:
+        first_step()
+    assert calls.seen == [("fsync", "offsite.env.1.new"), ("rename", "offsite.env.1"), ("fsync", ".")]
+    assert Repository.read(tmp_path / "offsite.env.1") == REPOSITORY
+
+
+@pytest.mark.parametrize(
+    ("errors", "expected"),
+    [
+        pytest.param("Fatal: repository contains errors", transfer.RepositoryDamaged, id="damage"),
+        pytest.param("connection refused\nFatal: repository contains errors", ResticFailed, id="outage"),
+        pytest.param("Fatal: wrong password or no key found", ResticFailed, id="password"),
+    ],
+)
+def test_a_check_distinguishes_damage_from_other_failures(errors, expected):
+    restic = Mock(run=Mock(side_effect=ResticFailed("failed", errors, "")))
+    with pytest.raises(expected):
+        transfer.check(restic, 0, 1)
+
+
+def test_a_fetched_backup_is_durable_before_it_gets_its_name(tmp_path, monkeypatch):
+    def run(command, *_):
+        if command == "restore":
+            (tmp_path / "fetching" / "file").write_bytes(b"content")
+        return '{"total_size": 7}'
+
+    monkeypatch.setattr(syncfs, "file_system_type", lambda _: "fuse")
+    with DiskCalls(tmp_path) as calls:
+        backup = transfer.fetch(Mock(run=run), snapshots(OWN)[0], tmp_path)
+    assert ("fsync", "fetching/file") in calls.seen
+    assert calls.seen[-3:] == [("fsync", "fetching"), ("rename", backup.name), ("fsync", ".")]

@@ -307,3 +307,11 @@ class ClusterTests(ClusterCase):
             await leader.node.join("n3", third.address)
         assert said.value.reason == "certificate"
         assert len(leader.membership().members) == 2
+
+
+def test_only_the_issuer_in_a_bundle_limits_the_expiry(tmp_path):
+    issuer, other = Authority(tmp_path, "issuer"), Authority(tmp_path, "other")
+    issuer.valid_days = other.valid_days = 30
+    pem = issuer.ca_file.read_bytes()
+    issuer.ca_file.write_bytes(pem + other.certificate("other")[0].read_bytes())
+    assert issuer.tls("n1").expires_at == x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp()

@@ -3,10 +3,10 @@
 import errno
 
 import pytest
-from twisted.internet.defer import fail
+from twisted.internet.defer import fail, succeed
 
 from callfs.backends.localfs.disk import translate_read_error
-from callfs.errors import CallFSError, ChecksumMismatch, PeerUnavailable
+from callfs.errors import CallFSError, ChecksumMismatch, Conflict, PeerUnavailable
 from callfs.jobs.redundancy import lost_files
 from callfs.jobs.redundancy.scrubber import RECHECK_SECONDS
 from callfs.metadata.commands import SetDirectory
@@ -20,8 +20,9 @@ from tests.support.engine import ADMIN, NODE
 from tests.support.nodes import SECOND
 
 
-async def chunks(content):
-    yield content
+async def chunks(*parts):
+    for part in parts:
+        yield part
 
 
 class TestLostFiles(ScrubCase):
@@ -128,3 +129,38 @@ class TestLostFiles(ScrubCase):
         for _ in range(3):
             await self.advance(RECHECK_SECONDS)
         assert "content_denied" not in alarms.active
+
+    async def test_a_file_that_cannot_be_verified_is_reported(self):
+        await self.fail_reads(errno.EACCES)
+        assert list((await lost_files.verify_page(self.context_of(), "")).unchecked) == ["/f"]
+
+    async def test_a_file_is_not_removed_after_a_search_for_other_content(self):
+        await self.put_at(NODE, "/f", CONTENT)
+        file = await self.lose("/f")
+        with pytest.raises(Conflict):
+            await lost_files.recover(self.context_of(), file.id, bytes(32), removes=True)
+        assert await self.lost() == [file]
+
+    async def test_an_unreachable_successor_with_other_content_does_not_prevent_a_removal(self):
+        history = HistoryPolicy(86_400, overwrites=True)
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", history=history))
+        await self.put_at(NODE, "/f", CONTENT)
+        await self.lose("/f")
+        await self.put_at(NODE, "/f", b"other")
+        (file,) = await self.lost()
+        self.patch(lost_files, "heal_from", lambda *_: fail(Unreadable()))
+        assert not await lost_files.recover(self.context_of(), file.id, file.sha256, removes=True)
+        assert (await self.read_at(NODE, "/f"), await self.lost()) == (b"other", [])
+
+    async def test_a_damaged_inline_file_is_found_and_accepts_only_its_own_content(self):
+        self.nodes[NODE] = self.make_node(NODE, settings=self.settings(NODE, inline_max_size=100))
+        await self.put_at(NODE, "/f", b"content")
+        patch = self.patch(self.store, "get_content", lambda _: succeed(b"damaged"))
+        await lost_files.verify_page(self.context_of(), "")
+        patch.restore()
+        (file,) = await self.lost()
+        for wrong in (chunks(b"CONTENT"), chunks(b"content", b"!")):
+            with pytest.raises(ChecksumMismatch):
+                await lost_files.supply(self.context_of(), file.id, wrong)
+        await lost_files.supply(self.context_of(), file.id, chunks(b"content"))
+        assert (await self.read_at(NODE, "/f"), await self.lost()) == (b"content", [])
