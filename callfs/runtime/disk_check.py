@@ -13,7 +13,7 @@ import shlex
 from contextlib import suppress
 from pathlib import Path
 
-from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.durable_files import make_directories, replace_durably
 from callfs.runtime.file_owner import copy_owner
 from callfs.runtime.mounts import missing_mount, mount_of
 
@@ -66,7 +66,7 @@ def _remember(place: Path, records: Path | None) -> None:
         record.unlink(missing_ok=True)
     elif identity != _read(record):
         if records is None:
-            record.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_directories(record.parent)
         replace_durably(record, identity, 0o644)
         copy_owner(record, record.parent)
 

@@ -89,7 +89,9 @@ def test_record_of_a_disk(tmp_path, monkeypatch):
     on_another_disk = Mock(stat=lambda: Mock(st_dev=-1))
     monkeypatch.setattr(disk_check, "_nearest", lambda _: on_another_disk)
     monkeypatch.setattr(disk_check, "_identify", lambda _: b"another disk")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     with DiskCalls(tmp_path) as calls:
-        disk_check.require_disk(tmp_path / "backups", tmp_path, remember=True)
-    (name,) = os.listdir(tmp_path)
-    assert calls.seen == [("fsync", f"{name}.new"), ("rename", name), ("fsync", ".")]
+        disk_check.require_disk(tmp_path / "backups", remember=True)
+    (record,) = tmp_path.rglob(".disk-*")
+    assert ("fsync", f"{record.relative_to(tmp_path)}.new") in calls.seen
+    assert calls.lost_names() == []

@@ -306,6 +306,7 @@ def test_the_acme_account_and_the_replaced_configuration_are_durable(site):
     site.configure()
     with DiskCalls(site.directory) as calls:
         site.write_settings()
+    assert ("fsync", "node-1") in calls.seen
     assert ("fsync", "node-1/.acme/account.key.new") in calls.seen
     assert ("fsync", "config.json.old-1.new") in calls.seen
 
@@ -316,7 +317,7 @@ def test_an_unused_store_is_set_aside_durably(site):
     with DiskCalls(site.directory) as calls:
         site.run_steps("Set aside")
     (moved,) = site.directory.glob(".unused-store-*/db")
-    assert calls.seen[-2:] == [("rename", f"{moved.parent.name}/db"), ("fsync", ".")]
+    assert calls.seen[-3:] == [("rename", f"{moved.parent.name}/db"), ("fsync", moved.parent.name), ("fsync", ".")]
 
 
 def test_the_attempt_is_recorded_durably(site):

@@ -37,7 +37,7 @@ from callfs.offline.saved_settings import (
     format_recovery_key,
     recovery_key_file,
 )
-from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.durable_files import make_directories, replace_durably
 
 _LOGS = Path("/var/log/callfs")
 _PLACES = ("log.audit_path", "backend.localfs_root_path", "metadata_store.type", "metadata_store.sqlite_path")
@@ -178,7 +178,7 @@ class RestoredConfiguration:
         if (directory := self.config.acme_path) is not None:
             with acting_as_owner(directory):
                 for name in self._acme.keys() & ACME_FILES:
-                    directory.mkdir(mode=0o700, exist_ok=True)
+                    make_directories(directory)
                     replace_durably(directory / name, self._acme[name])
         for path, content in self.files.items():
             if path.exists():

@@ -209,6 +209,7 @@ class Target:
                     for file in files:
                         if file.parent == parent:
                             file.rename(place / file.name)
+                    sync_directory(str(place))
                     sync_directory(str(parent.resolve()))
             finally:
                 directory.unlock()
