@@ -3,12 +3,15 @@
 import json
 from unittest import mock
 
+from msgspec.structs import replace
+
 from callfs.auth.signing_secrets import SigningSecrets
-from callfs.errors import BadRequest, NotFound, PermissionDenied, RateLimited
+from callfs.errors import AuthenticationFailed, BadRequest, NotFound, PermissionDenied, RateLimited
 from callfs.fs.accounts.keys import SessionTerms
 from callfs.fs.accounts.sessions import CONFIRMATION_SECONDS
-from callfs.metadata.accounts import Confirmation
+from callfs.metadata.accounts import Confirmation, Identity
 from callfs.model import Level, Principal
+from callfs.web.login.oidc_routes import OidcResource
 from callfs.web.login.password_routes import PasswordResource
 from callfs.web.login.session_routes import SessionListResource
 from callfs.web.rest.accounts.keys import KeyResource
@@ -92,6 +95,12 @@ class TestConfirmation(SignInCase):
         renewed = await self.accounts.sessions.renew(session.key, user)
         assert (await self.needs(session), await self.needs(renewed)) == ("provider", "provider")
 
+    async def test_an_ended_session_creates_no_key(self):
+        session = await self.login(terms=OF_WEB_UI)
+        await self.confirm(session)
+        await self.done(self.accounts.sessions.end("dora", session.id))
+        await self.refused(AuthenticationFailed, self.needs(session))
+
 
 class TestRevocation(SignInCase):
     async def test_all_keys_but_the_callers_are_revoked(self):
@@ -109,3 +118,12 @@ class TestRevocation(SignInCase):
         unknown = made_request("DELETE", principal=ADMIN, captured={"name": "*"})
         await self.refused(NotFound, resource.revoke_links(unknown))
         assert [each.link.created_by async for each in links.usable_links(ADMIN, True)] == ["alice"]
+
+    async def test_detaching_an_identity_ends_the_sessions(self):
+        identity = Identity("https://provider.example", "1")
+        await self.done(self.accounts.change("dora", lambda user: replace(user, identity=identity)))
+        await self.login()
+        assert len(await self.accounts.sessions.of_user("dora")) == 1
+        resource = OidcResource(self.filesystem, None, self.nodes[0])
+        await self.done(resource.detach(made_request("DELETE", principal=ADMIN, captured={"name": "dora"})))
+        assert await self.accounts.sessions.of_user("dora") == []

@@ -13,7 +13,7 @@ import fsspec
 import pytest
 from fsspec.tests import abstract
 
-from callfs.client import CallFSError, ConnectionFailed, ContentChanged, InvalidLogin, servers
+from callfs.client import CallFSError, Client, ConnectionFailed, ContentChanged, InvalidLogin, servers
 from callfs.client.connections import ConnectionPool
 
 CONTENT = random.Random(1).randbytes(1_000_000)
@@ -569,3 +569,12 @@ def test_universal_pathlib(fs, files, home, top):
         directory.rmdir(recursive=False)
     directory.rmdir(recursive=True)
     assert fs.find(top) == [f"{top}/moved/{file.name}"]
+
+
+def test_a_private_upload_names_the_owner_of_its_directory(fs, daemon, home, top, tmp_path, caplog):
+    with Client(daemon.origin, daemon.keys["bob"]) as bob:
+        bob.mkdir(f"{home}/his", private=True)
+        bob.set_grants(f"{home}/his", {"user:alice": "write", "user:bob": None})
+    (tmp_path / "f").touch(0o600)
+    fs.put_file(str(tmp_path / "f"), f"{top}/his/f")
+    assert "is private, so user:bob cannot read it" in caplog.text

@@ -181,3 +181,17 @@ class MemberContract(SaveSteps):
             await annotate(session, text)
         with pytest.raises(PermissionDenied):
             await annotate(guest, "third")
+
+    async def test_an_owner_revokes_only_grants_up_to_write_in_the_trash(self):
+        await self.create_team()
+        await self.apply_all(
+            SetDirectory(at=self.make.tick(), principal=ADMIN, path="/", sharing=Sharing.EXPLICIT),
+            self.make.make_directory("/team/p", principal=ANN, mode=0o700),
+            self.granting("/team/p", "user:ben", Level.WRITE),
+            self.granting("/team/p", "user:boss", Level.MANAGE),
+        )
+        item = await self.trashed("/team/p")
+        command = RevokeRetained(at=self.make.tick(), principal=ANN, path=item.path, subject="user:ben")
+        await self.apply(command)
+        await self.refused(replace(command, subject="user:boss"), PermissionDenied)
+        assert await self.granted_subjects() == ["group:team", "user:boss"]

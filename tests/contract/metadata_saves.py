@@ -379,9 +379,31 @@ class SaveContract(SaveSteps):
         for source, directory in product(("/team/photos", "/team/photos/hers"), ("/other", *inside.values())):
             refusal = await self.refused(make.move(source, f"{directory}/x", principal=BOB), PermissionDenied)
             assert refusal.details == {"needs": "manage"}
+            assert refusal.message.startswith("something in") == (source == "/team/photos")
         await self.apply_all(
             make.move("/team/photos/his", "/other/his", principal=BOB),
             make.move("/team/photos", f"{plain}/photos", principal=BOB),
             SetAccess(at=make.tick(), principal=ADMIN, path=plain, grants={"user:bob": Level.MANAGE}),
             make.move(f"{plain}/photos", "/other/photos", principal=BOB),
         )
+
+    async def test_another_users_file_inherits_no_mode(self):
+        await self.team()
+        for mode, script in ((0o755, "mv t doc"), (0o600, "mv doc doc~; mv t doc")):
+            await self.document(mode)
+            await self.play(f"as bob; put t; as alice; {script}")
+            moved = await self.existing(self.doc)
+            assert (moved.owner, moved.mode) == ("bob", 0o644), script
+
+    async def test_closing_the_backup_does_not_take_over_a_colleagues_new_file(self):
+        await self.team()
+        await self.document(0o644)
+        await self.play("mv doc doc~; as alice; chmod doc~ 600; as bob; put doc", BOB)
+        assert await self.inheritance() == ("bob", False, False)
+
+    async def test_a_key_for_the_old_file_alone_completes_no_save(self):
+        await self.team()
+        await self.document(0o644)
+        await self.play("mv doc x; put doc", BOB)
+        await self.play("rm x", replace(BOB, scope=f"{self.directory}/x"))
+        assert await self.inheritance() == ("bob", False, False)

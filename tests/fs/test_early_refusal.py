@@ -185,3 +185,6 @@ class TestMultipart(EarlyCase):
     async def test_protected_history_refuses_a_part_before_its_content(self):
         await self.discard("/dave/0", "/dave/1", "/dave/2")
         await self.refused(QuotaExceeded, self.add(await self.begin("/dave/a", 1), 2, unread(50)))
+
+    async def test_the_quota_refuses_a_part_before_its_content(self):
+        await self.refused(QuotaExceeded, self.add(await self.begin("/dave/a", 1), 2, unread(100)))

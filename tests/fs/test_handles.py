@@ -32,6 +32,7 @@ from callfs.fs.handles.table import OpenMode
 from callfs.fs.handles.write import IDLE_SECONDS
 from callfs.fs.types import MoveRequest
 from callfs.metadata import user_attributes
+from callfs.metadata.commands import AttributeChanges
 from callfs.model import Level
 from callfs.storage.content import verified
 from tests import tiers
@@ -433,3 +434,11 @@ class TestHandles(HandlesCase):
         await self.table.close(handle)
         inode = await self.session.stat("/file")
         assert (inode.mode, inode.mtime, inode.generation) == (0o600, 5_000_000, 1)
+
+    async def test_reading_ends_when_the_file_becomes_private(self):
+        await self.put("/f", b"12", BOB)
+        handle = await self.table.open("/f", OpenMode.READ)
+        assert await handle.read(0, 1) == b"1"
+        await self.filesystem.session(BOB).set_attributes("/f", AttributeChanges(mode=0o600))
+        await self.advance(1)
+        await self.refused(PermissionDenied, handle.read(1, 1))

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import msgspec
 from twisted.internet.defer import CancelledError
+from zope.interface import alsoProvides
 
+from callfs.backends.interfaces import IRangeBackend
+from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import ContentLost, FileNotFound, NotADirectory, NotAFile, PeerUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.read import MAX_LOOKUP_ATTEMPTS, open_with_retry
@@ -13,6 +16,7 @@ from callfs.metadata.interfaces import StoredFile
 from callfs.model import BlobRef, LocalPlacement
 from callfs.storage.settings import EngineSettings
 from tests.support.engine import ALICE, BOB, NODE, EngineCase, NoPeers, read_all, settled, started
+from tests.support.nodes import NodesCase
 
 
 class TestStat(EngineCase):
@@ -184,3 +188,15 @@ class TestReplica(EngineCase):
         """When the first copy is on a node that can't be reached the replica is read."""
         await self.file_with_replica(LocalPlacement("node-2"))
         assert await self.content("/f") == b"content"
+
+
+class TestOpenOnDemand(NodesCase):
+    async def test_new_content_is_not_served_as_the_opened_version(self):
+        self.s3.open_range = lambda blob_id, span: self.s3.open(blob_id)
+        alsoProvides(self.s3, IRangeBackend)
+        await self.put("/f", b"old" * CHUNK_BYTES, backend="s3")
+        opened = await self.filesystem.session(ALICE).open("/f")
+        await self.put("/f", b"new" * CHUNK_BYTES, backend="s3")
+        await self.s3.delete(opened.inode.blob.id)
+        error = await self.refused(PeerUnavailable, read_all(opened))
+        assert "changed while it was being opened" in error.message

@@ -313,3 +313,15 @@ class TestQuotas(EarlyCase):
         await self.finish(await self.begun("/a", 91), 91)
         await self.refused(QuotaExceeded, self.put("/a", bytes(92), self.user))
         await self.refused(QuotaExceeded, self.finish(await self.begun("/a", 92), 92))
+
+    async def test_only_the_users_own_uploads_reserve_their_quota(self):
+        await self.uploads.create(ADMIN, replace(plan(60, "/a"), user=ADMIN.user))
+        own = replace(plan(60, "/b"), user=self.user.user)
+        await self.uploads.create(self.user, own)
+        await self.refused(QuotaExceeded, self.uploads.create(self.user, replace(own, path="/c")))
+
+    async def test_another_users_unfinished_overwrite_frees_nothing(self):
+        await self.put("/a", bytes(90), self.user)
+        upload = await self.uploads.create(ADMIN, replace(plan(60, "/a"), user=ADMIN.user))
+        await self.uploads.receive(ADMIN, upload.id, 0, body(bytes(50)))
+        await self.refused(QuotaExceeded, self.put("/b", bytes(20), self.user))

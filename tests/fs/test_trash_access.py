@@ -8,7 +8,7 @@ from callfs.fs.history import access_report
 from callfs.fs.links.browsing import locate
 from callfs.metadata.buckets.versioning import version_id_of
 from callfs.metadata.commands import SetDirectory
-from callfs.model import Level, LinkKind, LinkTerms
+from callfs.model import UNLIMITED_USES, Level, LinkKind, LinkTerms
 from callfs.publishing import AccessBlock, PublicPolicy
 from callfs.sharing import Sharing
 from tests.fs.test_history import CARL
@@ -79,6 +79,14 @@ class TestWithdrawing(TeamCase):
             item = await self.remove(path, ALICE)
             assert (await self.history.purge(ALICE, path, version=item.version)).withdrawn == 0
             assert (await self.history.find(BOB, path, item.version)).inode.mode == item.inode.mode
+
+    async def test_a_colleague_cannot_restore_it_over_a_shared_file(self):
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", sharing=Sharing.EXPLICIT))
+        await self.put("/team/f")
+        await self.history.purge(ALICE, "/team/f", version=(await self.remove("/team/f", ALICE)).version)
+        await self.put("/team/f", b"shared")
+        await self.refused(PermissionDenied, self.history.restore(BOB, "/team/f", overwrite=True))
+        assert await self.content("/team/f", BOB) == b"shared"
 
 
 class TestWaysIn(TeamCase):
@@ -230,6 +238,47 @@ class TestWaysIn(TeamCase):
             if not all(problems) and (any(problems) or losses != [is_broken] * 2):
                 wrong.append((sharing, first, second, renames, problems, losses, is_broken))
         assert not wrong, "\n".join(map(str, wrong))
+
+    async def end_an_acl(self):
+        """Create ``/team/b/f`` with an ACL that the move of its directory has ended."""
+        await self.put("/team/a/f")
+        await self.filesystem.publishing.set_acl(ADMIN, "/team/a/f", True, None)
+        await self.move("/team/a", "/team/b")
+
+    async def test_a_rollback_does_not_report_an_ended_acl(self):
+        await self.end_an_acl()
+        before = await self.moment()
+        await self.move("/team/b/f", "/team/b/g")
+        assert await self.changes(before, renames=True) == (set(), set())
+
+    async def test_a_restore_does_not_report_an_ended_acl(self):
+        await self.end_an_acl()
+        await self.grant("/team/b", "anyone", Level.READ)
+        await self.remove("/team/b/f")
+        assert not (await self.history.restore(ADMIN, "/team/b/f", destination="/team/f")).lost
+
+    async def test_a_lasting_link_reopens_only_if_its_creator_may_write(self):
+        await self.put("/team/f")
+        await self.filesystem.links.issue(ALICE, "/team/f", 600, LinkTerms(max_uses=UNLIMITED_USES))
+        for level, reopened in ((Level.WRITE, {("link", "/team/f")}), (Level.READ, set())):
+            await self.remove("/team/f")
+            await self.grant("/team", "user:alice", level)
+            assert named((await self.history.restore(BOB, "/team/f")).reopened) == reopened
+
+    async def test_a_grantees_link_reopens_in_a_directory_that_became_private(self):
+        await self.put("/team/a/f", principal=BOB)
+        token = await self.link("/team/a/f")
+        await self.grant("/team/a", "user:alice", Level.WRITE)
+        await self.move("/team/a", "/team/p/a")
+        await self.chmod("/team/p", 0o700)
+        await self.remove(path := "/team/p/a/f")
+        assert named((await self.history.restore(ALICE, path)).reopened) == {("link", path)}
+        assert await self.target_of(token) == path
+
+    async def test_a_key_revokes_nothing_outside_its_path(self):
+        await self.remove("/team/d")
+        key = ADMIN.with_key(None, Level.MANAGE, "/other")
+        await self.refused(PermissionDenied, self.filesystem.trash_access.revoke(key, "/team/d", "user:carl"))
 
 
 class TestPublicVersions(TeamCase):

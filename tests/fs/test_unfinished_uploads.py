@@ -220,6 +220,21 @@ class TestUnfinished(HandlesCase):
         for time in (at - 1, at, at + 1):
             assert not (await self.filesystem.history.rollback(ALICE, "/d", time)).steps
 
+    async def test_it_stays_private_if_its_writer_has_lost_access(self):
+        await self.share(Level.WRITE)
+        self.table = self.begin(GUEST)
+        await self.sending("/share/f", b"x")
+        await self.filesystem.grants.change(ADMIN, "/share", {"user:alice": Level.WRITE, "user:bob": Level.NONE})
+        await self.reconnect()
+        await self.refused(PermissionDenied, self.trash(ALICE))
+
+    async def test_another_sender_to_a_drop_box_does_not_see_it(self):
+        await self.share(Level.APPEND)
+        await self.filesystem.grants.change(ADMIN, "/share", {"user:alice": Level.APPEND})
+        self.table = self.begin(GUEST)
+        await self.interrupt("/share/f", b"x")
+        assert (await self.trash(ALICE), await self.trash(GUEST)) == ([], [("/share/f.unfinished", b"x")])
+
 
 class TestFullDisk(PurgeCase, HandlesCase):
     async def test_it_is_purged_before_older_history(self):

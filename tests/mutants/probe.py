@@ -1,5 +1,5 @@
 """
-The switches of the mutants. The instrumented copy imports this module as ``_probe``.
+The switches of the mutants. The instrumented copy imports this module as ``_mutant_probe``.
 
 A worker shares one memory-mapped file with all its descendants, so a switch also affects daemons that are already
 running. The file has two bytes per mutant: its switch, and a flag that the mutant affects the current test.

@@ -212,7 +212,7 @@ def _expressions(function: Function, constants: dict[str, ast.expr]) -> Iterator
         elif isinstance(literal, ast.Constant) and SYNCHRONOUS.search(str(literal.value)):
             yield node, repr(SYNCHRONOUS.sub(r"\1off", literal.value))
         elif isinstance(node, ast.Name) and node.id in DURABLE_WRITES:
-            yield node, f"_probe.without_fsync({node.id})"
+            yield node, f"_mutant_probe.without_fsync({node.id})"
         elif _callee(node) in NARROWING:
             yield node, ast.unparse(node.args[0] if node.args else node.func.value)
         elif _callee(node) and not re.search(r"refusal|denied|^(min|max|[A-Z].*)$", _callee(node)):

@@ -43,12 +43,12 @@ def instrument(trees: dict[str, ast.Module], mutants: list[Mutant], copy: Path) 
     """Write the modules with a switch for each mutant, numbered by its position. This changes the trees."""
     assert len(mutants) <= probe.CAPACITY
     hook = "\nimport sys\nsys.addaudithook(allow_only_loopback)\n"
-    (copy / "_probe.py").write_text(Path(probe.__file__).read_text() + hook)
+    (copy / "_mutant_probe.py").write_text(Path(probe.__file__).read_text() + hook)
     switches = _Switches(mutants)
     for file in {each.file for each in mutants}:
         tree = switches.visit(trees[file])
         first = next(n for n, node in enumerate(tree.body) if not isinstance(node, ast.Expr | ast.ImportFrom))
-        tree.body.insert(first, _parse("import _probe"))
+        tree.body.insert(first, _parse("import _mutant_probe"))
         (copy / file).write_text(ast.unparse(tree))
 
 
@@ -74,9 +74,9 @@ class _Switches(ast.NodeTransformer):
             old = ast.unparse(node)
             match mutant.kind, is_statement:
                 case "check", True:
-                    node = _parse(f"with _probe.check({number}) as _skip: _skip or ({old})")
+                    node = _parse(f"with _mutant_probe.check({number}) as _skip: _skip or ({old})")
                 case "condition", False:
-                    node = _parse(f"_probe.condition({number}, ({old}), {mutant.new})").value
+                    node = _parse(f"_mutant_probe.condition({number}, ({old}), {mutant.new})").value
                 case "expression", False:
-                    node = _parse(f"({mutant.new}) if _probe.expression({number}) else ({old})").value
+                    node = _parse(f"({mutant.new}) if _mutant_probe.expression({number}) else ({old})").value
         return node

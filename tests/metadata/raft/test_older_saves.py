@@ -6,8 +6,10 @@ from twisted.trial.unittest import TestCase
 
 from callfs.errors import PermissionDenied, ServiceUnavailable
 from callfs.metadata.commands import SetDirectory
+from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.features import Feature
 from callfs.metadata.vacancies import VACANCIES
+from callfs.model import Level
 from callfs.sharing import Intent, Sharing
 from tests.contract.metadata_keys import filesystem_over
 from tests.contract.metadata_saves import ALICE, BOB, SaveSteps
@@ -72,3 +74,25 @@ class TestFormat4(SingleLogBinding, SaveSteps, TestCase):
             make.make_directory("/team/d", **options),
         )
         assert [each.inode.mode for each in results] == [0o600, 0o600, 0o600, 0o700]
+
+    async def test_a_plain_move_over_another_users_private_file_stays_shared(self):
+        await self.team(None)
+        await self.document(0o600)
+        await self.apply(self.make.put("/team/a", principal=BOB))
+        move = self.make.move("/team/a", self.doc, principal=BOB, overwrite=True, readers=Intent.KEEP)
+        assert (await self.apply(move)).inode.mode == 0o644
+
+    async def test_a_managers_save_does_not_take_over_another_users_file(self):
+        await self.team(None)
+        grants = {"user:alice": Level.MANAGE}
+        await self.apply(SetAccess(at=self.make.tick(), principal=ADMIN, path="/team", grants=grants))
+        await self.document(0o600)
+        assert await self.play("as bob; put t; as alice; mv t doc")
+        assert (await self.existing(self.doc)).owner == "bob"
+
+    async def test_an_append_key_inherits_nothing_from_a_backup(self):
+        await self.team(None)
+        await self.document(0o755)
+        await self.play("mv doc doc~; as append; put doc")
+        assert await self.inheritance() == ("alice", False, False)
+        assert (await self.existing(self.doc)).mode == 0o644

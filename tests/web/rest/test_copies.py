@@ -303,3 +303,9 @@ class TestCopies(RouteCase):
         ):
             assert (await self.start(*entries, **fields)).status == status, (entries, fields)
         assert await self.copies() == await self.copies(BOB) == []
+
+    async def test_a_copy_in_place_reports_an_unreadable_directory(self):
+        await self.patch("/from/box/sub", {"mode": "0700"})
+        copy = await self.copy("/from/box", principal=BOB, in_place=True)
+        assert [(each["path"], each["status"]) for each in copy["problems"]] == [("/from/box/sub", 403)]
+        assert list(await self.tree()) == ["/box", "/box/a"]

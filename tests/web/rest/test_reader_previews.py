@@ -205,3 +205,8 @@ class TestPreviews(RouteCase):
         ):
             assert await self.preview(*arguments) == 400
         assert await self.preview("move", "/team", "/own", share=True) == 400
+
+    async def test_a_move_within_a_private_directory_does_not_affect_its_owner(self):
+        await self.directory("/his", BOB, "user:alice")
+        await self.put("/his/d/f")
+        assert await self.preview("move", "/his", "/his/d/f") == NOTHING

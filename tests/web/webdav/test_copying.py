@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from callfs.fs import listing
 from callfs.fs.types import MoveRequest
+from callfs.model import Level
 from tests.support.engine import ALICE, BOB, started
 from tests.web.webdav.case import WebdavCase
 
@@ -66,3 +67,23 @@ class TestCopying(WebdavCase):
             assert await self.status("GET", file, by=BOB) in (403, 404)
         await self.dav("COPY", "/private/d", to="/private/e")
         assert (await self.inode("/private/e")).mode == 0o755
+
+    async def test_an_append_key_leaves_no_temporary_directory(self):
+        await self.put("/from/f")
+        before = await self.tree()
+        assert await self.status("COPY", "/from", to="/copy", by=ALICE.with_key(None, Level.APPEND)) == 403
+        assert await self.tree() == before
+
+    async def test_a_directory_that_only_leads_to_a_share(self):
+        await self.put("/from/shared/f")
+        await self.patch("/from", {"mode": "0700"})
+        await self.filesystem.grants.change(ALICE, "/from/shared", {"user:bob": Level.READ})
+        assert await self.status("COPY", "/from", to="/copy", by=BOB) == 403
+
+    async def test_paths_that_are_too_long_only_in_the_source(self):
+        deep = "/".join(["x" * 250] * 12)
+        await self.put(f"/inner/{deep}/f")
+        request = MoveRequest(source="/inner", destination=f"/{deep}/inner", create_parents=True)
+        await self.filesystem.session(ALICE).move(request)
+        assert await self.status("COPY", request.destination, to="/copy") == 400
+        assert await self.store.get("/copy") is None
