@@ -27,9 +27,13 @@ def excess_bytes(cluster: Cluster, margin: float = 0.0) -> dict[str, int]:
     """
     Return how far each available disk is above the mean usage plus ``margin``, which may be negative.
 
-    A draining node takes no part.
+    A draining node takes no part, nor does one whose report is outdated.
     """
-    nodes = [node for node in cluster.nodes.values() if node.capacity and node.is_up and not node.is_draining]
+    nodes = [
+        node
+        for node in cluster.nodes.values()
+        if node.capacity and node.is_up and node.has_heartbeat and not node.is_draining
+    ]
     mean = sum(node.report.used_bytes for node in nodes) / (sum(node.capacity or 0 for node in nodes) or 1)
     return {node.id: round(node.report.used_bytes - (mean + margin) * (node.capacity or 0)) for node in nodes}
 
@@ -79,6 +83,8 @@ class Rebalancer:
         context = self._context
         if cluster.down(cluster.topology.zones) or context.now() < self._not_before_at:
             return False
+        if not all(node.has_heartbeat for node in cluster.nodes.values() if node.has_disk):
+            return False  # a node that has just returned responds before it reports its usage
         if self._remaining_bytes <= 0:
             self._remaining_bytes = bytes_to_move(cluster).get(self._own_id, 0)
             self._room = {node: -excess for node, excess in excess_bytes(cluster).items()}

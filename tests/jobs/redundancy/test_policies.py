@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import math
+
 from twisted.internet.defer import Deferred
 
 from callfs.jobs.redundancy import walker
 from callfs.jobs.redundancy.drain import drain_batch
+from callfs.jobs.redundancy.rebalancing import Rebalancer, bytes_to_move
 from callfs.jobs.redundancy.walker import Walker
 from callfs.metadata.storage.stored import stored_of, written_at
 from callfs.metadata.storage.topology import NodeReport
 from callfs.metadata.storage.walks import TIERING, WALKS
+from callfs.storage.cluster_state import probe_cluster, read_groups
 from tests.fs.test_coded_content import CONTENT, CodedCase
 from tests.support.commands import Commands
 from tests.support.engine import ALICE, DAY_SECONDS, NODE
@@ -117,3 +121,24 @@ class TestPolicies(CodedCase):
         moved = [number for number in range(10) if NODE not in await self.layout_of(f"/{number}")]
         assert len(moved) == 3  # 500 per mille, down to within 50 of the mean of 300
         assert min(moved) >= 5
+
+    async def test_rebalancing_waits_for_a_current_report_of_a_returning_node(self):
+        """The node responds to probes before it has sent its first heartbeat."""
+        await self.set_policy(survive=0)
+        await self.put_at(NODE, "/f", bytes(100))
+        await self.advance(DAY_SECONDS)
+        full, empty = NodeReport(free_bytes=400, used_bytes=1600), NodeReport(free_bytes=1600, used_bytes=400)
+        context = self.context_of()
+
+        async def rebalance():
+            cluster = await probe_cluster(context)
+            await Rebalancer(context, lambda: False).step(cluster, await read_groups(context, cluster), math.inf)
+            return list(bytes_to_move(cluster)), NODE in await self.layout_of("/f")
+
+        await self.heartbeat(THIRD, report=empty, late_seconds=3600)
+        await self.heartbeat(NODE, SECOND, report=full)
+        assert await rebalance() == ([], True)
+        await self.heartbeat(SECOND, report=empty)
+        assert await rebalance() == ([NODE], True)
+        await self.heartbeat(THIRD, report=empty)
+        assert await rebalance() == ([NODE], False)
