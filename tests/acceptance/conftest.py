@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import secrets
+import subprocess
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -232,3 +233,12 @@ def home(alice: Client, request: pytest.FixtureRequest) -> str:
     """A fresh directory of alice's."""
     name = re.sub(r"[^A-Za-z0-9]+", "-", request.node.name)[:40]
     return alice.made(f"/{name}-{secrets.token_hex(4)}")
+
+
+@pytest.fixture(scope="module")
+def released_code(tmp_path_factory):
+    """A directory with the package of 0.4.0. This needs the Git history."""
+    code = tmp_path_factory.mktemp("released")
+    archive = subprocess.check_output(["git", "archive", "f214281c", "callfs"], cwd=Path(__file__).parents[2])
+    subprocess.run(["tar", "-x", "-C", str(code)], input=archive, check=True)
+    return code

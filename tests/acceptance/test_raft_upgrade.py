@@ -240,3 +240,34 @@ def test_an_older_administrators_link_ends_with_a_private_ancestor(tmp_path, req
         assert alice.request("HEAD", target).status == 200
         assert alice.patch("/photos", mode="0700").status == 200
         assert alice.request("HEAD", target).status == 404
+
+
+@pytest.mark.full
+def test_display_names_wait_for_the_last_node_of_the_real_release(tmp_path, request, released_code):
+    """Version 0.4.0 would drop a display name when it changes the user."""
+
+    def make(folder, settings, nodes):
+        cluster = RaftCluster(folder, settings, nodes)
+        cluster.nodes[0].fresh = True
+        cluster.nodes[0].environment["PYTHONPATH"] = str(released_code)
+        return cluster
+
+    def send(node, method, target, **body):
+        with closing(node.client("carol")) as admin:
+            return admin.request(method, target, json.dumps(body).encode() if body else None)
+
+    def set_name():
+        return send(new, "PATCH", "/v1/users/zoe", display_name="Zoë").status
+
+    with running_raft_cluster(tmp_path, settings={"auth": {"stored_users": True}}, make=make) as cluster:
+        old, new, _ = cluster.nodes
+        shown_on_failure(request, old)
+        assert send(new, "POST", "/v1/users", user="zoe", display_name="Zoë").status == 503
+        assert send(new, "POST", "/v1/users", user="zoe").status == 201
+        assert set_name() == 503
+        assert send(old, "PATCH", "/v1/users/zoe", is_restricted=True).status < 300
+        del old.environment["PYTHONPATH"]
+        old.restart()
+        eventually(lambda: set_name() < 300, within_seconds=40, what="the end of the upgrade")
+        assert send(old, "PATCH", "/v1/users/zoe", is_restricted=False).status < 300
+        assert send(old, "GET", "/v1/display-names").json()["display_names"] == {"zoe": "Zoë"}

@@ -11,7 +11,6 @@ from tests.acceptance.readers.matrix import UNCHANGED, parse, running_team
 from tests.support.forking import child_environment
 from tests.support.manual import ROOT
 
-RELEASE_COMMIT = "f214281c"
 RELEASED = parse(Path(__file__).with_name("released.txt").read_text())
 CLIENTS = ("python", "cli", "fsspec")
 
@@ -125,15 +124,6 @@ def test_an_intent_has_one_result_in_every_front_end(team, front_end, intent, po
 
     team.set_sharing(policy)
     check(team.table(front_end, ["copy"], headers={"X-CallFS-Readers": intent}), expect)
-
-
-@pytest.fixture(scope="module")
-def released_code(tmp_path_factory):
-    """This needs the Git history."""
-    code = tmp_path_factory.mktemp("released")
-    archive = subprocess.check_output(["git", "archive", RELEASE_COMMIT, "callfs"], cwd=ROOT)
-    subprocess.run(["tar", "-x", "-C", str(code)], input=archive, check=True)
-    return code
 
 
 def table_between(client_code, server_code, policy):
