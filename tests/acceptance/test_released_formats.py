@@ -26,6 +26,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from PIL import Image
 
+from callfs.backends.s3.labels import parse_label
+from callfs.cli.setup import recovery_file
 from callfs.client import (
     AuthenticationFailed,
     Client,
@@ -35,6 +37,11 @@ from callfs.client import (
     PermissionDenied,
     QuotaExceeded,
 )
+from callfs.encryption.key_file import load_keyring
+from callfs.jobs.rewinds import witness
+from callfs.model import Inode
+from callfs.offline.saved_settings import read_recovery_key, read_settings
+from callfs.storage.content.stored_crc import crc_of, matches_crc
 from tests.acceptance.conftest import shown_on_failure
 from tests.releases.installation import STORES, Installation, archives, run, sha256
 from tests.support import sftp, tus
@@ -46,17 +53,22 @@ FALSE_ALARM = "survive 1 needs 2 zones and the cluster has 1; the target is 0 un
 """Release 0.3.0 gave this warning on every single node, although nobody had chosen the policy."""
 
 
-def formats(since, until=None, stores=STORES, later=()):
+def formats(since, until=None, stores=STORES, later=(), in_ci=()):
     """
     Parametrize a test or class with the archives of a range of formats. Only SQLite is in the core tier.
 
     :param later: the variants that run one tier later: SQLite in the system tier, and the others in the full tier.
+    :param in_ci: the stores on which CI still checks a format that is not the newest, in the system tier and in one
+        variant.
     """
+    newest = max(archive.number for archive in archives(3))
     cases = []
     for archive in archives(since):
         if archive.store in stores and (until is None or archive.number <= until):
             marks = {"sqlite": [], "raft": ["slow"]}.get(archive.store, [archive.store])
-            if (archive.variant or "plain") in later:
+            if archive.number < newest:
+                marks.append("slow" if archive.store in in_ci and archive.variant != "plain" else "full")
+            elif archive.variant in later:
                 marks.append("full" if marks else "slow")
             cases.append(
                 pytest.param(archive, id=str(archive), marks=[getattr(pytest.mark, each) for each in marks])
@@ -407,24 +419,24 @@ class SyncSourceRestored:
             Following("main:/sync/source", "main:/sync/target")
 
 
-@formats(since=3, until=3)
+@formats(since=3, until=3, in_ci=["sqlite", "raft"])
 class TestFormat3Store(PreservedInPlace):
     pass
 
 
-@formats(since=3, until=3, later=["plain"])  # A restore also imports an export.
+@formats(since=3, until=3)
 class TestFormat3Export(PreservedWithDisks):
     origin = "export"
 
 
-@pytest.mark.slow
-@formats(since=3, until=3)
+@formats(since=3, until=3, in_ci=["sqlite"])
 class TestFormat3Backup(Preserved):
     origin = "backup"
 
 
-@formats(since=4)
-class TestStore(PreservedSinceFormat4, PreservedInPlace):
+class PreservedInPlaceSinceFormat4(PreservedSinceFormat4, PreservedInPlace):
+    """The promises for the data that 0.4.0 introduced, and that only the original store has."""
+
     def test_other_sessions(self, old):
         assert [old.client(name).me().user for name in ("long_session", "root_session")] == ["grace", "keeper"]
 
@@ -462,18 +474,174 @@ class TestStore(PreservedSinceFormat4, PreservedInPlace):
         assert local_snapshot(target) == without_attributes(remote_snapshot(old.admin, "/sync/source"))
 
 
-@formats(since=4, later=["plain", "encrypted"])  # A restore also imports an export.
-class TestExport(PreservedSinceFormat4, PreservedWithDisks, SyncSourceRestored):
+@formats(since=4, until=4, in_ci=STORES)
+class TestFormat4Store(PreservedInPlaceSinceFormat4):
+    pass
+
+
+@formats(since=4, until=4)
+class TestFormat4Export(PreservedSinceFormat4, PreservedWithDisks, SyncSourceRestored):
+    origin = "export"
+
+
+@formats(since=4, until=4, in_ci=["sqlite"])
+class TestFormat4Backup(PreservedSinceFormat4, SyncSourceRestored):
+    origin = "backup"
+
+
+class PreservedSinceFormat5(PreservedSinceFormat4):
+    """The promises for the data that 0.5.0 introduced."""
+
+    def test_display_name(self, old):
+        assert old.admin.display_names() == {"zoe": "Zoë Müller"}
+
+    def test_device_key(self, old):
+        assert old.client("device").write("/home/zoe/photo.jpg", b"photo").created
+        with pytest.raises((FileNotFound, PermissionDenied)):
+            old.client("device").read("/explicit/open.txt")
+
+    def test_sharing_policy(self, old):
+        for directory, readers in (("/explicit", "directory"), ("/explicit/modes", "private")):
+            response = old.http("bob").put(f"{directory}/new.txt", b"new", headers={"X-CallFS-Readers": "local"})
+            assert response["X-CallFS-Readers"] == readers
+
+    def test_link_that_omits_private_entries(self, old):
+        assert status_through_link(old, "with_private", "private.txt") == 200
+        assert status_through_link(old, "without_private", "private.txt") == 404
+        assert status_through_link(old, "without_private", "open.txt") == 200
+
+    def test_withdrawn_upload(self, old):
+        """The upload stays hidden after a restore, even from a link that shows its author's private files."""
+        zoe, path = old.client("zoe"), "/explicit/withdrawn.txt"
+        zoe.restore(path)
+        assert zoe.read(path) == b"a mistake"
+        assert old.http("bob").get(path).status == 403
+        assert status_through_link(old, "with_private", "withdrawn.txt") == 404
+
+    def test_revocation_in_the_trash(self, old):
+        old.admin.restore("/explicit/revoked")
+        assert old.client("dana").read("/explicit/revoked/file.txt") == b"for dana"
+        with pytest.raises(FileNotFound):
+            old.client("erin").read("/explicit/revoked/file.txt")
+
+    def test_vacancies(self, old):
+        """The successor of a private file is private."""
+        for name, status in (("deleted.txt", 403), ("renamed.txt", 403), ("unrelated.txt", 200)):
+            assert old.http("alice").request("PUT", f"/dav/saves/{name}", b"saved").status == 201
+            assert old.http("bob").get(f"/saves/{name}").status == status
+
+    def test_unfinished_upload_in_the_trash(self, old):
+        old.client("alice").restore("/docs/sftp.txt.unfinished")
+        assert old.client("alice").read("/docs/sftp.txt.unfinished") == b"interrupted"
+
+    def test_sftp_upload_resumes(self, old):
+        path, content = "/uploads/sftp.bin", b"a" * 1000 + b"b" * 500
+        with closing(sftp.connect(old.node)) as alice:
+            offset = alice.stat(path).st_size
+            assert 500 <= offset <= 1000
+            with alice.open(path, "r+b") as file:
+                file.seek(offset)
+                file.write(content[offset:])
+        assert old.admin.read(path) == content
+
+    def test_tus_upload_in_the_bucket(self, old):
+        alice, upload = old.http("alice"), old.saved["shared_tus"]
+        assert tus.offset_of(alice, upload) == 200
+        assert tus.add(alice, upload, 200, b"b" * 300).status == 204
+        response = alice.get("/uploads/shared.bin")
+        assert (response["Content-Type"], response.body) == ("image/x-test", b"a" * 200 + b"b" * 300)
+
+    def test_unsigned_part(self, old):
+        old.s3.complete_multipart_upload(**old.saved["unsigned"])
+        assert old.admin.read("/plain/unsigned") == b"unsigned" * 32_769
+
+    def test_no_rewind_is_reported(self, old):
+        assert "went back in time" not in json.dumps(old.admin.status())
+
+
+def status_through_link(old, link, name):
+    """Return the status of a download from a directory link."""
+    return old.http(None).request("GET", f"/download/{old.saved['links'][link]}/{name}").status
+
+
+@formats(since=5)
+class TestStore(PreservedSinceFormat5, PreservedInPlaceSinceFormat4):
+    def test_unconfirmed_session(self, old):
+        with pytest.raises(PermissionDenied, match="needs your password"):
+            old.client("unconfirmed_session").create_key(expiry_seconds=60)
+
+    def test_acknowledged_alarm(self, old):
+        status = json.dumps(old.admin.status())
+        assert "purged early" in status
+        assert "quota_purge" not in status
+
+
+@formats(since=5, later=["plain", "encrypted"])  # A restore also imports an export.
+class TestExport(PreservedSinceFormat5, PreservedWithDisks, SyncSourceRestored):
     origin = "export"
 
 
 @pytest.mark.slow
-@formats(since=4, later=["plain"])
-class TestBackup(PreservedSinceFormat4, SyncSourceRestored):
+@formats(since=5, later=["plain"])
+class TestBackup(PreservedSinceFormat5, SyncSourceRestored):
     origin = "backup"
 
 
-@formats(since=3, stores=["sqlite", "raft"])
+def keyring_of(archive, directory):
+    """Return the keys of an unpacked archive."""
+    keys = load_keyring(directory / "encryption.keys" if archive.is_encrypted else None)
+    keys.confirm(keys.fingerprints)
+    return keys
+
+
+@formats(since=5, stores=["sqlite"])
+def test_settings_in_a_backup(archive, tmp_path):
+    """The store's key or the recovery file opens them."""
+    saved = archive.unpack(tmp_path)
+    if archive.is_encrypted:
+        keys = keyring_of(archive, tmp_path).confirmed.values()
+    else:
+        keys = [recovery_file.read(tmp_path / "recovery.json").key]
+        assert read_recovery_key(tmp_path / "node-1/config.yaml").secret == keys[0].secret
+    settings = read_settings(max(tmp_path.glob("backups/node-1/*Z")), keys)
+    assert settings.values["auth.root_password"] == saved["auth"]["root_password"]
+    assert settings.backup_directory.endswith("/backups/node-1")
+
+
+# A node ignores a label, CRC or witness that it cannot read, so these tests call the readers.
+
+
+@formats(since=5, stores=["sqlite"])
+def test_object_labels(archive, tmp_path):
+    archive.unpack(tmp_path)
+    keys, labels = keyring_of(archive, tmp_path), []
+    for key, each in json.loads((tmp_path / "bucket.json").read_text()).items():
+        headers = {f"x-amz-meta-{name}": value for name, value in each["metadata"].items()}
+        labels.append(parse_label(headers, key.rpartition("/")[2], keys))
+    assert ("/remote/file.bin", "alice") in [(label.path, label.user) for label in labels if label]
+
+
+@formats(since=5, stores=["sqlite"])
+def test_crcs(archive, tmp_path):
+    archive.unpack(tmp_path)
+    records = map(json.loads, (tmp_path / "export.jsonl").read_text().splitlines())
+    inodes = [msgspec.convert(each["inode"], Inode) for each in records if "inode" in each]
+    (file,) = (each for each in inodes if each.path == "/uploads/crc.bin")
+    assert matches_crc(b"/uploads/crc.bin" * 257, file.blob, crc_of(file))
+    assert [each.size for each in inodes if each.blob and not each.blob.known_sha256()] == [8 * 32_769]
+
+
+@formats(since=5, stores=["postgres", "redis"])
+def test_witnesses(archive, tmp_path):
+    archive.unpack(tmp_path)
+    root = tmp_path / "node-1/root"
+    in_bucket = json.loads((tmp_path / "bucket.json").read_text())["store/callfs-witness"]["content"]
+    for data in ((root / witness.FILE_NAME).read_bytes(), base64.b64decode(in_bucket)):
+        found = msgspec.json.decode(data, type=witness.Witness)
+        assert found.store_id == json.loads((root / "identity.json").read_text())["store_id"]
+
+
+@formats(since=3, stores=["sqlite", "raft"], in_ci=["sqlite"])
 def test_backups_without_a_node(archive, tmp_path):
     """Full and incremental backups of nodes and clusters are intact, and yield all files without the bucket."""
     saved = archive.unpack(tmp_path)
@@ -488,7 +656,7 @@ def test_backups_without_a_node(archive, tmp_path):
         assert {f"/{path.relative_to(target)}": sha256(path.read_bytes()) for path in files} == saved["files"]
 
 
-@formats(since=3, stores=["sqlite"])
+@formats(since=3, stores=["sqlite"], in_ci=["sqlite"])
 def test_blob_labels(archive, start_daemon, tmp_path):
     """The labels of blobs and shards suffice to rebuild lost metadata."""
     node = start_daemon(archive.settings(tmp_path) | {"backend": {"inline_max_size": 0}}, start=False)
