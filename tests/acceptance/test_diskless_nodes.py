@@ -12,7 +12,6 @@ import pytest
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.jobs.maintenance_lease import POLL_SECONDS
 from callfs.web.credentials import cookie_name
-from tests.acceptance.readers.test_matrix import released_code  # noqa: F401
 from tests.acceptance.test_metrics import metrics_of, samples, value
 from tests.support.cluster import Cluster, instance_of, metadata_server, running_cluster
 from tests.support.counting_proxies import BucketProxy
@@ -132,7 +131,7 @@ def test_a_holder_that_loses_the_bucket_hands_over(tmp_path, settings):
 
 @pytest.mark.full
 @pytest.mark.parametrize("kind", ["postgres", pytest.param("redis", marks=pytest.mark.redis)])
-def test_a_rolling_upgrade_from_the_release(tmp_path, settings, kind, released_code):  # noqa: F811
+def test_a_rolling_upgrade_from_the_release(tmp_path, settings, kind, released_code):
     def start_released():
         node = cluster.add_node()
         node.fresh, node.environment = True, {"PYTHONPATH": str(released_code)}

@@ -5,7 +5,6 @@ import re
 import pytest
 
 from tests.acceptance.conftest import ROOMY_LIMITS
-from tests.acceptance.readers.test_matrix import released_code  # noqa: F401
 from tests.cluster.transport.certificates import Authority
 from tests.contract.backends import content
 from tests.support.cluster import instance_of
@@ -48,7 +47,7 @@ def test_a_write_takes_one_entry(tmp_path):
 
 
 @pytest.mark.full
-def test_beside_the_release(tmp_path, released_code):  # noqa: F811
+def test_beside_the_release(tmp_path, released_code):
     def mixed(*arguments):
         cluster = RaftCluster(*arguments)
         cluster.nodes[0].fresh, cluster.nodes[0].environment = True, {"PYTHONPATH": str(released_code)}
@@ -92,7 +91,7 @@ class TLSCluster(RaftCluster):
 
 
 @pytest.mark.full
-def test_a_rolling_upgrade_with_tls(tmp_path, released_code):  # noqa: F811
+def test_a_rolling_upgrade_with_tls(tmp_path, released_code):
     def released(*arguments):
         cluster = TLSCluster(*arguments)
         for node in cluster.nodes:

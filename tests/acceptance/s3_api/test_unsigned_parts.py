@@ -14,7 +14,6 @@ from callfs.backends.localfs.labels import read_label
 from callfs.crc_digests import NONCE_BYTES, crc_digest, is_crc_digest
 from callfs.offline.generation import generations
 from callfs.web.semantics.digests import repr_digest
-from tests.acceptance.readers.test_matrix import released_code as released_code
 from tests.acceptance.s3_api.test_multipart import FIRST, Upload, encoded
 from tests.acceptance.test_cluster_recovery import succeeds
 from tests.fs.test_stored_crc import with_fixed_crc
