@@ -76,7 +76,7 @@ class _Credentials:
         if not chain or not ca_certificates:
             raise TLSUnusable("raft.tls_cert_file and raft.tls_ca_file must contain PEM certificates")
         self.names = SubjectAltNames.from_certificate(chain[0])
-        self.expires_at = _expiry(chain[0], ca_certificates)
+        self.expires_at = _expiry(chain, ca_certificates)
         self.context = _context(chain, key_file, ca_certificates)
 
 
@@ -107,14 +107,21 @@ def _context(chain: list[x509.Certificate], key_file: Path, ca_certificates: lis
     return context
 
 
-def _expiry(own: x509.Certificate, ca_certificates: list[Certificate]) -> float:
-    """Return the Unix time until which a certificate and at least one certificate of its issuer are valid."""
-    ends: list[datetime] = []
+def _expiry(chain: list[x509.Certificate], ca_certificates: list[Certificate]) -> float:
+    """Return the Unix time until which the first certificate of a chain has a valid path to its root CA."""
+    candidates = chain[1:]
     for each in ca_certificates:
         with suppress(ValueError):  # a bundle can have old certificates that only OpenSSL accepts
-            if (issuer := each.original.to_cryptography()).subject == own.issuer:
-                ends.append(issuer.not_valid_after_utc)
-    return min(own.not_valid_after_utc, max(ends, default=own.not_valid_after_utc)).timestamp()
+            if (certificate := each.original.to_cryptography()).subject and certificate.issuer:  # parsed on access
+                candidates.append(certificate)
+    return _path_expiry(chain[0], candidates).timestamp()
+
+
+def _path_expiry(certificate: x509.Certificate, candidates: list[x509.Certificate]) -> datetime:
+    """Return when a certificate or a CA above it expires. Of a renewed CA's certificates, the latest counts."""
+    others = [each for each in candidates if each.subject != certificate.issuer]
+    ends = [_path_expiry(each, others) for each in candidates if each.subject == certificate.issuer]
+    return min(certificate.not_valid_after_utc, max(ends, default=certificate.not_valid_after_utc))
 
 
 @implementer(IOpenSSLServerConnectionCreator)
@@ -162,7 +169,7 @@ class PeerTLS:
 
     @property
     def expires_at(self) -> float:
-        """The Unix time at which the node's certificate or its CA's certificate expires, whichever is earlier."""
+        """The Unix time at which the node's certificate or that of a CA above it expires, whichever is earliest."""
         return self._credentials.expires_at
 
     def serverConnectionForTLS(self, _protocol: object) -> SSL.Connection:

@@ -19,19 +19,23 @@ class Authority:
     """
     :param folder: for its files; must exist.
     :param name: what it is called.
+    :param issuer: the authority that signs its certificate, if it is not a root.
+    :param days: the lifetime of its own certificate.
     """
 
-    def __init__(self, folder: Path, name: str) -> None:
+    def __init__(self, folder: Path, name: str, issuer: Authority | None = None, days: int = 1) -> None:
         self.folder = folder
         self.name = name
         self.valid_days = 1
         """Of certificates that are made from now on; negative for those that have expired."""
         self._key = ec.generate_private_key(ec.SECP256R1())
-        self._certificate = self._signed(self._key.public_key(), name, ())
+        self._certificate = (issuer or self)._signed(self._key.public_key(), name, (), days, is_ca=True)
         self.ca_file = folder / f"{name}.pem"
         self.ca_file.write_bytes(self._certificate.public_bytes(serialization.Encoding.PEM))
 
-    def _signed(self, key: ec.EllipticCurvePublicKey, name: str, names: Sequence[str] | None) -> x509.Certificate:
+    def _signed(
+        self, key: ec.EllipticCurvePublicKey, name: str, names: Sequence[str], days: int, is_ca: bool
+    ) -> x509.Certificate:
         now = datetime.datetime.now(datetime.UTC)
         builder = (
             x509.CertificateBuilder()
@@ -40,8 +44,8 @@ class Authority:
             .public_key(key)
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - datetime.timedelta(days=9))
-            .not_valid_after(now + datetime.timedelta(days=self.valid_days))
-            .add_extension(x509.BasicConstraints(ca=name == self.name, path_length=None), critical=True)
+            .not_valid_after(now + datetime.timedelta(days=days))
+            .add_extension(x509.BasicConstraints(ca=is_ca, path_length=None), critical=True)
         )
         if names:
             alternative = x509.SubjectAlternativeName([_general_name(each) for each in names])
@@ -52,7 +56,7 @@ class Authority:
         """The files of a certificate for these names, such as ``IP:127.0.0.1`` and ``DNS:n1``, and of its key."""
         key = ec.generate_private_key(ec.SECP256R1())
         cert_file, key_file = self.folder / f"{name}.crt", self.folder / f"{name}.key"
-        certificate = self._signed(key.public_key(), name, names)
+        certificate = self._signed(key.public_key(), name, names, self.valid_days, is_ca=name == self.name)
         cert_file.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
         key_file.write_bytes(
             key.private_bytes(

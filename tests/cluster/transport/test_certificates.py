@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Sequence
+from datetime import UTC, datetime
 
 import pytest
 from cryptography import x509
+from OpenSSL import crypto
 from twisted.internet.threads import deferToThread
 
 from callfs.cluster.interfaces import ChangeRefused
@@ -315,3 +317,26 @@ def test_only_the_issuer_in_a_bundle_limits_the_expiry(tmp_path):
     pem = issuer.ca_file.read_bytes()
     issuer.ca_file.write_bytes(pem + other.certificate("other")[0].read_bytes())
     assert issuer.tls("n1").expires_at == x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp()
+
+
+@pytest.mark.parametrize("is_in_ca_file", [False, True])
+@pytest.mark.parametrize("days", [(3, 50, 90), (90, 3, 50), (90, 50, 3)], ids=["root", "intermediate", "node"])
+def test_the_expiry_is_when_openssl_starts_to_refuse_the_chain(tmp_path, days, is_in_ca_file):
+    root = Authority(tmp_path, "root", days=days[0])
+    intermediate = Authority(tmp_path, "intermediate", root, days[1])
+    intermediate.valid_days = days[2]
+    cert_file, key_file = intermediate.certificate("n1", "DNS:n1")
+    bundle = root.ca_file if is_in_ca_file else cert_file
+    bundle.write_bytes(bundle.read_bytes() + intermediate.ca_file.read_bytes())
+    expires_at = PeerTLS(cert_file, key_file, root.ca_file, node_id="n1", raft_address="n1:7000").expires_at
+
+    def verify(at):
+        trusted = crypto.X509Store()
+        trusted.load_locations(root.ca_file)
+        trusted.set_time(datetime.fromtimestamp(at, UTC))
+        own, *chain = map(crypto.X509.from_cryptography, x509.load_pem_x509_certificates(cert_file.read_bytes()))
+        crypto.X509StoreContext(trusted, own, chain).verify_certificate()
+
+    verify(expires_at - 1)
+    with pytest.raises(crypto.X509StoreContextError, match="has expired"):
+        verify(expires_at + 1)
