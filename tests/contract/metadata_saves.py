@@ -373,8 +373,8 @@ class SaveContract(SaveSteps):
             SetDirectory(at=make.tick(), principal=ADMIN, path=inside["modes"], sharing=Sharing.MODES),
             SetAccess(at=make.tick(), principal=ADMIN, path=inside["managed"], grants={"user:bob": Level.MANAGE}),
             make.create("/team/photos/his", principal=BOB),
-            make.create("/team/photos/hers", principal=ALICE),
         )
+        await self.apply(make.create("/team/photos/hers", principal=ALICE))  # afterwards, so Bob owns the directory
         plain = inside.pop("plain")
         for source, directory in product(("/team/photos", "/team/photos/hers"), ("/other", *inside.values())):
             refusal = await self.refused(make.move(source, f"{directory}/x", principal=BOB), PermissionDenied)
