@@ -86,6 +86,7 @@ class RedisPool:
         self._ready: list[Connection] = []
         self._waiters: list[Deferred[None]] = []
         self._all: set[Connection] = set()
+        self._is_closed = False
         self._rejections = 0
         self._last_rejection: Refused | None = None
         self._last_actionable_message = ""
@@ -110,7 +111,8 @@ class RedisPool:
 
     @returns_deferred
     async def stop(self) -> None:
-        """Close all connections. Commands that are waiting for a connection fail with :class:`NotAsked`."""
+        """Close all connections. Waiting and later commands fail with :class:`NotAsked`."""
+        self._is_closed = True
         self._notify_waiters(NotAsked("the pool is closed"))
         stopped = [service.stopService() for service in self._services]
         for connection in self._all:
@@ -206,7 +208,7 @@ class RedisPool:
             try:
                 return await self.run(script, keys, *arguments, deadline=deadline)
             except Unanswered:
-                if self.clock.seconds() + _UNANSWERED_RETRY_SECONDS >= deadline:
+                if self._is_closed or self.clock.seconds() + _UNANSWERED_RETRY_SECONDS >= deadline:
                     raise
                 await self.pause(_UNANSWERED_RETRY_SECONDS)
 
@@ -220,6 +222,8 @@ class RedisPool:
         for connection in [each for each in self._ready if each.silent_seconds() > self.op_timeout_seconds]:
             self._close_if_silent(connection)  # its requests were canceled, or had short timeouts
         while not self._ready:
+            if self._is_closed:
+                raise NotAsked("the pool is closed")
             await self._wait_for_connection(deadline)
         return min(self._ready, key=lambda connection: connection.pending_replies)
 
