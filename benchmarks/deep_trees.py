@@ -10,10 +10,10 @@ from pathlib import Path
 
 from benchmarks.figures import FULL, Figure, Scale
 from benchmarks.populate import OWNER, add_files
-from benchmarks.released import RELEASE, RELEASE_COMMIT, released_code
 from benchmarks.servers import daemon
 from benchmarks.wrk import cpu_seconds
 from tests.support.forking import child_environment
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 
 _COMMANDS = {"get": "get -r /d copy", "unchanged sync": "sync copy :/d", "recursive listing": "ls -R /d"}
 
@@ -21,10 +21,10 @@ _COMMANDS = {"get": "get -r /d copy", "unchanged sync": "sync copy :/d", "recurs
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Run each command once on a chain of directories with one file each. Client and server both count."""
     depth = 1000 if scale is FULL else 300
-    released = {"PYTHONPATH": str(released_code(directory, RELEASE_COMMIT))}
+    released = {"PYTHONPATH": str(extract_release(directory))}
     new, old = _seconds(directory / "new", depth, {}), _seconds(directory / "old", depth, released)
     for name in _COMMANDS:
-        detail = f"{new[name]:.1f} vs. {old[name]:.1f} s ({RELEASE})"
+        detail = f"{new[name]:.1f} vs. {old[name]:.1f} s ({PREVIOUS_RELEASE})"
         yield Figure(f"CPU per {name} of {depth:,} levels", new[name] / old[name], detail)
 
 

@@ -12,9 +12,9 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.figures import Figure, Scale, compare, interleave_pair
-from benchmarks.released import RELEASE, RELEASE_COMMIT, released_code
 from tests.support.daemon import Daemon
 from tests.support.forking import child_environment
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 
 _SCRIPT = "import re, sys; from {} import {}; sys.exit({}())"
 """The equivalent of the script that pip installs for the package and the container."""
@@ -22,7 +22,7 @@ _SCRIPT = "import re, sys; from {} import {}; sys.exit({}())"
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Check a node repeatedly, as a container runtime does. Both versions have compiled bytecode."""
-    versions = Path(__file__).parent.parent, released_code(directory, RELEASE_COMMIT)
+    versions = Path(__file__).parent.parent, extract_release(directory)
     for protocol in ("HTTP", "HTTPS"):
         (directory / protocol).mkdir()
         with contextlib.closing(Daemon(directory / protocol, secure=protocol == "HTTPS")) as node:
@@ -30,7 +30,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
             new, old = (partial(_milliseconds, code, node.folder, directory) for code in versions)
             new(), old()
             times = interleave_pair(scale.load_rounds, new, old)
-            yield compare(f"CPU per healthcheck, {protocol}", times, "ms", RELEASE)
+            yield compare(f"CPU per healthcheck, {protocol}", times, "ms", PREVIOUS_RELEASE)
 
 
 def _milliseconds(code: Path, node_directory: Path, scratch: Path) -> float:

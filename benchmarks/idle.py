@@ -13,11 +13,11 @@ from pathlib import Path
 from benchmarks.clients import UnexpectedResponse, send_request
 from benchmarks.figures import FULL, Figure, Scale, compare
 from benchmarks.raft_cluster import DEFAULT_SETTINGS, raft_cluster
-from benchmarks.released import RELEASE, RELEASE_COMMIT, released_code
 from benchmarks.servers import server_of
 from benchmarks.wrk import cpu_seconds, process_tree
 from tests.support.daemon import Daemon
 from tests.support.raftcluster import RaftCluster
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 
 _SETTLING_SECONDS = 62
 """The time in which a new cluster finishes its first jobs and its first checkpoint."""
@@ -29,7 +29,7 @@ _FAILOVERS_PER_ROUND = 4
 @contextlib.contextmanager
 def _clusters(directory: Path) -> Iterator[list[RaftCluster]]:
     """Run a cluster of the new version and one of the release, each with some files."""
-    released = {"PYTHONPATH": str(released_code(directory, RELEASE_COMMIT))}
+    released = {"PYTHONPATH": str(extract_release(directory))}
     with contextlib.ExitStack() as stack:
         clusters = [
             stack.enter_context(raft_cluster(directory / name, DEFAULT_SETTINGS, environment, True))[0]
@@ -57,8 +57,8 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
             [(end[index] - start[index]) * factor / seconds for start, end in zip(*pair, strict=True)]
             for pair in zip(before, after, strict=True)
         )
-        yield compare(f"{name} of an idle Raft leader", (new[:1], old[:1]), unit, RELEASE)
-        yield compare(f"{name} of an idle Raft follower", (new[1:], old[1:]), unit, RELEASE)
+        yield compare(f"{name} of an idle Raft leader", (new[:1], old[:1]), unit, PREVIOUS_RELEASE)
+        yield compare(f"{name} of an idle Raft follower", (new[1:], old[1:]), unit, PREVIOUS_RELEASE)
 
 
 def _counters(node: Daemon) -> tuple[float, int]:
@@ -72,7 +72,7 @@ def measure_failover(directory: Path, scale: Scale) -> Iterator[Figure]:
     with _clusters(directory) as clusters, ThreadPoolExecutor(len(clusters)) as threads:
         rounds = range(scale.rounds * _FAILOVERS_PER_ROUND)
         new, old = threads.map(lambda cluster: [_failover_seconds(cluster, each) for each in rounds], clusters)
-    figure = compare("Raft failover", ([statistics.mean(new)], [statistics.mean(old)]), "s", RELEASE)
+    figure = compare("Raft failover", ([statistics.mean(new)], [statistics.mean(old)]), "s", PREVIOUS_RELEASE)
     detail = f"{figure.detail.partition(';')[0]}; means of {len(new)}, slowest {max(new):.2f} vs. {max(old):.2f} s"
     yield replace(figure, detail=detail)
 

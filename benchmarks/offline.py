@@ -21,7 +21,6 @@ from typing import NamedTuple
 
 from benchmarks.figures import GIB, MIB, Figure, Scale
 from benchmarks.populate import populate
-from benchmarks.released import RELEASE, RELEASE_COMMIT, released_code
 from benchmarks.servers import daemon
 from benchmarks.subjects import NEW_CONFIGURATION
 from callfs.offline.generation import generations
@@ -30,6 +29,7 @@ from callfs.offline.offsite.restic import Restic
 from callfs.offline.offsite.transfer import send
 from tests.support.daemon import Daemon
 from tests.support.forking import child_environment
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 
 _RUNS = 30
 """The value of ``--verify-every`` in the guides."""
@@ -55,7 +55,7 @@ class _Run(NamedTuple):
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure a first backup and a check of inline files, and their memory at two sizes."""
-    code, many = released_code(directory, RELEASE_COMMIT), 10 * scale.directory_entries
+    code, many = extract_release(directory), 10 * scale.directory_entries
     peaks: dict[str, list[float]] = {}
     for count in (many // 10, many):
         with _released_node(directory / str(count), code) as node:
@@ -83,7 +83,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
 
 def measure_blobs(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure a first backup and a check of small files that are not inline."""
-    code, count = released_code(directory, RELEASE_COMMIT), scale.small_files
+    code, count = extract_release(directory), scale.small_files
     with _released_node(directory / "node", code, inline=False) as node:
         _upload(node, "/files", count, 4096)
         for name, expected in (("fsck", "Clean: no problems found."), ("backup", f" and {count} blobs")):
@@ -96,7 +96,7 @@ def measure_blobs(directory: Path, scale: Scale) -> Iterator[Figure]:
 
 def measure_unchanged(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure a backup of large files after 1% were added."""
-    code, size = released_code(directory, RELEASE_COMMIT), 4 * scale.large_bytes // _LARGE_FILES
+    code, size = extract_release(directory), 4 * scale.large_bytes // _LARGE_FILES
     with _released_node(directory / "node", code) as node:
         _upload(node, "/files", _LARGE_FILES, size)
         options = ("--verify-every", str(_RUNS), node.folder / "new")
@@ -138,7 +138,7 @@ def measure_offsite(directory: Path, scale: Scale) -> Iterator[Figure]:
 
 
 def _compare(name: str, new: float, old: float, unit: str) -> Figure:
-    return Figure(name, new / old, f"{new:.1f} vs. {old:.1f} {unit} ({RELEASE})")
+    return Figure(name, new / old, f"{new:.1f} vs. {old:.1f} {unit} ({PREVIOUS_RELEASE})")
 
 
 @contextlib.contextmanager

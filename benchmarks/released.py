@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import shutil
 import statistics
-import subprocess
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -28,9 +27,8 @@ from benchmarks.s3_api import small_put_cost
 from benchmarks.servers import daemon, server_of
 from benchmarks.subjects import CALLFS
 from benchmarks.wrk import LoadGenerator, cpu_seconds
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 from tests.support.s3_api import s3_settings
-
-RELEASE, RELEASE_COMMIT = "0.4.0", "f214281c"
 
 _SECONDS = 1
 _ROUNDS_PER_PAIR = 4
@@ -51,7 +49,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
         "large upload": (partial(_upload, source), "ms/GiB"),
         "large download": (partial(_download, source), "ms/GiB"),
     }
-    yield from _compare("sqlite", _SMALL | large, directory, released_code(directory, RELEASE_COMMIT), scale)
+    yield from _compare("sqlite", _SMALL | large, directory, extract_release(directory), scale)
 
 
 def measure_puts(directory: Path, scale: Scale) -> Iterator[Figure]:
@@ -60,12 +58,12 @@ def measure_puts(directory: Path, scale: Scale) -> Iterator[Figure]:
         "PUT of 1 KiB": _SMALL["PUT of 1 KiB"],
         "S3 PUT of 1 KiB": (lambda load: small_put_cost(load.node, _SECONDS), "us"),
     }
-    yield from _compare("sqlite", loads, directory, released_code(directory, RELEASE_COMMIT), scale, s3_settings)
+    yield from _compare("sqlite", loads, directory, extract_release(directory), scale, s3_settings)
 
 
 def measure_stores(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure small requests on the other metadata stores."""
-    code = released_code(directory, RELEASE_COMMIT)
+    code = extract_release(directory)
     for kind in ("postgres", "redis", "raft"):
         yield from _compare(kind, _SMALL, directory, code, scale)
 
@@ -104,7 +102,7 @@ def _compare(
 def compare_pairs(title: str, pairs: list[dict[str, list[float]]], unit: str) -> Figure:
     """Return the figure for the rounds of several pairs of a ``new`` and an ``old`` node."""
     new, old = ([time for pair in pairs for time in pair[version]] for version in ("new", "old"))
-    figure = compare(title, (new, old), unit, RELEASE)
+    figure = compare(title, (new, old), unit, PREVIOUS_RELEASE)
     medians = sorted(statistics.median(map(truediv, pair["new"], pair["old"])) for pair in pairs)
     return replace(figure, detail=f"{figure.detail}; pairs: {' '.join(f'{each:.2f}' for each in medians)}")
 
@@ -141,13 +139,4 @@ def start_measured(
 
 def versions(directory: Path) -> dict[str, dict[str, str]]:
     """Return the environment variables that select this version and the last release, by the version's name."""
-    return {CALLFS: {}, RELEASE: {"PYTHONPATH": str(released_code(directory, RELEASE_COMMIT))}}
-
-
-def released_code(directory: Path, commit: str) -> Path:
-    """Extract a released version into a new subdirectory of ``directory`` and return its path."""
-    code = directory / "released"
-    code.mkdir()
-    archive = subprocess.run(["git", "archive", commit], check=True, stdout=subprocess.PIPE).stdout
-    subprocess.run(["tar", "-x", "-C", str(code)], input=archive, check=True)
-    return code
+    return {CALLFS: {}, PREVIOUS_RELEASE: {"PYTHONPATH": str(extract_release(directory))}}

@@ -18,9 +18,10 @@ from pathlib import Path
 
 from benchmarks.figures import GIB, MIB, Figure, Scale, interleave
 from benchmarks.large import make_source
-from benchmarks.released import RELEASE, RELEASE_COMMIT, compare_pairs, released_code
+from benchmarks.released import compare_pairs
 from benchmarks.sftp_servers import Session, callfs
 from benchmarks.subjects import NEW_CONFIGURATION, WITHOUT_SCRUB
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 
 _SETTINGS = {**NEW_CONFIGURATION, **WITHOUT_SCRUB}
 _ROUNDS_PER_PAIR = 3
@@ -47,12 +48,12 @@ class _Load:
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure large and small uploads, both of new files and of replacements."""
-    versions = {"new": {}, "old": {"PYTHONPATH": str(released_code(directory, RELEASE_COMMIT))}}
+    versions = {"new": {}, "old": {"PYTHONPATH": str(extract_release(directory))}}
     yield from _measure_cpu(directory, scale, versions)
     for size in (_SMALLER_BYTES, scale.large_bytes // 4):
         source = make_source(directory / f"source-{size}", size)
         new, old = (_peak_mib(directory / name, environment, source) for name, environment in versions.items())
-        detail = f"{new:.0f} vs. {old:.0f} MiB ({RELEASE})"
+        detail = f"{new:.0f} vs. {old:.0f} MiB ({PREVIOUS_RELEASE})"
         yield Figure(f"peak memory, SFTP replacement of {size // MIB} MiB", new / old, detail)
 
 

@@ -22,11 +22,11 @@ from pathlib import Path
 from benchmarks.clients import UnexpectedResponse, send_request
 from benchmarks.figures import GIB, MIB, Figure, Scale, compare
 from benchmarks.raft_cluster import DEFAULT_SETTINGS, raft_cluster
-from benchmarks.released import RELEASE, RELEASE_COMMIT, released_code
 from benchmarks.servers import Server, server_of
 from benchmarks.wrk import cpu_seconds
 from callfs.ids import is_blob_id
 from tests.support.daemon import Daemon
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 
 _SMALL_BYTES = 20_000
 _LARGE_BYTES = 32 * MIB
@@ -51,14 +51,14 @@ class _Cost:
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Scrub and repair copies of 20 KB in both versions."""
-    released = {"PYTHONPATH": str(released_code(directory, RELEASE_COMMIT))}
+    released = {"PYTHONPATH": str(extract_release(directory))}
     new, old = (
         _scrub_and_repair(directory / name, environment, scale.small_files // 5, _SMALL_BYTES)
         for name, environment in (("new", {}), ("old", released))
     )
     for job in new:
         times = [new[job].cpu_milliseconds_each], [old[job].cpu_milliseconds_each]
-        yield compare(f"CPU to {job} a copy of 20 KB", times, "ms", RELEASE)
+        yield compare(f"CPU to {job} a copy of 20 KB", times, "ms", PREVIOUS_RELEASE)
     for job, cost in new.items():
         minutes = cost.seconds / cost.copies * 1e6 / 60
         yield Figure(f"time to {job} a million copies of 20 KB", minutes, _detail(cost), "min")

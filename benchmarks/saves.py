@@ -11,8 +11,8 @@ from pathlib import Path
 from benchmarks.clients import send_request
 from benchmarks.figures import Figure, Scale, compare, interleave_pair
 from benchmarks.pages import fill
-from benchmarks.released import RELEASE, RELEASE_COMMIT, released_code
 from benchmarks.servers import Server, daemon
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 
 _SIBLINGS = (10_000, 10)
 _SAVES = 20
@@ -24,8 +24,8 @@ _numbers = itertools.count()
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Send Word's four requests over WebDAV, one at a time, to this version and to the last release."""
-    released = {"PYTHONPATH": str(released_code(directory, RELEASE_COMMIT))}
-    for version, environment in (("this version", {}), (RELEASE, released)):
+    released = {"PYTHONPATH": str(extract_release(directory))}
+    for version, environment in (("this version", {}), (PREVIOUS_RELEASE, released)):
         with daemon(directory / version.replace(" ", "-"), {}, environment) as (node, server):
             for count in _SIBLINGS:
                 fill(node, f"/{count}", count)

@@ -18,7 +18,6 @@ from pathlib import Path
 
 from benchmarks.clients import UnexpectedResponse
 from benchmarks.figures import MIB, Figure, Scale
-from benchmarks.released import RELEASE, RELEASE_COMMIT, released_code
 from benchmarks.servers import USER
 from benchmarks.slow_writes import Writer, total_rate, warm_up
 from benchmarks.stateless_cluster import (
@@ -31,6 +30,7 @@ from benchmarks.stateless_cluster import (
 )
 from callfs.jobs.usage import INTERVAL_SECONDS as USAGE_INTERVAL_SECONDS
 from tests.support.counting_proxies import BucketRequest
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 from tests.support.s3_api import new_bucket, s3_client
 from tests.support.waiting import eventually
 
@@ -46,11 +46,11 @@ _DELAY_SECONDS = 0.05
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Make the same requests to both versions. Each figure is that of the new one."""
-    code = released_code(directory, RELEASE_COMMIT)
+    code = extract_release(directory)
     with running_stores(directory) as stores:
         released = list(_measure_version(stores, code, scale))
         for new, old in zip(_measure_version(stores, None, scale), released, strict=True):
-            yield replace(new, detail=f"{new.detail}; {RELEASE}: {old.value:,.2f} ({old.detail})")
+            yield replace(new, detail=f"{new.detail}; {PREVIOUS_RELEASE}: {old.value:,.2f} ({old.detail})")
 
 
 def _measure_version(stores: Stores, code: Path | None, scale: Scale) -> Iterator[Figure]:

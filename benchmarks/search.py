@@ -13,19 +13,19 @@ from benchmarks.clients import UnexpectedResponse
 from benchmarks.datasets import store_factory
 from benchmarks.figures import FULL, Figure, Scale
 from benchmarks.populate import OWNER, PROJECT_FILES, directory_of, path_of, populate
-from benchmarks.released import RELEASE, RELEASE_COMMIT, released_code
 from benchmarks.servers import daemon
 from benchmarks.subjects import WITHOUT_SCRUB
 from callfs import paths
 from callfs.client import Client
 from tests.support.daemon import Daemon
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 
 _PATTERN, _WITHOUT_ACCENTS = "*résumé*77*", "*resume*77*"
 
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Search 1,000,000 files in SQLite, and 200,000 in PostgreSQL."""
-    released = released_code(directory, RELEASE_COMMIT)
+    released = extract_release(directory)
     for kind, files in (("sqlite", 1_000_000), ("postgres", 200_000)):
         with store_factory(kind, directory) as factory:
             settings = {"metadata_store": factory.new(), **WITHOUT_SCRUB}
@@ -54,7 +54,7 @@ def _compare(node: Daemon, kind: str, files: int, rounds: int) -> Iterator[Figur
         "in a small directory": (old_small, _seconds(node, 50, small, in_small, name="*")),
     }
     for name, (before, now) in results.items():
-        detail = f"{1000 * now:,.1f} vs. {1000 * before:,.1f} ms ({RELEASE})"
+        detail = f"{1000 * now:,.1f} vs. {1000 * before:,.1f} ms ({PREVIOUS_RELEASE})"
         yield Figure(f"speed of a search {name}, {kind}", before / now, detail)
 
 

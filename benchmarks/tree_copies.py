@@ -13,10 +13,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.figures import Figure, Scale
-from benchmarks.released import RELEASE, RELEASE_COMMIT, released_code
 from benchmarks.servers import daemon
 from callfs.client import Client
 from tests.support.forking import child_environment
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 
 _FILES = 1000
 _DIRECTORIES = 10
@@ -29,11 +29,12 @@ _CLIENTS = {"callfs cp": ("-m", "callfs", "cp", "-r", "/source", "/copy"), "fssp
 
 def measure(directory: Path, _scale: Scale) -> Iterator[Figure]:
     """Copy the tree once with each client of each version."""
-    released = {"PYTHONPATH": str(released_code(directory, RELEASE_COMMIT))}
+    released = {"PYTHONPATH": str(extract_release(directory))}
     for name, arguments in _CLIENTS.items():
         requests, polls, seconds = _copy(directory / f"{name} new", arguments, {})
         old_requests, _, old_seconds = _copy(directory / f"{name} old", arguments, released)
-        detail = f"and {polls} polls, in {seconds:.1f} s; {RELEASE}: {old_requests} requests in {old_seconds:.1f} s"
+        before = f"{PREVIOUS_RELEASE}: {old_requests} requests in {old_seconds:.1f} s"
+        detail = f"and {polls} polls, in {seconds:.1f} s; {before}"
         yield Figure(f"copy of {_FILES:,} files, {name}", requests, detail, "requests")
 
 

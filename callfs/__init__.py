@@ -17,4 +17,4 @@ Each subpackage describes its contents in its own ``__init__``. The top-level mo
 
 from __future__ import annotations
 
-__version__ = "0.5.0"
+__version__ = "0.6.0.dev0"

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from callfs import __version__
 from etc.dev import check_release
+from tests.support.releases import REVISIONS
 
 SOURCE = Path(__file__).parents[1]
 UNRELEASED = "Unreleased\n----------\n\n"
@@ -66,6 +69,12 @@ def check_source(*options: str) -> subprocess.CompletedProcess[str]:
 def test_source_passes() -> None:
     done = check_source()
     assert done.returncode == 0, done.stderr
+
+
+def test_every_earlier_release_has_a_revision() -> None:
+    """The tests would otherwise keep upgrading from an older release than the previous one."""
+    released = re.findall(r"(?m)^(\d\S+)\n-{4,}$", (SOURCE / "CHANGELOG.rst").read_text())
+    assert list(REVISIONS) == [each for each in reversed(released) if each != __version__]
 
 
 def test_wrong_tag_fails_the_command() -> None:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 import secrets
-import subprocess
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -20,6 +19,7 @@ from tests.support.daemon import Daemon
 from tests.support.http import Client
 from tests.support.postgres import shared_server as postgres_server
 from tests.support.redis import RedisServer
+from tests.support.releases import extract_release
 
 StartDaemon = Callable[..., Daemon]
 
@@ -236,9 +236,12 @@ def home(alice: Client, request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def released_code(tmp_path_factory):
-    """A directory with the package of 0.4.0. This needs the Git history."""
-    code = tmp_path_factory.mktemp("released")
-    archive = subprocess.check_output(["git", "archive", "f214281c", "callfs"], cwd=Path(__file__).parents[2])
-    subprocess.run(["tar", "-x", "-C", str(code)], input=archive, check=True)
-    return code
+def released_code(tmp_path_factory, needs_tools):
+    """A directory with the package of the previous release."""
+    return extract_release(tmp_path_factory.mktemp("released"))
+
+
+@pytest.fixture(scope="module")
+def format_4_code(tmp_path_factory, needs_tools):
+    """A directory with the package of the last release before format 5."""
+    return extract_release(tmp_path_factory.mktemp("released"), "0.4.0")

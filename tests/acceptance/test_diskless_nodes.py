@@ -131,10 +131,10 @@ def test_a_holder_that_loses_the_bucket_hands_over(tmp_path, settings):
 
 @pytest.mark.full
 @pytest.mark.parametrize("kind", ["postgres", pytest.param("redis", marks=pytest.mark.redis)])
-def test_a_rolling_upgrade_from_the_release(tmp_path, settings, kind, released_code):
+def test_a_rolling_upgrade_from_format_4(tmp_path, settings, kind, format_4_code):
     def start_released():
         node = cluster.add_node()
-        node.fresh, node.environment = True, {"PYTHONPATH": str(released_code)}
+        node.fresh, node.environment = True, {"PYTHONPATH": str(format_4_code)}
         return node.start()
 
     def status():

@@ -7,7 +7,6 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing
-from pathlib import Path
 
 import psycopg
 import pytest
@@ -15,6 +14,7 @@ import pytest
 from tests.backends.s3.support import new_prefix
 from tests.support.daemon import callfs
 from tests.support.encryption import enable, encryption, files_with, install_keys, keygen
+from tests.support.releases import extract_release
 from tests.support.s3 import shared_server
 from tests.support.waiting import eventually
 
@@ -219,10 +219,7 @@ def test_the_bucket_is_marked_and_converted(start_daemon, bucket, saved, tmp_pat
 
 @pytest.mark.full
 def test_the_last_release_refuses_an_encrypted_store(start_daemon, small_files, saved, tmp_path):
-    """This needs the Git history."""
-    (code := tmp_path / "released").mkdir()
-    archive = subprocess.check_output(["git", "archive", "8672942f", "callfs"], cwd=Path(__file__).parents[2])
-    subprocess.run(["tar", "-x", "-C", str(code)], input=archive, check=True)
+    code = extract_release(tmp_path, "0.3.0")
     node = start_daemon(small_files)
     enable(saved, node)
     node.client().stored("/file", MARKER)

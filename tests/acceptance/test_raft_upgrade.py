@@ -243,13 +243,13 @@ def test_an_older_administrators_link_ends_with_a_private_ancestor(tmp_path, req
 
 
 @pytest.mark.full
-def test_display_names_wait_for_the_last_node_of_the_real_release(tmp_path, request, released_code):
+def test_display_names_wait_for_the_last_node_of_the_real_release(tmp_path, request, format_4_code):
     """Version 0.4.0 would drop a display name when it changes the user."""
 
     def make(folder, settings, nodes):
         cluster = RaftCluster(folder, settings, nodes)
         cluster.nodes[0].fresh = True
-        cluster.nodes[0].environment["PYTHONPATH"] = str(released_code)
+        cluster.nodes[0].environment["PYTHONPATH"] = str(format_4_code)
         return cluster
 
     def send(node, method, target, **body):

@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from callfs import __version__
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.cluster.transport.certificates import Authority
 from tests.contract.backends import content
@@ -11,6 +12,7 @@ from tests.support.cluster import instance_of
 from tests.support.daemon import Daemon
 from tests.support.http import Client
 from tests.support.raftcluster import RaftCluster, raft_view, running_raft_cluster
+from tests.support.releases import PREVIOUS_RELEASE
 from tests.support.s3_api import RawS3, s3_settings
 
 pytestmark = pytest.mark.slow
@@ -22,6 +24,14 @@ def with_s3(*arguments):
     cluster = RaftCluster(*arguments)
     cluster.nodes[0].write_config(s3_settings())
     return cluster
+
+
+def metrics_of(node):
+    return Client((node.host, node.metrics_port), None).request("GET", "/metrics").body.decode()
+
+
+def versions(cluster):
+    return [re.search(r'callfs_build_info\S*\bversion="(.+?)"', metrics_of(node))[1] for node in cluster.nodes]
 
 
 def test_a_write_takes_one_entry(tmp_path):
@@ -64,7 +74,7 @@ def test_beside_the_release(tmp_path, released_code):
                     path = writer.stored(f"/{policy}/{number}-{size}", data)
                     assert [reader.content(path) for reader in clients] == [data] * 3
         for node in cluster.nodes:
-            metrics = Client((node.host, node.metrics_port), None).request("GET", "/metrics").body.decode()
+            metrics = metrics_of(node)
             assert re.search(r"^callfs_peer_requests_total\S* [1-9]", metrics, re.MULTILINE)
             assert not re.search(r"^callfs_peer_failures_total\S* [1-9]", metrics, re.MULTILINE)
 
@@ -90,7 +100,6 @@ class TLSCluster(RaftCluster):
         return Daemon(folder, settings, host=f"127.0.0.{number}", secure=True)
 
 
-@pytest.mark.full
 def test_a_rolling_upgrade_with_tls(tmp_path, released_code):
     def released(*arguments):
         cluster = TLSCluster(*arguments)
@@ -100,14 +109,20 @@ def test_a_rolling_upgrade_with_tls(tmp_path, released_code):
 
     with running_raft_cluster(tmp_path, settings={"limits": ROOMY_LIMITS}, make=released) as cluster:
         cluster.whole()
+        assert versions(cluster) == [PREVIOUS_RELEASE] * 3
+        old = {f"/old/{size}": content(size) for size in (100, *SIZES)}
+        for path, data in old.items():
+            cluster.nodes[0].client().stored(path, data)
         leader = cluster.leader()
         first, last = cluster.others(leader)
         for step, node in enumerate((first, leader, last)):  # the second step is an election between versions
-            node.environment = {}
+            node.fresh, node.environment = False, {}
             node.restart()
             cluster.whole()
+            assert versions(cluster).count(__version__) == step + 1
             clients = cluster.clients()
             for number, writer in enumerate(clients):
+                assert {path: writer.content(path) for path in old} == old
                 for size in (*SIZES, 3 * 1024 * 1024):
                     data = content(size, 3 * step + number)
                     assert writer.put("/file", data).status in (200, 201, 204)

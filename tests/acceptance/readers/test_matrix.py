@@ -134,15 +134,15 @@ def table_between(client_code, server_code, policy):
 
 @pytest.mark.full
 @pytest.mark.parametrize("policy", DIFFERENCES)
-def test_released_clients_differ_only_in_moves(released_code, policy):
-    table = table_between(released_code, ROOT, policy)
+def test_released_clients_differ_only_in_moves(format_4_code, policy):
+    table = table_between(format_4_code, ROOT, policy)
     check(table, lambda case: expected(case, DIFFERENCES[policy] if case.operation == "move" else ()))
 
 
 @pytest.mark.full
-def test_a_released_server_gives_the_released_results(released_code):
+def test_a_released_server_gives_the_released_results(format_4_code):
     def expect(case):
         result = expected(case, [fsspec_reports_private_results])
         return result.replace("a/600/600/600", "a/644/600/644")  # fsspec closes only the top, as the CLI does
 
-    check(table_between(ROOT, released_code, "modes"), expect)
+    check(table_between(ROOT, format_4_code, "modes"), expect)

@@ -168,11 +168,11 @@ def test_files_that_have_kept_a_crc_digest(start_s3, tmp_path):
 
 
 @pytest.mark.full
-def test_an_upgrade_from_the_last_release(tmp_path, released_code):
+def test_an_upgrade_from_format_4(tmp_path, format_4_code):
     def mixed(folder, settings, nodes):
         cluster = RaftCluster(folder, settings, nodes)
         cluster.nodes[0].write_config(s3_settings(host=cluster.nodes[0].host))
-        cluster.nodes[2].fresh, cluster.nodes[2].environment = True, {"PYTHONPATH": str(released_code)}
+        cluster.nodes[2].fresh, cluster.nodes[2].environment = True, {"PYTHONPATH": str(format_4_code)}
         return cluster
 
     with running_raft_cluster(tmp_path, make=mixed) as cluster:
