@@ -18,8 +18,8 @@ def new_machine(tmp_path_factory, needs_root):
     with ExitStack() as stack:
         router = stack.enter_context(closing(Namespace()))
 
-        def create(address=None):
-            machine = stack.enter_context(closing(Machine(tmp_path_factory.mktemp("machine"))))
+        def create(address=None, fresh=False):
+            machine = stack.enter_context(closing(Machine(tmp_path_factory.mktemp("machine"), fresh)))
             if address:
                 machine.connect(router, address)
             return machine

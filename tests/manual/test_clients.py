@@ -103,7 +103,6 @@ def test_rest_api(server):
 
 
 def test_command_line(server):
-    server.fork_commands()
     assert "--verify" in server.run(block("cli"))
     server.as_member().run("rm -r $XDG_CONFIG_HOME/callfs")
     login, *examples = blocks("commands")
@@ -134,7 +133,7 @@ def test_python(server):
 @pytest.mark.full  # tests/acceptance/s3_api/test_clients.py runs the same blocks
 def test_s3_clients(server):
     """The administrator creates buckets, and a member uses a share as one."""
-    server.fork_commands().run("callfs setup --yes --s3; mkdir photos; seq 1000 | tee photos/1.jpg > film.mp4")
+    server.run("callfs setup --yes --s3; mkdir photos; seq 1000 | tee photos/1.jpg > film.mp4")
     credentials = block("clients", "export S3_ENDPOINT") + "export $(callfs key create --s3)\n"
     server.run(credentials + block("clients", "aws --endpoint-url") + "diff -r photos restored")
     server.write("example.py", block("clients", "import boto3"))
@@ -167,7 +166,7 @@ def test_rclone(server):
 
 def test_sftp(server):
     """A share is mounted and edited, and a partner can read and add files but change none."""
-    server.fork_commands().run("callfs setup --yes --sftp; callfs mkdir /project --share-with group:family")
+    server.run("callfs setup --yes --sftp; callfs mkdir /project --share-with group:family")
     setting = yaml.safe_load(block("clients", 'listen_addr: ":2022"'))
     assert yaml.safe_load(server.read(CONFIG))["sftp"] == setting["sftp"]
     server.as_member().run("mkdir -p ~/.ssh; rm -rf /root/.ssh; ln -s ~/.ssh /root/.ssh")

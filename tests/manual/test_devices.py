@@ -93,7 +93,7 @@ class Laptop:
 def laptop(machine, rclone):
     shutil.copy(rclone, machine.path("/usr/local/bin/rclone"))
     machine.write("/run/password", PASSWORD)
-    machine.fork_commands().run(
+    machine.run(
         "callfs setup --yes --host files.example.org --certificate self-signed --port 443 "
         "--password-file /run/password --backup-dir /backup --sharing explicit --s3\n"
         "export {SSL_CERT_FILE,CURL_CA_BUNDLE}=/etc/callfs/self-signed.crt\n"

@@ -40,7 +40,7 @@ def new_server(new_machine, stack, tmp_path_factory):
         machine = new_machine(address)
         machine.run(f"userdel callfs || true; adduser --system --group --uid {user_id} --no-create-home callfs")
         machine.run("echo 10.0.0.3 offsite.example.org >> /etc/hosts; mkdir -p /mnt/usb")
-        machine.install().fork_commands().run("systemctl enable --now callfs")
+        machine.install().run("systemctl enable --now callfs")
         stack.enter_context(mounted_backup_disk(machine, tmp_path_factory.mktemp("disks")))
         return machine
 

@@ -24,7 +24,7 @@ FILES = {"/small": MARKER, "/large": MARKER * 10_000}
 @pytest.fixture
 def node(node):
     node.write("/run/password", "correct horse battery\n")
-    node.fork_commands().run("mkdir -p /mnt/usb")
+    node.run("mkdir -p /mnt/usb")
     for path, content in FILES.items():
         node.client().stored(path, content)
     return node
@@ -98,7 +98,7 @@ def test_a_home_server(server):
     """The nightly backup keeps working through each step of the guide."""
     for path, content in FILES.items():
         server.client().stored(path, content)
-    server.fork_commands().run(block("encryption", "callfs setup").strip() + " --yes")
+    server.run(block("encryption", "callfs setup").strip() + " --yes")
     run_as_shown(server, block("encryption", "encryption status"))
     assert "Rewrote 2 files" in server.run(block("encryption", section="Rotate the key"))
     server.run(f"systemctl start callfs-backup; rm {KEYS}; systemctl stop callfs")

@@ -134,7 +134,7 @@ def replace_the_machine(node):
 
 def test_home_server(machine, pebble, backup_disk):
     """A family follows the guide. The password, the phone's key and the link outlive the machine."""
-    node = machine.fork_commands()
+    node = machine
     set_up(node, pebble)
     session = invite_the_family(node)
     link = share_photos(node, session)
@@ -156,7 +156,7 @@ def test_home_server(machine, pebble, backup_disk):
 
 @pytest.mark.full
 def test_a_refusal_of_the_ca_is_rolled_back_and_can_be_repeated(machine, pebble):
-    machine.fork_commands().run("systemctl enable --now callfs")
+    machine.run("systemctl enable --now callfs")
     before = machine.read("/etc/callfs/config.yaml")
     command = (
         f"echo {PASSWORD} | callfs setup --yes --host files.example.org --no-backup --password-file - "
@@ -178,7 +178,7 @@ def test_a_refusal_of_the_ca_is_rolled_back_and_can_be_repeated(machine, pebble)
 
 
 def test_scripted_setup(node, backup_disk):
-    node.fork_commands().write("password.txt", f"\ufeff{PASSWORD}\r\n")
+    node.write("password.txt", f"\ufeff{PASSWORD}\r\n")
     script = block("home-server", "--password-file")
     assert f"CallFS is running at {URL}:8443/." in node.run(script)
     assert "explicit" in node.run("callfs policy show /")

@@ -28,7 +28,7 @@ def moved(machine):
 
 
 def test_administration(moved):
-    output = moved.fork_commands().run(block("minio", "mc admin user add"))
+    output = moved.run(block("minio", "mc admin user add"))
     assert "AWS_SECRET_ACCESS_KEY" in output, output
     assert "group:editors" in output
     assert "100" in moved.run("callfs du /uploads")

@@ -39,6 +39,18 @@ def test_installation_from_source(new_machine):
     assert machine.client().content("/docs/report.pdf") == b"content\n"
 
 
+def test_the_units_with_new_interpreters(new_machine):
+    """The other tests fork their programs, so only here do twistd and the backup import as the service user."""
+    machine = new_machine(fresh=True).install()
+    machine.run("systemctl start callfs; echo content | call -T - $BASE/v1/files/file")
+    assert "bin/twistd --nodaemon" in machine.run("tr '\\0' ' ' < /proc/$(cat /var/lib/callfs/lock)/cmdline")
+    settings = "[Service]\nEnvironment=BACKUP_DIRECTORY=/backup\nReadWritePaths=/backup\n"
+    machine.write("/etc/systemd/system/callfs-backup.service.d/directory.conf", settings)
+    machine.run("install -d -o callfs /backup; systemctl start callfs-backup")
+    assert len(list(machine.path("/backup").rglob("backup.json"))) == 1
+    assert machine.client().content("/file") == b"content\n"
+
+
 def test_drop_in_files(machine):
     """systemd accepts them. Only a real service manager could apply them."""
     for number, text in enumerate(blocks("install", "[Service]")):
@@ -48,7 +60,6 @@ def test_drop_in_files(machine):
 
 
 def test_users(server):
-    server.fork_commands()
     assert "frank" not in server.run(block("users", "callfs user add frank")).partition("USER")[2]
     assert "disabled" in server.run(block("users", "callfs user set bob"))
     assert "admin bob" in server.run(block("users", "callfs group add"))
@@ -108,7 +119,7 @@ def test_monitoring(server):
 
 @pytest.mark.full
 def test_troubleshooting(server):
-    server.fork_commands().client().stored("/file")
+    server.client().stored("/file")
     assert "FINDING" not in server.run(block("troubleshooting", "callfs doctor"))
     status = block("monitoring", "callfs status\n")
     assert "another disk" in server.run(f"! {status.strip()}"), "the test machine has only one"

@@ -58,7 +58,7 @@ def set_up(machine, proxy):
     """Run the setup, and return the block that it prints for a proxy."""
     command = block("home-server", "--behind-proxy").strip()
     options = f"--yes --host {HOST} --no-backup --s3 --password-file -"
-    output = machine.fork_commands().run(f"echo correct horse | {command} {options}")
+    output = machine.run(f"echo correct horse | {command} {options}")
     assert "Warning" not in machine.output
     assert machine.run("callfs setup --dry-run; callfs whoami").startswith("Nothing to change.")
     assert set(re.findall(r"(\S+):\d+ ", machine.run("ss -Hltn"))) == {"127.0.0.1"}

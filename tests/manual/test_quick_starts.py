@@ -44,7 +44,7 @@ def test_a_login_needs_a_name_of_the_certificate(https_node):
 
 def test_application_backend(server):
     setup, store, refused, link, changes = blocks("application")
-    server.fork_commands().run(setup)
+    server.run(setup)
     for each in (store, changes):
         assert server.run(each) == shown("application", each)
     assert server.attempt(refused)

@@ -42,7 +42,7 @@ def node(server):
     """A server on which Alice manages a share with the files that the page assumes."""
     server.write("projects/report/summary.txt", "Summary\n")
     server.write("projects/plan.txt", "The real plan\n")
-    server.fork_commands().run("callfs mkdir /projects --share-with alice=manage")
+    server.run("callfs mkdir /projects --share-with alice=manage")
     server.as_member().run("callfs sync projects :/projects")
     return server
 

@@ -44,7 +44,6 @@ def test_damaged_and_lost_database(server, tmp_path):
     server.run(f"{stop}; rm /var/lib/callfs/callfs.sqlite3")
     assert "unclaimed_blob: /later" in server.run(block("recovery", "install -d").splitlines()[2])
     (directory,) = re.findall(r"files under (\S+)", server.run(block("recovery", "--adopt-unclaimed") + start))
-    server.fork_commands()
     for mode in ("0640", "0644"):
         server.run(f"callfs chmod {mode} /report.txt")
         server.run(block("recovery", "--force --share").replace("/recovered-TIME", directory))

@@ -15,7 +15,7 @@ LOG = "/var/log/callfs-sync@projects.log"
 
 
 def set_up(new_machine, host):
-    machine = new_machine(HOSTS[host]).install().fork_commands()
+    machine = new_machine(HOSTS[host]).install()
     machine.write("/etc/hosts", "127.0.0.1 localhost\n" + "".join(f"{ip} {name}\n" for name, ip in HOSTS.items()))
     options = f"--yes --host {host} --certificate self-signed --password-file - --no-backup --sharing explicit"
     machine.run(f"callfs setup {options}", typed=PASSWORD)

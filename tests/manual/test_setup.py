@@ -21,7 +21,7 @@ STATE = "find /etc/callfs /etc/systemd/system -type f -exec sha256sum {} + | sor
 @pytest.fixture
 def node(machine):
     machine.write("/run/password", "correct horse battery\n")
-    machine.fork_commands().run("systemctl enable --now callfs")
+    machine.run("systemctl enable --now callfs")
     return machine
 
 

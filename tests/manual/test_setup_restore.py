@@ -23,7 +23,7 @@ ALL_STATE = f"{STATE}; cat /run/callfs.pid /var/lib/callfs/identity.json; stat -
 @pytest.fixture
 def old(machine):
     machine.write("/run/password", "correct horse battery\n")
-    return machine.fork_commands()
+    return machine
 
 
 def reinstall(machine):

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.full
 def test_sign_in(server):
     """These commands do not contact the provider."""
     server.configure(block("users", "client_id:"))
-    server.fork_commands().run("systemctl reload callfs")
+    server.run("systemctl reload callfs")
     server.wait_for("""grep -q '"event":"reloaded"' /var/log/callfs.log""")
     server.run(block("users", "callfs user passwd"))
     credentials = json.dumps({"user": "dana", "password": "correct horse battery"}).encode()

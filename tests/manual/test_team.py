@@ -28,7 +28,6 @@ def test_set_up_a_team(new_machine):
     machine = new_machine()
     machine.run("export CALLFS_AUTH__RESTRICT_NEW_USERS=true CALLFS_LIMITS__PROTECT_FRESH_HISTORY=true")
     start_on_one_machine(machine)
-    machine.fork_commands()
     configuration = machine.read("node-1/config.yaml")
     machine.run('echo "$KEY" | callfs login "$BASE"')
     machine.run(RECOMMENDED_POLICY)
@@ -60,7 +59,6 @@ def test_a_working_day(server):
     """Two people edit one document in turn, the share is renamed, and a rollback restores the morning's state."""
     configured = yaml.safe_load(server.read(CONFIG))
     assert merged(configured, yaml.safe_load(block("home-server", "restrict_new_users"))) == configured
-    server.fork_commands()
     server.run(block("home-server", "callfs mkdir"))
     keys = {name: server.run(f"callfs key create --user {name}").strip() for name in ("alice", "bob", "erin")}
 
@@ -107,7 +105,6 @@ def test_a_working_day(server):
 
 
 def test_permissions(server):
-    server.fork_commands()
     server.run("callfs group add team bob")
     server.run("call -X POST $BASE/v1/files/projects/")
     for each in blocks("sharing"):

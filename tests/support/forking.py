@@ -272,9 +272,9 @@ def _for_the_interpreter(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 @functools.cache
-def shared_server() -> ForkServer:
-    """The one of this process."""
-    server = ForkServer()
+def shared_server(preloaded: tuple[str, ...] = PRELOADED) -> ForkServer:
+    """Return this process's server with these modules."""
+    server = ForkServer(preloaded)
     atexit.register(server.close)
     return server
 

@@ -274,6 +274,10 @@ def _status_of(code: object) -> int:
 
 
 def _run(arguments: list[str]) -> None:
+    if not arguments[0].startswith("-"):
+        sys.argv = list(arguments)
+        runpy.run_path(arguments[0], run_name="__main__")
+        return
     kind, program, *more = arguments
     sys.argv = [kind, *more]
     if kind == "-m":

@@ -38,7 +38,7 @@ class HomeServer(Machine):
 
     def set_up(self, archive):
         """Run the setup, invite Alice, and save the stopped server's files in an archive."""
-        self.install().fork_commands().run(_SETUP + _TRUST)
+        self.install().run(_SETUP + _TRUST)
         token = re.search(r"token=(\S+)", self.run(block("home-server", "user invite")))[1]
         body = json.dumps({"token": token, "password": PASSWORD})
         self.run(f"curl -fsS -d '{body}' {URL}/v1/login/invitation/accept")

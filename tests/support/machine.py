@@ -4,6 +4,9 @@ A disposable machine that runs the manual's commands unchanged, with their real 
 The machine is a root shell in its own mount, PID and network namespaces. Its file system is a copy-on-write view of
 this one, and its network has no route to the outside. ``machine_bin`` replaces the commands that need systemd or a
 package repository. Everything ends with the shell. Requires root.
+
+The imports of ``callfs`` and ``twistd`` cost more than their work, so these programs are forked; see
+:mod:`tests.support.machine_forks`.
 """
 
 from __future__ import annotations
@@ -17,14 +20,18 @@ from pathlib import Path
 
 import yaml
 
+from tests import tiers
 from tests.support.daemon import merged
-from tests.support.forking import die_with_parent
+from tests.support.forking import PRELOADED, die_with_parent, shared_server
 from tests.support.manual import ROOT
 from tests.support.namespaces import Namespace, RoutedClient
+from tests.support.procfs import children
 from tests.support.waiting import eventually
 
 CONFIG = "/etc/callfs/config.yaml"
 TIMEOUT_SECONDS = 120
+
+_PRELOADED = (*PRELOADED, "tests.support.machine_imports")
 
 _BOOT = r"""
 mount -t tmpfs -o size=64G machine "$PWD" && cd "$PWD"
@@ -70,11 +77,12 @@ class Machine:
     One machine, with a shell that keeps its variables, functions and directory between commands.
 
     :param folder: an empty directory to mount the machine's file system on.
+    :param fresh: start a new interpreter for every program, as all machines do in the full tier.
     """
 
     base = "http://127.0.0.1:8443"
 
-    def __init__(self, folder):
+    def __init__(self, folder, fresh=False):
         self.network = Namespace()
         self.key = None
         path = [ROOT / "tests/support/machine_bin", "/usr/local/bin", os.environ["PATH"], "/usr/sbin", "/sbin"]
@@ -99,6 +107,15 @@ class Machine:
         )
         self._root = Path(f"/proc/{self._shell.pid}/root{folder}/root")
         assert self._send(_SETUP) == b"ready\n", "this test needs root and overlayfs"
+        if not fresh and tiers.selected != "full":
+            self._start_forking()
+
+    def _start_forking(self):
+        (init,) = children(self._shell.pid)
+        with self.path("/var/log/forks.log").open("w+b") as log:
+            arguments = ["-m", "tests.support.machine_forks", str(init)]
+            process = shared_server(_PRELOADED).begin(arguments, (log.fileno(),) * 3, ROOT, {})
+        assert process.wait(TIMEOUT_SECONDS) == 0, self.read("/var/log/forks.log")
 
     def _send(self, line):
         self._shell.stdin.write(line.encode() + b"\n")
@@ -161,16 +178,6 @@ class Machine:
     def administrator_key(self):
         """The key of ``admin`` in the node's configuration."""
         return yaml.safe_load(self.read(CONFIG))["auth"]["api_key_users"]["admin"]
-
-    def fork_commands(self):
-        """
-        Fork the shell's ``callfs`` commands from one process, because their imports cost more than their work.
-
-        They then ignore the shell's umask and signals. Other programs still start a new interpreter.
-        """
-        script = "$VENV/bin/python -IS $SOURCE/tests/support/machine_forks.py"
-        self.run(f'{script} serve >/var/log/forks.log 2>&1; callfs() {{ {script} run "$@"; }}')
-        return self
 
     def use_key(self, key):
         """Define ``KEY``, ``BASE`` and ``call``, which fails if the response is an error."""

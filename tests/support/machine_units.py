@@ -58,6 +58,7 @@ def show(unit):
 def run(unit):
     main, settings = read(unit)
     variables, (user,) = environment(settings), settings["User"]
+    variables["SANDBOXED_UNIT"] = str(main)  # for machine_forks.py
     # The unit has a writable /tmp of its own, but the source may be below this one.
     for path in (
         "/tmp",
