@@ -18,7 +18,7 @@ characters. Moves can nest directories to any depth, but a request walks at most
 - ``receipts``: the acknowledged commands by which a process notices that a database server has lost commits
 - ``timeline``: the period since such a store's last import or rewind
 - ``feed``: the records of the change feed
-- ``system_attributes``: the attributes that are stored with an inode's headers
+- ``system_attributes``: declares the attributes that are stored with an inode's headers
 - ``history/``: deleted and overwritten content that is retained
 - ``buckets/``: the commands, attributes and records of the S3 API
 - ``storage/``: storage policies, goals, layouts and the topology

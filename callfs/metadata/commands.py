@@ -94,10 +94,13 @@ def _feature_of_headers(headers: dict[str, str] | None) -> Feature:
 
 
 def _feature_of_write(command: CreateFile | PutFile) -> Feature:
+    of_fields = _feature_of_fields(command)
+    return system_attributes.required_feature(command.headers, system_attributes.FORMATS_IN_WRITE, of_fields)
+
+
+def _feature_of_fields(command: CreateFile | PutFile) -> Feature:
     if command.readers is not None or command.save_began is not None or command.preconditions.delivery is not None:
         return Feature.FORMAT_5
-    if command.headers and system_attributes.PUBLIC in command.headers:
-        return Feature.FORMAT_4
     if command.goal is not None or command.usage is not None or command.preconditions.in_bucket:
         return Feature.FORMAT_3
     if command.mtime is not None or command.succeeds is not None or command.preconditions.inside is not None:
@@ -427,6 +430,10 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     save_began: int | None = None
 
     def required_feature(self) -> Feature:
+        headers, formats = self.attributes.headers, system_attributes.FORMATS_IN_MOVE
+        return system_attributes.required_feature(headers, formats, self._feature_of_fields())
+
+    def _feature_of_fields(self) -> Feature:
         if self.readers is not None or self.save_began is not None or self.preconditions.delivery is not None:
             return Feature.FORMAT_5
         if self.destination_inside is not None or self.min_keep:

@@ -163,12 +163,13 @@ def _has_field(record: TableRecord, fields_by_kind: dict[str, set[str]]) -> bool
 
 
 def _feature_of_inode(inode: Inode) -> Feature:
+    of_fields = _feature_of_fields(inode)
+    return system_attributes.required_feature(inode.headers, system_attributes.FORMATS_IN_INODE, of_fields)
+
+
+def _feature_of_fields(inode: Inode) -> Feature:
     if inode.blob is not None and is_crc_digest(inode.blob.sha256):
         return Feature.FORMAT_5
-    if inode.headers and not system_attributes.OF_FORMAT_5.isdisjoint(inode.headers):
-        return Feature.FORMAT_5
-    if inode.headers and not system_attributes.OF_FORMAT_4.isdisjoint(inode.headers):
-        return Feature.FORMAT_4
     if paths.is_hidden(inode.path):
         return Feature.FORMAT_3
     if inode.headers is not None:

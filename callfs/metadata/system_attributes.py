@@ -2,89 +2,182 @@
 System attributes: entries of ``Inode.headers`` whose names start with a colon.
 
 No header can have such a name, so clients can neither set nor read them as headers.
+
+Each attribute is declared here once, and the sets that other modules use are derived from the declarations. Never
+change or reorder released declarations: Raft nodes replay old commands, and must store the same bytes.
 """
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Mapping
+from typing import NamedTuple
 
 import msgspec
 
 from callfs.grants import ACCESS_ATTRIBUTE
+from callfs.metadata.features import Feature
 from callfs.model import Inode
 from callfs.publishing import PUBLISHED_ATTRIBUTE
 from callfs.sharing import SHARING_ATTRIBUTE
 
-LOCKED = ":locked"
+
+class Scope(enum.Enum):
+    """The part of a file to which an attribute belongs. It decides the effect of an overwrite and of a copy."""
+
+    INODE = enum.auto()
+    """The attribute survives an overwrite, and is not copied. Only decisions set it."""
+    VERSION = enum.auto()
+    """An overwrite removes the attribute, and it is not copied. Only decisions set it, but a write may ask them."""
+    CONTENT = enum.auto()
+    """The attribute is written, replaced and copied together with the content."""
+
+
+class Trait(enum.Enum):
+    """A special treatment of an attribute. Without any, it moves into the history and back with its inode."""
+
+    NEVER_RETAINED = enum.auto()
+    """The attribute is removed when the inode becomes an item of the history."""
+    RETAINED_ONLY_IN_VERSION = enum.auto()
+    """The attribute is removed when the inode becomes any item but a noncurrent S3 version."""
+    REMOVED_BY_RESTORE = enum.auto()
+    """The attribute describes an item of the history, and is removed when the item is restored."""
+    NOT_ROLLED_BACK = enum.auto()
+    """A file keeps its current value when its earlier content is restored."""
+    KEPT_IN_TRACE = enum.auto()
+    """The trace of a purged item keeps the attribute."""
+    LISTED = enum.auto()
+    """The record of an S3 version repeats the attribute, so that a listing need not read the item."""
+    DESCRIBES_BYTES = enum.auto()
+    """The attribute would be wrong for another blob, so a salvage removes it if the blob may differ."""
+    CHECKED_BY_WRITER = enum.auto()
+    """Commands do not require the attribute's format. The writer omits it until all nodes support that."""
+
+
+class Declaration(NamedTuple):
+    """
+    The rules for a system attribute.
+
+    :param since: the first format that has the attribute.
+    """
+
+    scope: Scope
+    since: Feature
+    traits: tuple[Trait, ...]
+
+
+DECLARATIONS: dict[str, Declaration] = {}
+"""All system attributes, by name."""
+
+
+def _declare(name: str, scope: Scope, since: Feature, *traits: Trait) -> str:
+    assert name not in DECLARATIONS, f"the system attribute {name} is declared twice"
+    DECLARATIONS[name] = Declaration(scope, since, traits)
+    return name
+
+
+# The permission rules define these three names, because they cannot import this package.
+_declare(ACCESS_ATTRIBUTE, Scope.INODE, Feature.FORMAT_3, Trait.KEPT_IN_TRACE)
+_declare(PUBLISHED_ATTRIBUTE, Scope.INODE, Feature.FORMAT_4)
+_declare(SHARING_ATTRIBUTE, Scope.INODE, Feature.FORMAT_5)
+
+LOCKED = _declare(":locked", Scope.INODE, Feature.FORMAT_3, Trait.NEVER_RETAINED, Trait.NOT_ROLLED_BACK)
 """A timestamp by which all locks on the inode have expired. An inode without it has no locks."""
 
-STORED = ":stored"
-STORAGE_POLICY = ":storage"
-TOPOLOGY = ":topology"
+STORED = _declare(":stored", Scope.INODE, Feature.FORMAT_3, Trait.DESCRIBES_BYTES)
+STORAGE_POLICY = _declare(":storage", Scope.INODE, Feature.FORMAT_3)
+TOPOLOGY = _declare(":topology", Scope.INODE, Feature.FORMAT_3)
 """The attributes of :mod:`callfs.metadata.storage`, for files, directories and the root respectively."""
 
-ENCRYPTION = ":encryption"
+ENCRYPTION = _declare(":encryption", Scope.INODE, Feature.FORMAT_4)
 """The root's keys; see :mod:`callfs.metadata.storage.encryption`."""
-QUOTA = ":quota"
-WRITER = ":writer"
+QUOTA = _declare(":quota", Scope.INODE, Feature.FORMAT_3)
+WRITER = _declare(":writer", Scope.INODE, Feature.FORMAT_3)
 """The attributes of :mod:`callfs.metadata.quotas`, for directories and files respectively."""
 
-HISTORY_POLICY = ":history"
-RETAINED = ":retained"
-RESTORED = ":restored"
-"""The attributes of :mod:`callfs.metadata.history`, for directories, retained items and restored inodes."""
-KEPT_SINCE = ":kept-since"
-"""The timestamp at which a directory's history was last turned on."""
-LINEAGE = ":lineage"
+LINEAGE = _declare(":lineage", Scope.INODE, Feature.FORMAT_4, Trait.KEPT_IN_TRACE, Trait.NOT_ROLLED_BACK)
 """The former paths and the predecessors of an inode; see :mod:`callfs.metadata.history.lineage`."""
-WITHDRAWN = ":withdrawn"
+HISTORY_POLICY = _declare(":history", Scope.INODE, Feature.FORMAT_3)
+RETAINED = _declare(":retained", Scope.INODE, Feature.FORMAT_3, Trait.REMOVED_BY_RESTORE)
+RESTORED = _declare(":restored", Scope.VERSION, Feature.FORMAT_3, Trait.KEPT_IN_TRACE)
+"""The attributes of :mod:`callfs.metadata.history`, for directories, retained items and restored inodes."""
+KEPT_SINCE = _declare(":kept-since", Scope.INODE, Feature.FORMAT_4)
+"""The timestamp at which a directory's history was last turned on."""
+WITHDRAWN = _declare(":withdrawn", Scope.INODE, Feature.FORMAT_5)
 """Marks an upload that its author has taken back. While it is private, no link to a directory shows it."""
-UNFINISHED = ":unfinished"
+UNFINISHED = _declare(
+    ":unfinished", Scope.INODE, Feature.FORMAT_5, Trait.RETAINED_ONLY_IN_VERSION, Trait.REMOVED_BY_RESTORE
+)
 """Marks an item with the content of an unfinished upload. It has the ID of the file to replace, or else its own."""
-RESUMABLE = ":resumable"
+RESUMABLE = _declare(":resumable", Scope.INODE, Feature.FORMAT_5)
 """Marks a multipart upload of a tus client; see :mod:`callfs.metadata.buckets.multipart`."""
-INHERITED_STORAGE = ":inherited"
+UPLOAD = _declare(":upload", Scope.CONTENT, Feature.FORMAT_3)
+"""The state of a multipart upload. Its directory is never overwritten or copied, so the scope has no effect."""
+INHERITED_STORAGE = _declare(":inherited", Scope.INODE, Feature.FORMAT_3, Trait.REMOVED_BY_RESTORE)
 """The storage policy that a retained item had from its former ancestors, apart from the root."""
 
-CRC = ":crc"
-"""The checksum for reads of a small file; see :mod:`callfs.storage.content.stored_crc`."""
-ETAG = ":etag"
-CHECKSUM = ":checksum"
-PARTS = ":parts"
-PART_CHECKSUMS = ":part-checksums"
-"""The attributes of content that was written through the S3 API; see :mod:`callfs.metadata.buckets.objects`."""
-VERSION = ":version"
-RETENTION = ":retention"
+VERSION = _declare(":version", Scope.VERSION, Feature.FORMAT_3, Trait.LISTED, Trait.RETAINED_ONLY_IN_VERSION)
+RETENTION = _declare(":retention", Scope.VERSION, Feature.FORMAT_3, Trait.RETAINED_ONLY_IN_VERSION)
 """The S3 version ID of a file in a versioned bucket, and its object lock."""
-VERSIONING = ":versioning"
+CRC = _declare(":crc", Scope.CONTENT, Feature.FORMAT_5, Trait.CHECKED_BY_WRITER)
+"""The checksum for reads of a small file; see :mod:`callfs.storage.content.stored_crc`."""
+ETAG = _declare(":etag", Scope.CONTENT, Feature.FORMAT_3, Trait.DESCRIBES_BYTES, Trait.LISTED)
+CHECKSUM = _declare(":checksum", Scope.CONTENT, Feature.FORMAT_3, Trait.DESCRIBES_BYTES, Trait.LISTED)
+PARTS = _declare(":parts", Scope.CONTENT, Feature.FORMAT_3, Trait.DESCRIBES_BYTES)
+PART_CHECKSUMS = _declare(":part-checksums", Scope.CONTENT, Feature.FORMAT_3, Trait.DESCRIBES_BYTES)
+"""The attributes of content that was written through the S3 API; see :mod:`callfs.metadata.buckets.objects`."""
+VERSIONING = _declare(":versioning", Scope.INODE, Feature.FORMAT_3)
 """The versioning and object lock settings of a bucket; see :mod:`callfs.metadata.buckets.versioning`."""
-IMPLICIT = ":implicit"
+IMPLICIT = _declare(":implicit", Scope.INODE, Feature.FORMAT_3)
 """Marks a directory that was created as a missing parent. It is not an S3 key, and S3 deletes prune it."""
-SETTINGS = ":settings"
+SETTINGS = _declare(":settings", Scope.INODE, Feature.FORMAT_3)
 """The names of a bucket's setting records, separated by spaces."""
-PUBLIC = ":public"
+PUBLIC = _declare(":public", Scope.VERSION, Feature.FORMAT_4)
 """The ACL ``public-read`` of a file; see :mod:`callfs.metadata.buckets.publishing`."""
-ARRIVED = ":arrived"
+ARRIVED = _declare(":arrived", Scope.INODE, Feature.FORMAT_4)
 """Changes whenever a directory moves in a bucket whose objects may have ACLs, which ends those below it."""
-IMPORTED = ":imported"
+IMPORTED = _declare(":imported", Scope.CONTENT, Feature.FORMAT_3, Trait.DESCRIBES_BYTES)
 """The source of imported content; see :func:`callfs.fs.imports.operations.origin_mark`."""
+TAG_PREFIX = _declare(":tag:", Scope.CONTENT, Feature.FORMAT_3)
+METADATA_PREFIX = _declare(":meta:", Scope.CONTENT, Feature.FORMAT_3)
+"""The prefixes of :mod:`callfs.metadata.user_attributes`. A prefix can have no other scope, format or traits."""
 
-RENAMED_FROM = "renamed-from"
+RENAMED_FROM = _declare("renamed-from", Scope.CONTENT, Feature.FORMAT_2)
 """
 The time and key of the rename that made a file an editor's backup; see :mod:`callfs.metadata.older_saves`.
 
 It predates format 3, so it has no colon.
 """
 
-_OF_INODE = frozenset(
-    {IMPLICIT, SETTINGS, VERSIONING, VERSION, RETENTION, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE}
-    | {ACCESS_ATTRIBUTE, QUOTA, WRITER, LOCKED, STORED, STORAGE_POLICY, TOPOLOGY, ENCRYPTION}
-    | {HISTORY_POLICY, KEPT_SINCE, RETAINED, RESTORED, LINEAGE, INHERITED_STORAGE, SHARING_ATTRIBUTE, WITHDRAWN}
-    | {UNFINISHED, RESUMABLE}
+_OF_INODE = frozenset(name for name, each in DECLARATIONS.items() if each.scope is not Scope.CONTENT)
+KEPT_BY_OVERWRITE = frozenset(name for name, each in DECLARATIONS.items() if each.scope is Scope.INODE)
+
+Formats = tuple[tuple[str, Feature], ...]
+"""Attributes with their formats. Those up to format 3 are omitted, because :func:`has_any` covers them."""
+
+FORMATS_IN_INODE: Formats = tuple(
+    (name, each.since) for name, each in DECLARATIONS.items() if each.since > Feature.FORMAT_3
 )
-"""The attributes that belong to an inode rather than to its content. Only decisions set them."""
-OF_FORMAT_4 = frozenset({LINEAGE, KEPT_SINCE, PUBLIC, ARRIVED, PUBLISHED_ATTRIBUTE, ENCRYPTION})
-OF_FORMAT_5 = frozenset({SHARING_ATTRIBUTE, WITHDRAWN, UNFINISHED, RESUMABLE, CRC})
+FORMATS_IN_WRITE: Formats = tuple(
+    (name, since)
+    for name, since in FORMATS_IN_INODE
+    if name not in KEPT_BY_OVERWRITE and Trait.CHECKED_BY_WRITER not in DECLARATIONS[name].traits
+)
+FORMATS_IN_MOVE: Formats = tuple((name, since) for name, since in FORMATS_IN_WRITE if name not in _OF_INODE)
+
+
+def names_with(trait: Trait) -> tuple[str, ...]:
+    """Return the attributes that have a trait, in the order of their declarations."""
+    return tuple(name for name, each in DECLARATIONS.items() if trait in each.traits)
+
+
+def required_feature(headers: Mapping[str, str] | None, formats: Formats, at_least: Feature) -> Feature:
+    """Return the latest of ``at_least`` and the formats of the attributes among the headers."""
+    if headers:
+        for name, since in formats:
+            if name in headers and since > at_least:
+                at_least = since
+    return at_least
 
 
 def has_any(headers: Mapping[str, str] | None) -> bool:
@@ -93,7 +186,7 @@ def has_any(headers: Mapping[str, str] | None) -> bool:
 
 
 def belongs_to_inode(name: str) -> bool:
-    """Return whether an attribute survives an overwrite and is left out of a copy."""
+    """Return whether an attribute belongs to the inode or its version, and is left out of a copy."""
     return name in _OF_INODE
 
 

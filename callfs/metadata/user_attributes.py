@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from urllib.parse import quote, urlencode
 
 from callfs.errors import BadRequest
+from callfs.metadata.system_attributes import METADATA_PREFIX, TAG_PREFIX
 
 MAX_TAGS = 10
 MAX_TAG_KEY_CHARACTERS = 128
@@ -21,8 +22,7 @@ MAX_ENCODED_TAG_BYTES = 4096
 MAX_METADATA_KEYS = 32
 MAX_METADATA_BYTES = 2048
 
-TAG_PREFIX, _METADATA = ":tag:", ":meta:"
-ALL_TAGS, ALL_METADATA = TAG_PREFIX, _METADATA
+ALL_TAGS, ALL_METADATA = TAG_PREFIX, METADATA_PREFIX
 """In a change to stored headers, these names remove all earlier tags and all earlier metadata."""
 _METADATA_KEY = re.compile(r"[a-z0-9_.-]+")
 
@@ -37,7 +37,7 @@ def tags_in(headers: Mapping[str, str] | None) -> dict[str, str]:
 
 def metadata_in(headers: Mapping[str, str] | None) -> dict[str, str]:
     """Return the user metadata among a file's stored headers."""
-    return _values(headers, _METADATA)
+    return _values(headers, METADATA_PREFIX)
 
 
 def _values(headers: Mapping[str, str] | None, prefix: str) -> dict[str, str]:
@@ -65,7 +65,7 @@ def to_headers(tags: Changes, metadata: Changes) -> dict[str, str]:
     for key, value in tags.items():
         headers[TAG_PREFIX + _tag_key(key)] = "" if value is None else "=" + _tag_value(value)
     for key, value in metadata.items():
-        headers[_METADATA + _metadata_key(key)] = "" if value is None else "=" + _metadata_value(value)
+        headers[METADATA_PREFIX + _metadata_key(key)] = "" if value is None else "=" + _metadata_value(value)
     if len(headers) < len(tags) + len(metadata):
         raise BadRequest("a tag or metadata key is given twice")
     if len(headers) > 2 * (MAX_TAGS + MAX_METADATA_KEYS):

@@ -24,12 +24,9 @@ from callfs.metadata.features import Feature
 from callfs.metadata.history.items import FIRM_PATH, Kind, is_version, retained_of
 from callfs.metadata.quotas import NOTHING, Totals
 from callfs.metadata.records import RecordKind
-from callfs.metadata.system_attributes import RESUMABLE
+from callfs.metadata.system_attributes import RESUMABLE, UPLOAD
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access, is_in_scope
-
-UPLOAD = ":upload"
-"""The attribute of an upload's directory that holds its :class:`UploadState`."""
 
 MAX_PARTS = 10_000
 RESULT_RETENTION_SECONDS = 24 * 3600.0

@@ -14,15 +14,14 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.grants import ACCESS_ATTRIBUTE
 from callfs.metadata.history.items import HISTORY_PATH, Kind, Retained, index_name, retained_of, version_of
 from callfs.metadata.history.lineage import stay_of
 from callfs.metadata.history.periods import first_since, with_explicit_periods
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range
-from callfs.metadata.system_attributes import LINEAGE, PUBLIC, RESTORED, RETAINED
+from callfs.metadata.system_attributes import PUBLIC, RETAINED, Trait, names_with
 from callfs.model import HISTORY_ID, ROOT_INODE, ROOT_INODE_ID, Inode
 
-_KEPT_ATTRIBUTES = (ACCESS_ATTRIBUTE, LINEAGE, RESTORED)
+_KEPT_ATTRIBUTES = names_with(Trait.KEPT_IN_TRACE)
 NO_NAME = "?"
 """The name of an erased entry."""
 SUMMARY_NAME = "\U0010ffff"

@@ -21,7 +21,7 @@ from callfs import paths
 from callfs.metadata.search import Criteria, Found, Search
 from callfs.metadata.sql.rows import inode_from_row, unpack_id
 from callfs.metadata.sql.walk import Entry, pending_siblings
-from callfs.metadata.user_attributes import TAG_PREFIX
+from callfs.metadata.system_attributes import TAG_PREFIX
 from callfs.model import Inode, InodeType
 from callfs.permissions import OTHERS_MAY_READ, may_read_entry
 

@@ -38,13 +38,9 @@ from callfs.metadata.storage.policy import NEW_STORE_POLICY, own_policy, with_po
 from callfs.metadata.storage.stored import recorded
 from callfs.metadata.storage.topology import topology_of
 from callfs.metadata.system_attributes import (
-    CHECKSUM,
-    ETAG,
-    IMPORTED,
-    PART_CHECKSUMS,
-    PARTS,
     RETAINED,
-    STORED,
+    Trait,
+    names_with,
     with_attribute,
 )
 from callfs.model import (
@@ -280,7 +276,7 @@ class SalvagedTree:
             # These attributes may describe other content.
             saved = self._remains.saved("id", inode.id)
             is_same = note != OUTDATED and saved is not None and saved.inode.blob == blob
-            for name in () if is_same else (STORED, ETAG, CHECKSUM, PARTS, PART_CHECKSUMS, IMPORTED):
+            for name in () if is_same else names_with(Trait.DESCRIBES_BYTES):
                 inode = with_attribute(inode, name, None)
         item = _Item(inode, (*item.notes, note) if note else item.notes)
         return _closed(item) if note == OUTDATED else item  # the earlier content may have been private

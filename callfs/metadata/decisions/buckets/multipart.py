@@ -11,7 +11,6 @@ from callfs import paths
 from callfs.errors import BadRequest, Conflict, NotAFile, PayloadTooLarge
 from callfs.metadata.buckets.multipart import (
     RESULTS,
-    UPLOAD,
     AbortUpload,
     BeginUpload,
     CompleteUpload,
@@ -53,7 +52,7 @@ from callfs.metadata.history.items import (
 )
 from callfs.metadata.quotas import NOTHING, Totals, user_account
 from callfs.metadata.storage.policy import NO_SHARDS, policy_of, with_policy
-from callfs.metadata.system_attributes import RESUMABLE, RETAINED, with_attribute
+from callfs.metadata.system_attributes import RESUMABLE, RETAINED, UPLOAD, with_attribute
 from callfs.model import FILE_MODE, FIRM_ID, ROOT_USER, Inode, InodeType, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.quantities import size_text

@@ -44,21 +44,18 @@ from callfs.metadata.history.traces import Cause, add_trace
 from callfs.metadata.storage.policy import NO_POLICY, policy_of, with_policy
 from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
 from callfs.metadata.system_attributes import (
-    CHECKSUM,
-    ETAG,
     INHERITED_STORAGE,
-    LOCKED,
     RETAINED,
-    RETENTION,
     STORED,
-    UNFINISHED,
-    VERSION,
+    Trait,
+    names_with,
 )
 from callfs.model import FIRM_ID, HISTORY_ID, Inode
 from callfs.permissions import OTHERS_MAY_READ
 
-_LISTED = (VERSION, ETAG, CHECKSUM)
-"""The attributes that the record of a version repeats, so that a listing need not read the item."""
+_LISTED = names_with(Trait.LISTED)
+_NOT_IN_VERSIONS = names_with(Trait.NEVER_RETAINED)
+_NOT_IN_OTHER_ITEMS = _NOT_IN_VERSIONS + names_with(Trait.RETAINED_ONLY_IN_VERSION)
 
 
 def retain_entry(
@@ -202,7 +199,7 @@ def _as_item(
     headers = dict(with_inherited_gaps(inode, ancestors).headers or ())
     if kind is Kind.VERSION:
         retained = replace(retained, expires_at=NEVER, position=current_position(facts, inode))
-    for name in (LOCKED,) if kind is Kind.VERSION else (LOCKED, VERSION, RETENTION, UNFINISHED):
+    for name in _NOT_IN_VERSIONS if kind is Kind.VERSION else _NOT_IN_OTHER_ITEMS:
         headers.pop(name, None)
     is_firm = rule.is_firm or kind is Kind.VERSION
     item = replace(

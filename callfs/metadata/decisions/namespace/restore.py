@@ -56,11 +56,9 @@ from callfs.metadata.records import SEPARATOR
 from callfs.metadata.storage.policy import policy_of
 from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
 from callfs.metadata.system_attributes import (
-    INHERITED_STORAGE,
-    LINEAGE,
-    LOCKED,
-    RETAINED,
     UNFINISHED,
+    Trait,
+    names_with,
     with_attribute,
 )
 from callfs.model import FIRM_ID, NO_PRECONDITIONS, Inode, Level, Principal
@@ -89,7 +87,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
     if not hidden[-1].is_directory or facts.rules < 4 or not is_in_place:
         _check_free(command, hidden[-1], lookup)
     inode = hidden[-1]
-    for name in (RETAINED, INHERITED_STORAGE, UNFINISHED):
+    for name in names_with(Trait.REMOVED_BY_RESTORE):
         inode = with_attribute(inode, name, None)
     if is_in_place:
         inode = with_new_period(with_inherited_gaps(inode, hidden[:-1]), retained.at, command.at)
@@ -355,7 +353,7 @@ def _with_content(file: Inode, source: Inode, retained: Retained, at: int) -> In
         created_at=file.created_at,
         generation=file.generation + 1,
     )
-    for name in (LOCKED, LINEAGE):
+    for name in names_with(Trait.NOT_ROLLED_BACK):
         rewritten = with_attribute(rewritten, name, (file.headers or {}).get(name))
     return charged_to(rewritten, writer_of(source) or source.owner)
 

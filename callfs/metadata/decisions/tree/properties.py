@@ -12,13 +12,6 @@ from collections.abc import Mapping
 from callfs.metadata import system_attributes
 from callfs.model import Inode
 
-_OF_ONE_VERSION = (
-    system_attributes.RESTORED,
-    system_attributes.VERSION,
-    system_attributes.RETENTION,
-    system_attributes.PUBLIC,
-)
-
 
 def property_names(headers: Mapping[str, str]) -> tuple[str, ...]:
     """Return the names of the WebDAV properties among the stored headers."""
@@ -33,6 +26,6 @@ def with_new_headers(old: Inode, headers: dict[str, str] | None) -> dict[str, st
     kept = {
         name: value
         for name, value in old.headers.items()
-        if name.startswith("{") or (system_attributes.belongs_to_inode(name) and name not in _OF_ONE_VERSION)
+        if name.startswith("{") or name in system_attributes.KEPT_BY_OVERWRITE
     }
     return kept | (headers or {}) if kept else headers
