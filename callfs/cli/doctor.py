@@ -52,6 +52,8 @@ from callfs.paths import ROOT
 from callfs.runtime.quantities import count_text
 from callfs.sharing import is_explicit
 from callfs.storage.context import MICROSECONDS
+from callfs.storage.finding_codes import Code, Kind, Subject, about
+from callfs.storage.finding_format import identify
 from callfs.storage.findings import Finding, Verdict, warning
 from callfs.telemetry.metrics import Metrics
 
@@ -82,14 +84,17 @@ def doctor() -> None:
     def show(findings: Iterable[Finding]) -> None:
         for each in findings:
             mark = "NOTE   " if each.is_advisory else "FINDING" if each.is_problem else "ok     "
-            click.echo(f"{mark} {each.subject}" + (f": {each.line}" if each.line else ""))
+            click.echo(f"{mark} {each.subject.label}" + (f": {each.line}" if each.line else ""))
             state = {"FINDING": "problem", "NOTE   ": "note"}.get(mark, "ok")
-            record_item("findings", state=state, subject=each.subject, text=each.line)
+            record_item("findings", state=state, **each.identity_json(), text=each.line)
             if mark == "FINDING":
-                problems.append(each.subject)
+                problems.append(each.subject.label)
 
-    show(_to_findings("configuration", loaded.warnings))
-    show(Finding("configuration", text, is_advisory=True) for text in loaded.doubts)
+    show(_to_findings(Code.CONFIGURATION_WARNING, about(Kind.CONFIGURATION), loaded.warnings))
+    show(
+        Finding(Code.CONFIGURATION_DOUBT, about(Kind.CONFIGURATION), text, is_advisory=True)
+        for text in loaded.doubts
+    )
     show(check_machine(config, running_pid(config)))
     show(check_host_keys(config))
     show(check_thumbnail_sandbox(config))
@@ -113,7 +118,7 @@ def doctor() -> None:
                 is_go_server = isinstance(error, GoServerDatabase)
         # The files of the Go server must stay where they are.
         notices = [] if is_go_server else [data_directory_notice(loaded)]
-        show(_to_findings(f"metadata store ({config.metadata_store.type})", warnings))
+        show(_to_findings(Code.COMPONENT_FAILED, about(Kind.METADATA_STORE, config.metadata_store.type), warnings))
         with _capture_warnings() as warnings:
             # No content is read, and a missing key is one of the findings.
             if bucket := build_shared_bucket(config, reactor, pool, Metrics(), wall_clock, keys=Keyring()):
@@ -125,8 +130,8 @@ def doctor() -> None:
                 except (CallFSError, StartupError) as error:
                     warnings.append(str(error))
                 await bucket.blobs.close()
-                show(_to_findings("S3", warnings))
-        show(warning("foreign files", notice) for notice in notices if notice)
+                show(_to_findings(Code.COMPONENT_FAILED, about(Kind.S3), warnings))
+        show(warning(Code.FOREIGN_FILES, about(Kind.FOREIGN_FILES), notice) for notice in notices if notice)
         show(checksums + history)
         # The local copy of a Raft store does not know the versions of the other members.
         uses_tokens = bool(nodes) and not config.raft_metadata and accepts_node_tokens(store)
@@ -143,7 +148,7 @@ def check_sharing(config: Config, root: Inode) -> list[Finding]:
         return []
     text = "SFTP clients that copy modes, such as scp -p, can open private entries and close shared ones"
     step = "unless scripts rely on that, run callfs policy set / --sharing explicit"
-    return [Finding("sharing", text, step, is_advisory=True)]
+    return [Finding(Code.SHARING_NOT_EXPLICIT, about(Kind.SHARING), text, step, is_advisory=True)]
 
 
 def check_host_keys(config: Config) -> list[Finding]:
@@ -155,8 +160,8 @@ def check_host_keys(config: Config) -> list[Finding]:
     try:
         read_files(config.sftp.host_key_files)
     except StartupError as error:
-        return [warning("SFTP host keys", str(error))]
-    return [Finding("SFTP host keys")]
+        return [warning(Code.HOST_KEYS_UNUSABLE, about(Kind.HOST_KEYS), str(error))]
+    return [Finding(Code.OK, about(Kind.HOST_KEYS))]
 
 
 def check_thumbnail_sandbox(config: Config) -> list[Finding]:
@@ -165,7 +170,7 @@ def check_thumbnail_sandbox(config: Config) -> list[Finding]:
         return []
     text = f"{problem}, so a flaw in an image decoder could let an uploaded image destroy files"
     step = "install libseccomp2 and use a kernel with CONFIG_SECCOMP_FILTER, or set thumbnails.enabled to false"
-    return [warning("thumbnail sandbox", text, step)]
+    return [warning(Code.SANDBOX_UNAVAILABLE, about(Kind.THUMBNAIL_SANDBOX), text, step)]
 
 
 async def check_local_checksums(config: Config, store: IMetadataStore) -> list[Finding]:
@@ -182,7 +187,7 @@ def check_daemon(
     """
     Contact every node, and report the daemon's assessment.
 
-    :param reported: the subjects of the problems that this process has already found on this node.
+    :param reported: the subject labels of the problems that this process has already found on this node.
     :param uses_tokens: whether diskless nodes accept a token instead of the internal secret.
     """
     own_id = config.instance_discovery.instance_id
@@ -196,18 +201,20 @@ def check_daemon(
     contacted = {node_subject(node): check_node(config, node, len(nodes) == 1, uses_tokens) for node in nodes}
     yield from contacted.values()
     for each in findings:
+        code, subject = identify(each)
         is_problem = each["severity"] not in ("ok", "info") or bool(each.get("alarm"))
-        if each["node"] == own_id and each["subject"] in reported:
+        if each["node"] == own_id and subject.label in reported:
             continue
-        if (direct := contacted.get(each["subject"])) and (direct.is_problem or not is_problem):
+        if (direct := contacted.get(subject)) and (direct.is_problem or not is_problem):
             continue
-        if is_problem or (each["node"] is None and each["subject"] != "history"):
+        if is_problem or (each["node"] is None and subject.kind is not Kind.HISTORY):
             # An older daemon does not mark its advisory findings.
-            is_limitation = each["severity"] == "warning" and each["subject"] in ("redundancy", "metadata")
+            is_limitation = each["severity"] == "warning" and subject.kind in (Kind.REDUNDANCY, Kind.METADATA)
             is_elsewhere = each["node"] not in (None, own_id) and each["severity"] != "critical"
             step = f"\n        Next step: {printable(each['next_step'])}" if each["next_step"] else ""
             yield Finding(
-                printable(subject_of(each)),
+                code,
+                subject._replace(label=printable(subject_of(each))),
                 printable(each["text"]) + step,
                 verdict=Verdict.NEEDS_ATTENTION if is_problem else Verdict.SAFE,
                 is_advisory=is_elsewhere or each.get("advisory", is_limitation),
@@ -224,15 +231,15 @@ def check_node(config: Config, node: Instance, is_alone: bool, uses_tokens: bool
         report = client.get("/v1/internal/self-report")
     except DaemonFailure as failure:
         silence = None if failure.code else check_heartbeat(node, wall_clock())
-        return silence or warning(node_subject(node), str(failure))
+        return silence or warning(Code.NODE_UNREACHABLE, node_subject(node), str(failure))
     skew_seconds = (report["at"] - wall_clock()) / MICROSECONDS
     if node.id != config.instance_discovery.instance_id:  # a stopped Raft member has outdated heartbeats
         return check_clock(node, skew_seconds)
     return check_responding(node, skew_seconds, wall_clock())
 
 
-def _to_findings(subject: str, warnings: Sequence[str]) -> list[Finding]:
-    return [warning(subject, text) for text in warnings] or [Finding(subject)]
+def _to_findings(code: Code, subject: Subject, warnings: Sequence[str]) -> list[Finding]:
+    return [warning(code, subject, text) for text in warnings] or [Finding(Code.OK, subject)]
 
 
 @contextmanager

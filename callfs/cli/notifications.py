@@ -75,7 +75,7 @@ def report_failed_backup(as_json: bool) -> None:
         except CallFSError:
             attempts = report_once(config, problem, time.time())
         else:
-            if problem.subject in reported["subjects"]:
+            if problem.subject.label in reported["subjects"]:
                 attempts = msgspec.convert(reported["attempts"], list[Outcome])
     _print(attempts or report(config, problem), as_json)
 

@@ -28,6 +28,8 @@ from callfs.jobs.health.backups import check_backups, check_scheduled_backup
 from callfs.jobs.health.last_backup import read_backups
 from callfs.jobs.health.machine import check_machine
 from callfs.jobs.health.redundancy import check_quorum
+from callfs.storage.finding_codes import Code, Kind, about
+from callfs.storage.finding_format import identify
 from callfs.storage.findings import Assessment, Finding, Verdict
 
 TIMEOUT_SECONDS = 30.0
@@ -109,7 +111,7 @@ def settled(fetch: Callable[[], dict[str, Any]]) -> dict[str, Any]:
     """Fetch the status. Wait briefly if it is incomplete, which is normal just after a start."""
 
     def is_complete(report: dict[str, Any]) -> bool:
-        return not any(each["text"].startswith("incomplete: ") for each in report["findings"])
+        return not any(code is Code.ASSESSMENT_INCOMPLETE for code, _ in map(identify, report["findings"]))
 
     return report if is_complete(report := fetch()) else poll(fetch, is_complete, _SETTLE_SECONDS)
 
@@ -124,13 +126,22 @@ def explain_failure(config: Config, error: CallFSError) -> Finding:
                 return found[0]
     if running_pid(config) is None and config.backend.localfs_root_path is not None:
         step = "run systemctl start callfs and check journalctl -u callfs; callfs doctor checks the database"
-        return Finding("daemon", "not running on this machine", step, Verdict.UNKNOWN)
-    return Finding("daemon", f"it did not report its status: {error}", "check its log", Verdict.UNKNOWN)
+        return Finding(
+            Code.DAEMON_NOT_RUNNING, about(Kind.DAEMON), "not running on this machine", step, Verdict.UNKNOWN
+        )
+    return Finding(
+        Code.DAEMON_UNREACHABLE,
+        about(Kind.DAEMON),
+        f"it did not report its status: {error}",
+        "check its log",
+        Verdict.UNKNOWN,
+    )
 
 
 def _fetch(client: Client) -> dict[str, Any]:
     report = settled(client.status)
-    if not any(each["subject"] == "other nodes" for each in report["findings"]):  # the store cannot list them
+    kinds = {subject.kind for _, subject in map(identify, report["findings"])}
+    if Kind.OTHER_NODES not in kinds:  # the store cannot list them
         with suppress(CallFSError):
             report["nodes"] = client.nodes()
     return report
@@ -144,7 +155,8 @@ def _of_server(server: str) -> dict[str, Any]:
             raise
         except CallFSError as error:
             finding = Finding(
-                "server",
+                Code.DAEMON_UNREACHABLE,
+                about(Kind.SERVER),
                 str(error),
                 "run callfs status -c FILE on a node, where FILE is usually /etc/callfs/config.yaml",
                 Verdict.UNKNOWN,

@@ -36,6 +36,8 @@ from callfs.runtime.http.response_body import BodyFailed
 from callfs.runtime.threads import ThreadRunner
 from callfs.storage.cluster_state import read_root
 from callfs.storage.context import StorageContext
+from callfs.storage.finding_codes import Code, Kind, Subject, about
+from callfs.storage.finding_format import EncodedFinding
 from callfs.storage.findings import Finding, Verdict, warning
 from callfs.web.internal.health import SELF_REPORT, SENDER_STATE
 
@@ -84,7 +86,7 @@ class NodeReports:
         self._readiness = readiness
         self._machine_lock = Mutex()
         self._machine = machine_id()
-        self._results: dict[str, tuple[float, list[Finding] | Exception]] = {}
+        self._results: dict[Subject, tuple[float, list[Finding] | Exception]] = {}
 
     async def own(self, with_checks: bool, cached: bool = False) -> SelfReport:
         """Return the report of this node. With ``cached``, it may reuse recent results."""
@@ -100,11 +102,14 @@ class NodeReports:
 
         if with_checks:
             checks = [(name, self._recent(name, check, age * cached)) for name, check, age in self._checks(cached)]
-            found = await run_checks([("backups", find_backups()), *checks], LOCAL_SECONDS, context.clock)
+            found = await run_checks(
+                [(about(Kind.BACKUP_RECORDS), find_backups()), *checks], LOCAL_SECONDS, context.clock
+            )
             found += context.alarms.findings()
-        return SelfReport(context.settings.instance_id, __version__, context.now(), found, self._machine, backups)
+        encoded = [EncodedFinding.of(each) for each in found]
+        return SelfReport(context.settings.instance_id, __version__, context.now(), encoded, self._machine, backups)
 
-    async def _recent(self, subject: str, check: Callable[[], Check], max_age_seconds: float) -> list[Finding]:
+    async def _recent(self, subject: Subject, check: Callable[[], Check], max_age_seconds: float) -> list[Finding]:
         """Return the last result of a check if it is recent. Otherwise run the check."""
         now = self._context.clock.seconds()
         at, found = self._results.get(subject, (-math.inf, []))
@@ -122,30 +127,38 @@ class NodeReports:
             raise found
         return found
 
-    def _checks(self, in_background: bool) -> Iterator[tuple[str, Callable[[], Check], float]]:
+    def _checks(self, in_background: bool) -> Iterator[tuple[Subject, Callable[[], Check], float]]:
         """Yield each check with its subject, and the time for which the background assessment reuses its result."""
         config = self.loaded.config
         probe_seconds = _NOTIFYING_PROBE_SECONDS if config.notifications.urls else _PROBE_SECONDS
         census = partial(check_checksums, config, self._context.metadata)
         yield (
-            "directories and certificates",
+            about(Kind.MACHINE),
             partial(self._run_blocking, _check_machine, self.loaded, self._acme()),
             probe_seconds,
         )
-        yield "encryption", self._check_encryption, probe_seconds
-        yield "metadata store and backends", self._check_components, probe_seconds
+        yield about(Kind.ENCRYPTION), self._check_encryption, probe_seconds
+        yield about(Kind.COMPONENTS), self._check_components, probe_seconds
         if self._eviction_policy is not None:
-            yield "eviction policy", partial(check_eviction, self._eviction_policy), probe_seconds
+            yield about(Kind.EVICTION_POLICY), partial(check_eviction, self._eviction_policy), probe_seconds
         # Counting takes seconds, and otherwise cannot find a problem.
         if config.integrity.strict and self._disk is not None:
             placement = LocalPlacement(config.instance_discovery.instance_id)
-            yield "checksums", partial(census, placement, self._disk.raw_backend.read_sidecar), _SCAN_SECONDS
+            yield (
+                about(Kind.LOCAL_CHECKSUM_SCAN),
+                partial(census, placement, self._disk.raw_backend.read_sidecar),
+                _SCAN_SECONDS,
+            )
         if in_background and not self._context.maintenance.is_held:
             return  # the holder's report covers the bucket
         if (bucket := self._bucket) is not None and bucket.gate.is_open:
-            yield "foreign files in S3", partial(self._check_bucket, bucket), _SCAN_SECONDS
+            yield about(Kind.S3_FOREIGN_FILE_SCAN), partial(self._check_bucket, bucket), _SCAN_SECONDS
             if config.integrity.strict:
-                yield "checksums in S3", partial(census, S3Placement(), bucket.bucket.read_sidecar), _SCAN_SECONDS
+                yield (
+                    about(Kind.S3_CHECKSUM_SCAN),
+                    partial(census, S3Placement(), bucket.bucket.read_sidecar),
+                    _SCAN_SECONDS,
+                )
 
     async def _run_blocking(self, check: Callable[..., T], *arguments: Any) -> T:
         """Run a blocking check. The lock keeps a hung disk from occupying more than one thread."""
@@ -167,11 +180,11 @@ class NodeReports:
         parts = await self._readiness()
         backends = parts["backends"]
         states = {
-            f"metadata store ({parts['metadata']['type']})": parts["metadata"],
-            "lock service": parts["locks"],
-            "Raft member": parts.get("raft"),
-            "data directory": backends.get("localfs"),
-            "S3": backends.get("s3"),
+            about(Kind.METADATA_STORE, parts["metadata"]["type"]): parts["metadata"],
+            about(Kind.LOCK_SERVICE): parts["locks"],
+            about(Kind.RAFT_MEMBER): parts.get("raft"),
+            about(Kind.DATA_DIRECTORY): backends.get("localfs"),
+            about(Kind.S3): backends.get("s3"),
         }
         return [_component(subject, state) for subject, state in states.items() if state is not None]
 
@@ -222,26 +235,38 @@ class NodeReports:
 
 def _check_machine(loaded: LoadedConfig, acme: AcmeState | None) -> list[Finding]:
     step = "correct the configuration, and restart the node"
+    subject = about(Kind.CONFIGURATION)
+    warnings = [warning(Code.CONFIGURATION_WARNING, subject, text, step) for text in loaded.warnings]
     return [
-        *([warning("configuration", text, step) for text in loaded.warnings] or [Finding("configuration")]),
-        *(Finding("configuration", text, is_advisory=True) for text in loaded.doubts),
+        *(warnings or [Finding(Code.OK, subject)]),
+        *(Finding(Code.CONFIGURATION_DOUBT, subject, text, is_advisory=True) for text in loaded.doubts),
         *check_machine(loaded.config, os.getpid(), acme),
         *_foreign_files(data_directory_notice(loaded)),
     ]
 
 
 def _foreign_files(notice: str | None) -> list[Finding]:
-    return [] if notice is None else [warning("foreign files", notice, "import the files, or move them elsewhere")]
+    if notice is None:
+        return []
+    step = "import the files, or move them elsewhere"
+    return [warning(Code.FOREIGN_FILES, about(Kind.FOREIGN_FILES), notice, step)]
 
 
-def _component(subject: str, state: Mapping[str, Any]) -> Finding:
+def _component(subject: Subject, state: Mapping[str, Any]) -> Finding:
     """Convert the state of a component in ``/health/ready``."""
     step = "check that it is running and reachable; the node's log has details"
     if not state["ok"] and state.get("type") == "sqlite" and "is damaged" in state.get("message", ""):
         step = "stop the daemon and run callfs fsck --salvage, with --backup DIR if you have one"
-        return Finding(subject, "the database is damaged", step, Verdict.UNAVAILABLE)
+        return Finding(Code.METADATA_DAMAGED, subject, "the database is damaged", step, Verdict.UNAVAILABLE)
     if not state["ok"]:
-        return Finding(subject, state.get("message", "it is not ready"), step, Verdict.UNKNOWN)
+        return Finding(
+            Code.COMPONENT_FAILED, subject, state.get("message", "it is not ready"), step, Verdict.UNKNOWN
+        )
     if "message" in state:
-        return warning(subject, state["message"], "free up space, or check the kernel log for disk errors")
-    return Finding(subject)
+        return warning(
+            Code.DISK_REJECTS_UPLOADS,
+            subject,
+            state["message"],
+            "free up space, or check the kernel log for disk errors",
+        )
+    return Finding(Code.OK, subject)

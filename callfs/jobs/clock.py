@@ -34,6 +34,7 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.periodic_job import PeriodicService
 from callfs.storage.cluster_state import ALIVE_SECONDS
 from callfs.storage.context import MICROSECONDS, StorageContext, microseconds
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, warning
 
 INTERVAL_SECONDS = 5.0
@@ -237,17 +238,26 @@ class ClockWatch(PeriodicService):
         text = f"the system clock is {abs(error) // MICROSECONDS} s {'ahead of' if error > 0 else 'behind'}"
         if earliest == latest:
             finding = warning(
-                "clock", f"{text} the other nodes, whose time this node uses", "correct it with chrony"
+                Code.CLOCK_WRONG,
+                about(Kind.CLOCK),
+                f"{text} the other nodes, whose time this node uses",
+                "correct it with chrony",
             )
         elif is_downtime:
             step = "check the clock, unless all nodes were stopped for that long"
             finding = Finding(
-                "clock", f"{text} the last run, so expiry is delayed for up to a day", step, is_advisory=True
+                Code.CLOCK_AFTER_DOWNTIME,
+                about(Kind.CLOCK),
+                f"{text} the last run, so expiry is delayed for up to a day",
+                step,
+                is_advisory=True,
             )
         else:
             step = "check the clocks of all nodes; a single node accepts the new time within a day"
-            finding = warning("clock", f"{text} the expected time, so expiry is delayed", step)
-        if "clock" not in alarms.active or alarms.active["clock"].next_step != finding.next_step:
+            finding = warning(
+                Code.CLOCK_JUMPED, about(Kind.CLOCK), f"{text} the expected time, so expiry is delayed", step
+            )
+        if "clock" not in alarms.active or alarms.active["clock"].code is not finding.code:
             if earliest == latest:
                 _log.error("{reason}", event="clock_wrong", reason=finding.line)
             else:

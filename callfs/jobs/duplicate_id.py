@@ -6,6 +6,7 @@ from callfs.errors import CallFSError
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Instance
 from callfs.storage.alarms import Alarms
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import warning
 
 _OVERWRITES_TO_RAISE = 3
@@ -49,4 +50,4 @@ class DuplicateIdWatch:
             first, second = sorted((self._endpoint, found.api_endpoint))
             text = f"the nodes at {first} and {second} both run as {self._instance_id}"
             step = "stop one of them, and give it its own instance_discovery.instance_id"
-            self._alarms.set("duplicate_id", warning("instance ID", text, step))
+            self._alarms.set("duplicate_id", warning(Code.NODE_DUPLICATE_ID, about(Kind.INSTANCE_ID), text, step))

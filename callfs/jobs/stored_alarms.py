@@ -12,6 +12,8 @@ from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature
 from callfs.metadata.records import RecordKind
 from callfs.storage.context import StorageContext, microseconds
+from callfs.storage.finding_codes import Code, Kind, about
+from callfs.storage.finding_format import EncodedFinding
 from callfs.storage.findings import Finding, Verdict, time_text
 
 BUCKET_CONTENT = "bucket_content"
@@ -22,7 +24,7 @@ _REWRITE_SECONDS = 60
 
 
 class _Raised(msgspec.Struct, frozen=True):
-    finding: Finding
+    finding: EncodedFinding
     at: int
 
 
@@ -35,7 +37,7 @@ async def store_alarm(context: StorageContext, name: str, finding: Finding | Non
         return
     old = await _ALARMS.read(context.metadata, name)
     if finding is not None:
-        raised = _Raised(msgspec.structs.replace(finding, alarm=name), context.now())
+        raised = _Raised(EncodedFinding.of(msgspec.structs.replace(finding, alarm=name)), context.now())
         write = _ALARMS.create(name, raised) if old is None else old.replace(raised)
     elif old is not None:
         write = old.delete()
@@ -49,7 +51,7 @@ async def read_alarm(context: StorageContext, name: str, max_age_seconds: float 
     stored = await _ALARMS.read(context.metadata, name)
     if stored is None or abs(context.now() - stored.value.at) > max_age_seconds * microseconds(1):
         return []
-    return [stored.value.finding]
+    return [stored.value.finding.decode()]
 
 
 class CorruptionAlarm:
@@ -68,7 +70,8 @@ class CorruptionAlarm:
     async def _store(self) -> None:
         context = self._context
         finding = Finding(
-            "corruption",
+            Code.CORRUPTION,
+            about(Kind.CORRUPTION),
             f"{context.settings.instance_id} read corrupt content at {time_text(context.now())}; this is reported "
             "for three days, even after a repair",
             "see the blob_checksum_mismatch and shard_damaged events in its log, and check the disks and memory; "

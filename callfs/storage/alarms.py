@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 from twisted.internet.defer import succeed
 
+from callfs.storage.finding_codes import Subject
 from callfs.storage.findings import Finding
 
 
@@ -21,7 +22,7 @@ class Alarms:
 
     def __init__(self) -> None:
         self.active: dict[str, Finding] = {}
-        self.unchecked: dict[str, str] = {}
+        self.unchecked: dict[str, Subject] = {}
         self.on_change: Callable[[], None] = lambda: None
         self.is_rewound: Callable[[], Awaitable[bool]] = lambda: succeed(False)
 
@@ -29,7 +30,7 @@ class Alarms:
         """Return the active alarms, each with its name."""
         return [replace(finding, alarm=name) for name, finding in self.active.items()]
 
-    def expect(self, name: str, subject: str) -> None:
+    def expect(self, name: str, subject: Subject) -> None:
         """Mark an alarm as unchecked until the next :meth:`set`."""
         self.unchecked[name] = subject
 

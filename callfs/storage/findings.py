@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from callfs.runtime.quantities import count_text
+from callfs.storage.finding_codes import Code, Subject
 
 
 class Verdict(StrEnum):
@@ -46,8 +47,9 @@ _SEVERITIES = {
 
 class Finding(msgspec.Struct, frozen=True):
     """
-    The result of one check. Nodes exchange it as JSON.
+    The result of one check. Logic uses its code and its subject, so its texts can be reworded freely.
 
+    :param code: the condition that was found.
     :param subject: the thing that was checked.
     :param text: what was found, or an empty string if the check passed and there is nothing to add.
     :param next_step: what the operator should do, if anything.
@@ -57,9 +59,14 @@ class Finding(msgspec.Struct, frozen=True):
     :param is_advisory: whether the node works as it was set up, as with a single disk. ``callfs doctor`` then
         succeeds. Unless the finding is also an alarm, it needs no action.
     :param details: the facts of the text as stable fields, for the few findings that programs act on.
+    :param variant: a stable name for the cause, if one code has several with different remedies. A change of the
+        variant is notified.
+    :param recorded_step: the part of ``next_step`` that is quoted from a backup's record. It serves only to match
+        the receipts of version 0.5.0.
     """
 
-    subject: str
+    code: Code
+    subject: Subject
     text: str = ""
     next_step: str = ""
     verdict: Verdict = Verdict.SAFE
@@ -67,6 +74,8 @@ class Finding(msgspec.Struct, frozen=True):
     alarm: str = ""
     is_advisory: bool = False
     details: dict[str, str | None] | None = None
+    variant: str = ""
+    recorded_step: str = ""
 
     @property
     def needs_action(self) -> bool:
@@ -90,15 +99,20 @@ class Finding(msgspec.Struct, frozen=True):
         """The text and the next step, as the commands print them."""
         return "; ".join(filter(None, (self.text, self.next_step)))
 
+    def identity_json(self) -> dict[str, Any]:
+        """Return the code and the subject as fields of a JSON report."""
+        kind, name, label = self.subject
+        return {"code": self.code, "subject": label, "subject_kind": kind, "subject_name": name or None}
 
-def warning(subject: str, text: str, next_step: str = "") -> Finding:
+
+def warning(code: Code, subject: Subject, text: str, next_step: str = "", variant: str = "") -> Finding:
     """Return a problem that does not reduce the redundancy of stored data."""
-    return Finding(subject, text, next_step, Verdict.NEEDS_ATTENTION)
+    return Finding(code, subject, text, next_step, Verdict.NEEDS_ATTENTION, variant=variant)
 
 
-def limitation(subject: str, text: str, next_step: str) -> Finding:
+def limitation(code: Code, subject: Subject, text: str, next_step: str) -> Finding:
     """Return a lack of redundancy that the operator has chosen."""
-    return Finding(subject, text, next_step, Verdict.NO_REDUNDANCY, is_advisory=True)
+    return Finding(code, subject, text, next_step, Verdict.NO_REDUNDANCY, is_advisory=True)
 
 
 def worst_first(findings: Iterable[Finding]) -> list[Finding]:
@@ -171,7 +185,7 @@ class Assessment(msgspec.Struct, frozen=True):
             "findings": [
                 {
                     "severity": each.severity,
-                    "subject": each.subject,
+                    **each.identity_json(),
                     "node": each.node,
                     "text": each.text,
                     "next_step": each.next_step or None,

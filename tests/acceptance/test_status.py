@@ -19,6 +19,7 @@ from callfs.fs import policies
 from callfs.jobs.health.last_backup import LastBackup, record_backup
 from callfs.metadata.sqlite.errors import to_client_error
 from callfs.model import Instance
+from callfs.storage.finding_codes import Kind, about
 from callfs.web.rest.openapi import document
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_metrics import value
@@ -55,9 +56,9 @@ def wait_for(node, verdict):
     )
 
 
-def finding(findings, text):
-    """Return the first finding that has this text in its subject or description."""
-    found = [each for each in findings if text in f"{each['subject']}: {each['text']}"]
+def finding(findings, code, kind=None):
+    """Return the first finding that has a code, and optionally a kind of subject."""
+    found = [each for each in findings if each["code"] == code and kind in (None, each["subject_kind"])]
     assert found, findings
     return found[0]
 
@@ -95,9 +96,9 @@ def test_a_single_node_is_never_safe(start_daemon):
     node = start_daemon({"server": {"workers": 2}})
     node.client().stored("/docs/file", CONTENT)
     findings = wait_for(node, "no_redundancy")
-    assert "callfs backup" in finding(findings, "does not survive its loss")["next_step"]
-    assert finding(findings, "one SQLite database")["severity"] == "warning"
-    assert finding(findings, "open files")["node"] == "node-1"
+    assert "callfs backup" in finding(findings, "single_disk")["next_step"]
+    assert finding(findings, "metadata_single_copy")["severity"] == "warning"
+    assert [each["node"] for each in findings if each["subject_kind"] == "open_files"] == ["node-1"]
     (listed,) = get(node, "/v1/nodes")["nodes"]
     assert (listed["state"], listed["role"], listed["version"]) == ("up", None, __version__)
 
@@ -111,11 +112,12 @@ def test_a_single_node_is_never_safe(start_daemon):
 def test_the_findings_are_those_of_doctor(start_daemon):
     node = start_daemon({"server": {"min_free_bytes": "8192TiB"}, "erasure": {"shard_path": "/unused"}})
     (node.root / "holiday.jpg").write_bytes(b"foreign")
-    eventually(lambda: "it is full" in command(node, "doctor").stdout)
+    eventually(lambda: '"disk_full"' in command(node, "doctor", "--json").stdout)
     findings, printed = get(node, "/v1/status")["findings"], command(node, "doctor").stdout
-    for text in ("uploads are rejected below", "erasure.shard_path", "holiday.jpg", "disk of node-1: it is full"):
-        found = finding(findings, text)
-        assert text in printed
+    assert ("erasure.shard_path" in printed, "holiday.jpg" in printed) == (True, True)
+    for code in ("disk_low", "configuration_warning", "foreign_files", "disk_full"):
+        found = finding(findings, code)
+        assert f"FINDING {found['subject']}: " in printed
         assert (found["severity"], bool(found["next_step"])) == ("warning", True)
 
 
@@ -143,7 +145,8 @@ def test_missing_checksums(start_daemon):
     wait_for(node, "no_redundancy")
     sidecar_path(node.blob_of(content)).unlink()
     assert (
-        finding(get(node, "/v1/status")["findings"], "without checksums on this disk: 1")["severity"] == "warning"
+        finding(get(node, "/v1/status")["findings"], "checksums_missing", "local_checksums")["severity"]
+        == "warning"
     )
 
 
@@ -156,8 +159,8 @@ def test_a_bucket(start_daemon, request):
     node.client().stored("/file", os.urandom(600_000))
     bucket.put("mine/holiday.jpg", b"foreign")
     findings = wait_for(node, "no_redundancy")
-    assert finding(findings, "holiday.jpg")["severity"] == "warning"
-    assert [each["severity"] for each in findings if each["subject"] == "S3"] == ["ok"]
+    assert finding(findings, "foreign_files")["severity"] == "warning"
+    assert [each["severity"] for each in findings if each["subject_kind"] == "s3"] == ["ok"]
 
     s3, name = bucket.server.client(), bucket.server.bucket
     objects = s3.list_objects_v2(Bucket=name, Prefix="mine/")["Contents"]
@@ -174,8 +177,8 @@ def test_a_missing_disk(start_daemon):
     node = start_daemon()
     node.root.rename(node.folder / "unmounted")
     findings = wait_for(node, "unavailable")
-    assert "the only disk, on node-1, is unavailable" in findings[0]["text"]
-    assert finding(findings, "data directory: ")["severity"] == "unknown"
+    assert findings[0]["code"] == "disk_unavailable"
+    assert finding(findings, "component_failed", "data_directory")["severity"] == "unknown"
     (node.folder / "unmounted").rename(node.root)
     wait_for(node, "no_redundancy")
 
@@ -187,7 +190,7 @@ def test_three_nodes(tmp_path):
         leader, name = cluster.leader(), instance_of(other)
         other.client().stored("/docs/file", CONTENT)
         findings = wait_for(asked, "safe")
-        assert {each["node"] for each in findings if each["subject"] == "open files"} == {
+        assert {each["node"] for each in findings if each["subject_kind"] == "open_files"} == {
             instance_of(node) for node in cluster.nodes
         }
         nodes = {each["instance_id"]: each for each in get(asked, "/v1/nodes")["nodes"]}
@@ -198,14 +201,14 @@ def test_three_nodes(tmp_path):
         asked.client().stored("/scratch/file", CONTENT)
         set_policy(asked, "/scratch", storage={"survive": 0})
         asked.client().stored("/scratch/single", CONTENT)
-        finding(wait_for(asked, "no_redundancy"), "sets survive to 0")
+        finding(wait_for(asked, "no_redundancy"), "files_single_copy")
         set_policy(asked, "/scratch", storage={"survive": None})
         wait_for(asked, "safe")
 
         # A problem on another node's machine.
         foreign = other.root / "holiday.jpg"
         foreign.write_bytes(b"foreign")
-        assert finding(wait_for(asked, "needs_attention"), "holiday.jpg")["node"] == name
+        assert finding(wait_for(asked, "needs_attention"), "foreign_files")["node"] == name
         done = command(asked, "doctor")
         assert (done.returncode, f"NOTE    {name}: foreign files" in done.stdout) == (0, True), done.stdout
         foreign.unlink()
@@ -215,17 +218,18 @@ def test_three_nodes(tmp_path):
         # The daemon reaches a peer, but the URL that doctor is given does not lead to it.
         peer = Instance(name, None, f"{other.origin}/wrong", last_seen_at=time.time_ns() // 1000)
         found = check_daemon(load(asked.config_path, {}, asked.folder).config, [peer], set())
-        assert any(each.needs_action and "/wrong" in each.subject for each in found)
+        assert any(each.needs_action and "/wrong" in each.subject.label for each in found)
 
         other.signal(signal.SIGSTOP)
         assert get(asked, "/v1/status")["verdict"] in ("at_risk", "unknown")
-        assert finding(wait_for(asked, "at_risk"), f"node {name} at")["severity"] == "unknown"
+        silent = finding(wait_for(asked, "at_risk"), "node_unreachable")
+        assert (silent["subject_name"], silent["severity"]) == (name, "unknown")
         other.kill()
         down = next(each for each in get(asked, "/v1/nodes")["nodes"] if each["instance_id"] == name)
         assert (down["state"], down["version"]) == ("down", None)
 
         leader.kill()
-        finding(wait_for(asked, "unknown"), "redundancy: not checked")
+        finding(wait_for(asked, "unknown"), "not_checked", "redundancy")
         printed = command(asked, "doctor").stdout
         assert "not all nodes have reported" in printed
         unreachable = [f"cannot reach the daemon at {each.origin}" in printed for each in (asked, other, leader)]
@@ -241,15 +245,15 @@ def test_a_database_server(tmp_path):
     """The database is not assessed, and its outage or that of a node without files is reported."""
     with running_cluster(tmp_path, "redis", nodes=2) as cluster:
         asked, other = cluster.nodes
-        finding(wait_for(asked, "content_safe"), "metadata in Redis is not assessed")
+        finding(wait_for(asked, "content_safe"), "metadata_not_assessed")
         other.kill()
-        assert "callfs node drain" in finding(wait_for(asked, "unknown"), "cannot be reached")["next_step"]
+        assert "callfs node drain" in finding(wait_for(asked, "unknown"), "node_unreachable")["next_step"]
         cluster.server.kill()
         # The cached account expires after a second. From then on, other routes fail during authentication.
         eventually(lambda: asked.client("carol").request("GET", "/v1/me").status == 503)
         findings = wait_for(asked, "unknown")
-        assert finding(findings, "metadata store (redis)")["severity"] == "unknown"
-        assert finding(findings, "other nodes: not checked")["severity"] == "unknown"
+        assert finding(findings, "component_failed", "metadata_store")["severity"] == "unknown"
+        assert finding(findings, "not_checked", "other_nodes")["severity"] == "unknown"
         assert asked.client("alice").request("GET", "/v1/status").status == 403
 
 
@@ -332,7 +336,7 @@ def test_most_objects_are_lost(start_daemon, request):
     for key in lost:
         bucket.server.client().delete_object(Bucket=bucket.server.bucket, Key=key)
     command(node, "redundancy", "scrub")
-    finding(wait_for(node, "unavailable"), "3 of 4 objects are missing")
+    finding(wait_for(node, "unavailable"), "s3_objects_missing")
     assert "bucket_content" in alarms(node)
     assert "FINDING 3 of 4" in command(node, "redundancy", "status").stdout
     assert "/3" in node.fsck().stdout
@@ -352,7 +356,7 @@ def test_lasting_alarms_of_a_cluster(tmp_path):
         other.client().stored("/file", CONTENT)
         flip(other.blob_of(CONTENT), 5)
         assert other.client().content("/file") == CONTENT
-        finding(wait_for(asked, "needs_attention"), "read corrupt content")
+        finding(wait_for(asked, "needs_attention"), "corruption")
 
         # The node returns on another machine, whose clock is wrong.
         other.terminate()
@@ -375,5 +379,8 @@ def test_the_backup_of_a_server_that_started_empty_does_not_count(start_daemon, 
 def test_a_damaged_database_is_to_be_salvaged():
     error = sqlite3.DatabaseError("database disk image is malformed")
     error.sqlite_errorcode, error.sqlite_errorname = sqlite3.SQLITE_CORRUPT, "SQLITE_CORRUPT"
-    found = _component("store", {"ok": False, "type": "sqlite", "message": to_client_error(error).message})
+    found = _component(
+        about(Kind.METADATA_STORE, "sqlite"),
+        {"ok": False, "type": "sqlite", "message": to_client_error(error).message},
+    )
     assert (found.verdict, "--salvage" in found.next_step) == ("unavailable", True)

@@ -22,7 +22,7 @@ def check(root, device, kind):
     table = f"1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 {device} / /array rw shared:7 - {kind} rw"
     build(root, {"proc/self/mountinfo": table})
     found = check_arrays([Path("/array/data"), Path("/array/db"), Path("/elsewhere")], root)
-    return [(each.subject, each.severity) for each in found]
+    return [(each.subject.kind, each.subject.name, each.severity) for each in found]
 
 
 @pytest.mark.parametrize("device", ["9:0", "259:0", "253:1"], ids=["whole", "partition", "lvm-on-luks"])
@@ -46,7 +46,7 @@ def test_md(tmp_path, device, state, severity):
         f"{BLOCK}/md0/slaves/sdb1": "../../../../pci0/block/sdb/sdb1",
     }
     build(tmp_path, files, links)
-    assert check(tmp_path, device, "xfs /dev/mapper/data") == [("md array md0", severity)]
+    assert check(tmp_path, device, "xfs /dev/mapper/data") == [("md_array", "md0", severity)]
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def test_md(tmp_path, device, state, severity):
 )
 def test_zfs(tmp_path, state, severity):
     build(tmp_path, {"proc/spl/kstat/zfs/my tank/state": state, "proc/spl/kstat/zfs/other/state": "FAULTED"})
-    assert check(tmp_path, "0:51", r"zfs my\040tank/srv/callfs") == [("ZFS pool my tank", severity)]
+    assert check(tmp_path, "0:51", r"zfs my\040tank/srv/callfs") == [("zfs_pool", "my tank", severity)]
 
 
 def test_nothing_is_claimed_about_an_unknown_device(tmp_path):
@@ -62,24 +62,24 @@ def test_nothing_is_claimed_about_an_unknown_device(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("change", "text", "severity"),
+    ("change", "code", "severity"),
     [
-        ({"allocation/data/single/total_bytes": 0}, "are present", "info"),
-        ({"allocation/data/single/total_bytes": 4096}, "only one device", "critical"),
+        ({"allocation/data/single/total_bytes": 0}, "ok", "info"),
+        ({"allocation/data/single/total_bytes": 4096}, "array_partly_mirrored", "critical"),
         (
             {"allocation/data/single/total_bytes": 4096, "allocation/data/raid1/total_bytes": 0},
-            "not mirrored",
+            "array_not_mirrored",
             "info",
         ),
-        ({"devinfo/2/error_stats": "write_errs 7\nread_errs 0"}, "(write_errs)", "critical"),
+        ({"devinfo/2/error_stats": "write_errs 7\nread_errs 0"}, "array_errors", "critical"),
     ],
 )
-def test_btrfs_with_all_devices(tmp_path, change, text, severity):
+def test_btrfs_with_all_devices(tmp_path, change, code, severity):
     chunks = {f"allocation/{kind}/raid1/total_bytes": 16384 for kind in ("data", "metadata", "system")}
     build(tmp_path, {"devinfo/1/missing": 0, "devinfo/2/missing": 0} | chunks | change)
     found = check_btrfs(tmp_path)
-    assert (text in found.text, found.severity) == (True, severity)
-    assert found.is_advisory == ("errs" in text)
+    assert (found.code, found.severity) == (code, severity)
+    assert found.is_advisory == ("(write_errs)" in found.text) == (code == "array_errors")
 
 
 @pytest.mark.parametrize(

@@ -29,6 +29,8 @@ from callfs.jobs.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import Instance, Principal
 from callfs.runtime.threads import SynchronousRunner
+from callfs.storage.finding_codes import Code, Kind, about
+from callfs.storage.finding_format import EncodedFinding
 from callfs.storage.findings import SUMMARIES, Finding, Verdict, verdict_of
 from callfs.storage.placement.assessment import FINDINGS
 from callfs.telemetry.metrics import Metrics
@@ -38,16 +40,19 @@ from tests.support.engine import NODE
 from tests.support.full_quota import full_quota
 from tests.support.nodes import SECOND, THIRD
 
+DISK = about(Kind.DISK, "a")
+PASSED = Finding(Code.OK, about(Kind.CLOCKS))
+
 
 @pytest.mark.parametrize("verdict", list(Verdict))
 def test_one_finding_decides_the_verdict(verdict: Verdict) -> None:
-    assert verdict_of([Finding("a"), Finding("b", "text", verdict=verdict), Finding("c")]) is verdict
+    assert verdict_of([PASSED, Finding(Code.DISK_LOW, DISK, "text", verdict=verdict), PASSED]) is verdict
     assert verdict in SUMMARIES
 
 
 def test_missing_knowledge_is_not_safe() -> None:
     assert verdict_of([]) is Verdict.UNKNOWN
-    assert verdict_of([Finding("a"), *check_gaps({"incomplete": ["an upgrade"]})]) is Verdict.UNKNOWN
+    assert verdict_of([PASSED, *check_gaps({"incomplete": ["an upgrade"]})]) is Verdict.UNKNOWN
 
 
 def test_every_bad_condition_has_a_finding() -> None:
@@ -63,7 +68,7 @@ def test_heartbeats_and_clocks() -> None:
 
 def test_checks_that_fail_or_hang_do_not_hide_the_others() -> None:
     async def passes() -> list[Finding]:
-        return [Finding("good")]
+        return [PASSED]
 
     async def fails() -> list[Finding]:
         raise MetadataUnavailable("no leader")
@@ -72,14 +77,15 @@ def test_checks_that_fail_or_hang_do_not_hide_the_others() -> None:
         return await Deferred()
 
     clock, found = Clock(), list[Finding]()
-    checks = [("disk", hangs()), ("store", fails()), ("good", passes())]
+    checks = [(DISK, hangs()), (about(Kind.METADATA), fails()), (PASSED.subject, passes())]
     Deferred.fromCoroutine(run_checks(checks, 8, clock)).addCallback(found.extend)
     clock.advance(8)
-    assert [(each.subject, each.text, each.severity) for each in found] == [
-        ("disk", "not checked: no result within 8 s", "unknown"),
-        ("store", "not checked: no leader", "unknown"),
-        ("good", "", "ok"),
+    assert [(each.code, each.subject.kind, each.severity) for each in found] == [
+        (Code.NOT_CHECKED, Kind.DISK, "unknown"),
+        (Code.NOT_CHECKED, Kind.METADATA, "unknown"),
+        (Code.OK, Kind.CLOCKS, "ok"),
     ]
+    assert ("8 s" in found[0].text, "no leader" in found[1].text) == (True, True)
 
 
 def test_a_full_quota(tmp_path) -> None:
@@ -94,7 +100,7 @@ def test_a_clock_that_is_behind_the_certificate(tmp_path, monkeypatch) -> None:
     (tmp_path / "cert").write_text(self_signed_pair(["localhost"], 365)[0])
     monkeypatch.setattr(machine, "datetime", SimpleNamespace(now=lambda zone: datetime(2001, 1, 1, tzinfo=zone)))
     (finding,) = check_certificates(Config(server=ServerConfig(cert_file=tmp_path / "cert")))
-    assert "the clock is probably behind" in finding.text
+    assert finding.code is Code.CERTIFICATE_NOT_YET_VALID
 
 
 def test_the_advice_for_a_full_node_is_not_to_start_it() -> None:
@@ -176,7 +182,7 @@ class TestWatch(CodedCase):
             found = (await inspector.assess()).findings
             assert "backup" in [each.alarm for each in found]
             fields.clear()
-        assert any(f"not checked on {SECOND}" in each.text for each in found)
+        assert any(each.code is Code.NODE_OUTDATED and each.subject.name == SECOND for each in found)
 
     async def test_a_shared_machine_is_advisory_until_a_file_depends_on_it(self):
         inspector = self.inspector_of({NODE: {"machine": "1"}, SECOND: {"machine": "1"}, THIRD: {"machine": "2"}})
@@ -186,7 +192,10 @@ class TestWatch(CodedCase):
             await self.put_at(NODE, "/f", CONTENT, coding=CODED)
 
     async def test_failed_scans_and_problems_are_reused_for_minutes(self):
-        clock, results = Clock(), [OSError("failed"), [Finding("scan", verdict=Verdict.NEEDS_ATTENTION)], []]
+        clock, results = (
+            Clock(),
+            [OSError("failed"), [Finding(Code.FOREIGN_FILES, DISK, verdict=Verdict.NEEDS_ATTENTION)], []],
+        )
 
         async def scan():
             if isinstance(result := results.pop(0), OSError):
@@ -194,9 +203,9 @@ class TestWatch(CodedCase):
             return result
 
         reports = NodeReports(Config(), self.context_of(clock=clock), None, None, None, SynchronousRunner(), None)
-        self.patch(reports, "_checks", lambda _: [("scan", scan, 6 * 3600)])
+        self.patch(reports, "_checks", lambda _: [(DISK, scan, 6 * 3600)])
         for expected in (["unknown"], ["unknown"], ["warning"], ["warning"], [], [], []):
-            assert [each.severity for each in (await reports.own(True, True)).findings] == expected
+            assert [each.decode().severity for each in (await reports.own(True, True)).findings] == expected
             clock.advance(150)
 
     def test_each_round_of_the_notifier_gets_fresh_checks(self):
@@ -209,7 +218,7 @@ class TestWatch(CodedCase):
 
         class Reports:
             async def own(self, *_):
-                return SelfReport(NODE, "", context.now(), context.alarms.findings())
+                return SelfReport(NODE, "", context.now(), list(map(EncodedFinding.of, context.alarms.findings())))
 
             async def of_peer(self, node, *_):
                 return SelfReport(node.id, "", context.now())
@@ -218,7 +227,7 @@ class TestWatch(CodedCase):
         watch = StatusWatch(context, Inspector(context, Reports(), lambda: None, "sqlite", 0))
         watch.startService()
         self.addCleanup(watch.stopService)
-        context.alarms.set("brake", Finding("job", "stopped", verdict=Verdict.UNAVAILABLE))
+        context.alarms.set("brake", Finding(Code.REPAIR_SUSPENDED, DISK, "stopped", verdict=Verdict.UNAVAILABLE))
         assert sample("callfs_alarm", labels) == 1
         await self.advance(INTERVAL_SECONDS)
         assert (
@@ -228,7 +237,7 @@ class TestWatch(CodedCase):
         assert sample("callfs_alarm", labels) == 0
 
     async def test_the_corruption_alarm_ends(self):
-        await store_alarm(self.context_of(), CORRUPTION, Finding("corruption"))
+        await store_alarm(self.context_of(), CORRUPTION, Finding(Code.CORRUPTION, about(Kind.CORRUPTION)))
         for age, count in ((CORRUPTION_SECONDS - 9, 1), (CORRUPTION_SECONDS + 9, 0)):
             context = self.context_of(now=lambda age=age: self.now() + age * 10**6)
             assert len(await read_alarm(context, CORRUPTION, CORRUPTION_SECONDS)) == count

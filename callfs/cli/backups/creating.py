@@ -130,7 +130,7 @@ def _incomplete(count: int, is_cluster: bool, removed: int) -> BackupFailed:
     reason = f"the content of {count_text(count, 'file')} is {state}. Everything else was backed up"
     if is_cluster and not removed:
         reason += ", and no older backup was removed"
-    return BackupFailed(reason, next_step)
+    return BackupFailed("incomplete", reason, next_step)
 
 
 async def _making_room(
@@ -158,6 +158,7 @@ async def _making_room(
         removed, has_leftovers = removed + count, False
     needed = await jobs.run(space.failed_bytes, directory, order.instance_id, config.backend.localfs_root_path)
     raise BackupFailed(
+        "disk_full",
         f"the backup disk of {directory} is full ({space.describe(directory)}), so nothing was backed up",
         await jobs.run(advise_after_pruning, order, needed),
     )

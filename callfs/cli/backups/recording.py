@@ -32,10 +32,11 @@ from callfs.runtime.clock import system_clock
 
 
 class BackupFailed(CommandFailed):
-    """A failure whose remedy is known."""
+    """A failure whose remedy is known. ``cause`` is a stable name for it."""
 
-    def __init__(self, reason: str, next_step: str) -> None:
+    def __init__(self, cause: str, reason: str, next_step: str) -> None:
         super().__init__(f"{reason}; {next_step}")
+        self.cause = cause
         self.reason = reason
         self.next_step = next_step
 
@@ -44,11 +45,11 @@ def record_exception(config: Config, directory: Path, error: Exception) -> None:
     """Record why a backup has failed, if possible."""
     if isinstance(error.__cause__, BackupInProgress):
         return
-    reason, next_step = format_error(error) or type(error).__name__, ""
+    reason, next_step, cause = format_error(error) or type(error).__name__, "", ""
     if isinstance(error, BackupFailed):
-        reason, next_step = error.reason, error.next_step
+        reason, next_step, cause = error.reason, error.next_step, error.cause
     with suppress(OSError):
-        record_failure(config, directory, reason, next_step, is_scheduled=is_scheduled(directory))
+        record_failure(config, directory, reason, next_step, cause=cause, is_scheduled=is_scheduled(directory))
 
 
 def is_scheduled(directory: Path) -> bool:

@@ -53,6 +53,8 @@ from callfs.runtime.disk_check import forget_disk
 from callfs.runtime.disk_space import free_bytes
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.quantities import size_text
+from callfs.storage.finding_codes import Kind
+from callfs.storage.finding_format import acme_failure, identify
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _UNFINISHED = Path("/run/callfs-setup.unfinished")
@@ -329,9 +331,7 @@ class Plan:
             nonlocal has_asked_for_retry
             with local_client(self.config) as client:
                 findings = client.status()["findings"]
-            finding: dict[str, Any] = next(
-                (each for each in findings if each["subject"] == "server.acme_domains"), {}
-            )
+            finding: dict[str, Any] = next((each for each in findings if identify(each)[1].kind is Kind.ACME), {})
             if not (details := finding.get("details")):
                 return False
             if (
@@ -339,7 +339,7 @@ class Plan:
                 and datetime.fromisoformat(details["failed_at"]).timestamp() >= self._started_at
             ):
                 # Omit the next attempt and the advice to reload, which do not apply after the rollback.
-                cause, step = finding["text"].rsplit("; ", 2)[0], finding["next_step"].partition(", then ")[0]
+                cause, step = acme_failure(finding)
                 raise CommandFailed(f"{cause}. Next step: {step}")
             if details["state"] != "valid" and details["next_attempt_at"] and not has_asked_for_retry:
                 has_asked_for_retry = True  # the node is backing off after an earlier failure

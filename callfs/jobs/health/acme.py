@@ -17,6 +17,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from callfs.config.schema import Config
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, time_text
 
 ISSUED_FILE = "server.pem"
@@ -24,7 +25,7 @@ ISSUED_FILE = "server.pem"
 ATTEMPTS_FILE = "attempts.json"
 RENEWAL_FILE = "renewal.json"
 
-_SUBJECT = "server.acme_domains"
+_SUBJECT = about(Kind.ACME)
 _FIRST_DELAY_SECONDS = 120.0
 """Doubling this stays within Let's Encrypt's limit of five failed validations per hour."""
 _MAX_DELAY_SECONDS = 12 * 3600.0
@@ -240,7 +241,9 @@ def check_acme(config: Config, now: float, state: AcmeState | None) -> Finding:
         return describe(state or read_state(config), now)
     except OSError as error:
         step = "run the command as root or as the daemon's user"
-        return Finding(_SUBJECT, f"not checked: {error}", step, Verdict.UNKNOWN)
+        return Finding(
+            Code.NOT_CHECKED, _SUBJECT, f"not checked: {error}", step, Verdict.UNKNOWN, variant="acme_state"
+        )
 
 
 def failure_text(failure: Failure) -> str:
@@ -267,17 +270,30 @@ def describe(state: AcmeState, now: float) -> Finding:
         verb = "expires" if now < issued.expires_at else "expired"
         served = f"the {'' if state.current else 'previous '}certificate {verb} at {_time(issued.expires_at)}"
     if failure is None and is_valid:
-        return Finding(_SUBJECT, f"{served} and is renewed automatically", details=details)
+        return Finding(Code.OK, _SUBJECT, f"{served} and is renewed automatically", details=details)
     attempt = f"the next attempt is at {_time(next_at)}" if is_listening else "the node tries again every minute"
     attempt = "an order is in progress" if state.is_ordering else attempt
     if failure is None:
         text = f"waiting for a certificate from the CA; {served}; {attempt}"
-        return Finding(_SUBJECT, text, "check again in a minute", Verdict.NEEDS_ATTENTION, details=details)
+        return Finding(
+            Code.ACME_PENDING, _SUBJECT, text, "check again in a minute", Verdict.NEEDS_ATTENTION, details=details
+        )
     step = _EXPLANATIONS[failure.reason][1]
+    error = f"cannot get a certificate: {failure_text(failure)}"
+    details |= {"error": error, "remedy": step}
     if failure.reason is not Reason.RATE_LIMIT:
         step += ", then run systemctl reload callfs to try again at once"
-    text = f"cannot get a certificate: {failure_text(failure)}; {served}; {attempt}"
-    return Finding(_SUBJECT, text, step, Verdict.NEEDS_ATTENTION, alarm="certificate", details=details)
+    text = f"{error}; {served}; {attempt}"
+    return Finding(
+        Code.ACME_FAILED,
+        _SUBJECT,
+        text,
+        step,
+        Verdict.NEEDS_ATTENTION,
+        alarm="certificate",
+        details=details,
+        variant=failure.reason.value,
+    )
 
 
 def _time(at: float) -> str:

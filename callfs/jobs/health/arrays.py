@@ -11,6 +11,7 @@ from pathlib import Path
 
 from callfs.runtime.copy_on_write import btrfs_of
 from callfs.runtime.mounts import mount_of
+from callfs.storage.finding_codes import Code, Kind, Subject, about
 from callfs.storage.findings import Finding, Verdict
 
 _UNMIRRORED_PROFILES = {"single", "dup", "raid0"}
@@ -70,37 +71,45 @@ def _devices(link: Path) -> Iterator[Path]:
 
 def check_btrfs(state: Path) -> Finding:
     """Check a btrfs file system that has several devices, given its directory in sysfs."""
-    subject, devices = f"btrfs array {state.name}", list(state.glob("devinfo/*"))
+    subject, devices = about(Kind.BTRFS_ARRAY, state.name), list(state.glob("devinfo/*"))
     if not devices:
-        return Finding(subject, "its state is not visible", "monitor it with btrfs device stats")
+        return Finding(
+            Code.ARRAY_NOT_VISIBLE, subject, "its state is not visible", "monitor it with btrfs device stats"
+        )
     if missing := sum(_read(each / "missing") == "1" for each in devices):
         step = "reconnect the disk or run btrfs replace, and then run btrfs scrub and btrfs balance"
-        return _degraded(subject, f"degraded: {missing} of {len(devices)} devices missing", step)
+        return _degraded(
+            Code.ARRAY_DEGRADED, subject, f"degraded: {missing} of {len(devices)} devices missing", step
+        )
     # A degraded mount creates unmirrored chunks. Even empty ones prevent a writable mount without their device.
     used = [each for each in state.glob("allocation/*/*/total_bytes") if _read(each) != "0"]
     profiles = {each.parent.name for each in used}
     mirrored = {each.parents[1].name for each in used if each.parent.name not in _UNMIRRORED_PROFILES}
     if mirrored & {"data", "mixed"} and profiles & _UNMIRRORED_PROFILES:
         step = "run btrfs scrub, and then btrfs balance with -dconvert and -mconvert"
-        return _degraded(subject, "some of its chunks are on only one device", step)
+        return _degraded(Code.ARRAY_PARTLY_MIRRORED, subject, "some of its chunks are on only one device", step)
     # A disk that fails while it is mounted does not count as missing.
     counters = [line.split() for each in devices for line in _read(each / "error_stats").splitlines()]
     if errors := sorted({name for name, count in counters if count != "0"}):
         step = "check the disks, run btrfs scrub, and reset the counters with btrfs device stats -z"
         # The counters outlast a repair and a reboot, so the array may be healthy.
         text = f"its devices have had errors ({', '.join(errors)})"
-        return Finding(subject, text, step, Verdict.AT_RISK, alarm="array", is_advisory=True)
-    remark = ", but its data is not mirrored" if profiles & _UNMIRRORED_PROFILES else ""
-    return Finding(subject, f"all {len(devices)} devices are present{remark}")
+        return Finding(Code.ARRAY_ERRORS, subject, text, step, Verdict.AT_RISK, alarm="array", is_advisory=True)
+    text = f"all {len(devices)} devices are present"
+    if profiles & _UNMIRRORED_PROFILES:
+        return Finding(Code.ARRAY_NOT_MIRRORED, subject, f"{text}, but its data is not mirrored")
+    return Finding(Code.OK, subject, text)
 
 
 def _check_pool(pool: Path) -> Finding:
-    subject, state = f"ZFS pool {pool.name}", _read(pool / "state")
+    subject, state = about(Kind.ZFS_POOL, pool.name), _read(pool / "state")
     if not state:
-        return Finding(subject, "its state is not visible", "monitor it with zpool status")
+        return Finding(Code.ARRAY_NOT_VISIBLE, subject, "its state is not visible", "monitor it with zpool status")
     if state == "ONLINE":
-        return Finding(subject, "its state is ONLINE")
-    return _degraded(subject, f"its state is {state}", "run zpool status, and replace the failed disk")
+        return Finding(Code.OK, subject, "its state is ONLINE")
+    return _degraded(
+        Code.ARRAY_DEGRADED, subject, f"its state is {state}", "run zpool status, and replace the failed disk"
+    )
 
 
 def _check_device(link: Path) -> Iterator[Finding]:
@@ -108,18 +117,20 @@ def _check_device(link: Path) -> Iterator[Finding]:
     for device in _devices(link):
         if not (level := _read(device / "md/level")):
             continue
-        subject, missing = f"md array {device.name}", _read(device / "md/degraded")
+        subject, missing = about(Kind.MD_ARRAY, device.name), _read(device / "md/degraded")
         if not missing:
-            yield Finding(subject, f"{level} has no redundancy")
+            yield Finding(Code.ARRAY_NOT_MIRRORED, subject, f"{level} has no redundancy")
         elif missing == "0":
-            yield Finding(subject, f"all devices of the {level} are present")
+            yield Finding(Code.OK, subject, f"all devices of the {level} are present")
         else:
             step = f"run mdadm --detail /dev/{device.name}, and replace the failed disk or wait for the rebuild"
-            yield _degraded(subject, f"degraded: the {level} lacks {missing} of its devices", step)
+            yield _degraded(
+                Code.ARRAY_DEGRADED, subject, f"degraded: the {level} lacks {missing} of its devices", step
+            )
 
 
-def _degraded(subject: str, text: str, next_step: str) -> Finding:
-    return Finding(subject, text, next_step, Verdict.AT_RISK, alarm="array")
+def _degraded(code: Code, subject: Subject, text: str, next_step: str) -> Finding:
+    return Finding(code, subject, text, next_step, Verdict.AT_RISK, alarm="array")
 
 
 def _read(file: Path) -> str:

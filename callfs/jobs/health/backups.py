@@ -5,11 +5,18 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 
 from callfs.config.schema import Config
-from callfs.jobs.health.last_backup import FAILURE_FILE, LastBackup, read_scheduled_failure, record_directory
+from callfs.jobs.health.last_backup import (
+    FAILURE_FILE,
+    LastBackup,
+    ScheduledFailure,
+    read_scheduled_failure,
+    record_directory,
+)
 from callfs.runtime.quantities import count_text
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, time_text
 
-_SUBJECT = "backup"
+_SUBJECT = about(Kind.BACKUP)
 _HOUR = 3600 * 1_000_000
 _OTHER_TOOL = "if another tool protects the data, set integrity.max_backup_age to 0"
 _CHECK_JOB = "check the job that makes the backups (journalctl -u callfs-backup)"
@@ -30,10 +37,20 @@ def check_backups(
     :param is_required: whether the store lacks redundancy, so that it needs a backup on another disk.
     """
 
-    def problem(text: str, step: str) -> Finding:
+    def problem(code: Code, text: str, step: str, variant: str = "", recorded: str = "") -> Finding:
         if not max_age_seconds:
-            return Finding(_SUBJECT, text)
-        return Finding(_SUBJECT, text, step, Verdict.NEEDS_ATTENTION, alarm="backup", is_advisory=True)
+            return Finding(code, _SUBJECT, text)
+        return Finding(
+            code,
+            _SUBJECT,
+            text,
+            step,
+            Verdict.NEEDS_ATTENTION,
+            alarm="backup",
+            is_advisory=True,
+            variant=variant,
+            recorded_step=recorded,
+        )
 
     # A record from a clock that was ahead would hide that backups have stopped.
     records = {node: [each for each in found if each.at <= now + _HOUR] for node, found in records.items()}
@@ -49,9 +66,12 @@ def check_backups(
         known = covering(records, [node for node in disks if node in records])
         last = known if known is not None and now - known.at > max_age_seconds * 1_000_000 > 0 else None
     step = f"run callfs backup{' --cluster' * (len(disks) > 1)} regularly, with a destination on another disk"
+    scope = "cluster" if len(disks) > 1 else "node"
     if last is None:
         text = "no verified backup of the whole store is recorded"
-        return problem(text, f"{step}; {_OTHER_TOOL}") if is_required else Finding(_SUBJECT, text, step), None
+        if is_required:
+            return problem(Code.BACKUP_MISSING, text, f"{step}; {_OTHER_TOOL}", scope), None
+        return Finding(Code.BACKUP_MISSING, _SUBJECT, text, step), None
     text = f"the last verified backup is {_age_text(now - last.at)} old ({time_text(last.at)}, {last.destination})"
     if whole_at != last.at:
         text += ", and does not cover the whole store" + ": it lacks the content that is only in S3" * last.omits_s3
@@ -59,30 +79,47 @@ def check_backups(
     latest = [last, *filter(None, (covering(records, [node]) for node in disks))]
     for each in latest:
         if each.failure:
-            return problem(
-                f"{text}; a later one failed: {each.failure}", f"{each.remedy or _CHECK_JOB}; {_AGAIN}"
-            ), whole_at
+            text += f"; a later one failed: {each.failure}"
+            step = f"{each.remedy or _CHECK_JOB}; {_AGAIN}"
+            return problem(Code.BACKUP_FAILED, text, step, _variant(each), each.remedy), whole_at
     if now - last.at > max_age_seconds * 1_000_000:
-        return problem(text, f"{_CHECK_JOB}, or raise integrity.max_backup_age"), whole_at
+        code = Code.BACKUP_OVERDUE if max_age_seconds else Code.OK
+        return problem(code, text, f"{_CHECK_JOB}, or raise integrity.max_backup_age"), whole_at
     for each in latest:
         if each.shortage:
             shortage, remedy = each.shortage
-            return problem(f"{text}; {shortage}", f"{remedy}. The next backup measures the room again"), whole_at
+            step = f"{remedy}. The next backup measures the room again"
+            return problem(Code.BACKUP_DISK_LOW, f"{text}; {shortage}", step, recorded=remedy), whole_at
     if is_required and not last.is_external:
-        return problem(f"{text}; it is not on a separate disk", f"{step}; {_OTHER_TOOL}"), whole_at
-    return Finding(_SUBJECT, text), whole_at
+        text += "; it is not on a separate disk"
+        return problem(Code.BACKUP_SAME_DISK, text, f"{step}; {_OTHER_TOOL}", scope), whole_at
+    return Finding(Code.OK, _SUBJECT, text), whole_at
 
 
 def check_scheduled_backup(config: Config) -> list[Finding]:
     """Report a failure of this node's scheduled backup that :func:`check_backups` cannot see. This call blocks."""
     if (failure := read_scheduled_failure(config)) is None:
         return []
-    step = (
-        f"{failure.remedy or _CHECK_JOB}; {_AGAIN}. If you no longer schedule backups, delete "
-        f"{record_directory(config)}/{FAILURE_FILE}"
-    )
+    record = f"{record_directory(config)}/{FAILURE_FILE}"
+    step = f"{failure.remedy or _CHECK_JOB}; {_AGAIN}. If you no longer schedule backups, delete {record}"
     text = f"the scheduled backup failed: {failure.reason}"
-    return [Finding(_SUBJECT, text, step, Verdict.NEEDS_ATTENTION, alarm="backup", is_advisory=True)]
+    return [
+        Finding(
+            Code.BACKUP_JOB_FAILED,
+            about(Kind.BACKUP, record),
+            text,
+            step,
+            Verdict.NEEDS_ATTENTION,
+            alarm="backup",
+            is_advisory=True,
+            variant=_variant(failure),
+            recorded_step=failure.remedy,
+        )
+    ]
+
+
+def _variant(record: LastBackup | ScheduledFailure) -> str:
+    return record.cause or record.remedy  # versions up to 0.5.0 recorded only the remedy
 
 
 def covering(records: Records, disks: Collection[str]) -> LastBackup | None:

@@ -7,6 +7,7 @@ from callfs.metadata.history.early_purges import EARLY_PURGES, LOST, REPORT_PERI
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
 from callfs.runtime.quantities import count_text, size_text
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, time_text
 
 _CAUSES = {
@@ -34,7 +35,7 @@ async def check_early_purges(store: IMetadataStore, now: int) -> list[Finding]:
             step = f"list the losses with callfs trash ls --purged, and {step}"
             seen = await _ACKNOWLEDGED.read(store, stored.name)
             if seen is not None and seen.value == purges:
-                found.append(Finding("history", text))
+                found.append(Finding(Code.HISTORY_PURGED_EARLY, about(Kind.HISTORY), text))
                 continue
             if seen is not None and stored.name == "quota" and seen.value.fresh_at == purges.fresh_at:
                 is_routine = True
@@ -42,7 +43,18 @@ async def check_early_purges(store: IMetadataStore, now: int) -> list[Finding]:
             if not is_routine:
                 alarm = f"{stored.name}_purge"
                 step += f"; then run callfs status --acknowledge {alarm}"
-            found.append(Finding("history", text, step, Verdict.NEEDS_ATTENTION, alarm=alarm, is_advisory=True))
+            found.append(
+                Finding(
+                    Code.HISTORY_PURGED_EARLY,
+                    about(Kind.HISTORY),
+                    text,
+                    step,
+                    Verdict.NEEDS_ATTENTION,
+                    alarm=alarm,
+                    is_advisory=True,
+                    variant=stored.name,
+                )
+            )
     return found
 
 

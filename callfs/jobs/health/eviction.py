@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from callfs.errors import MetadataUnavailable
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, warning
 
-SUBJECT = "metadata store (redis)"
+SUBJECT = about(Kind.METADATA_STORE, "redis")
 
 ReadPolicy = Callable[[], Awaitable[str | None]]
 """Returns the policy by which the server evicts keys, or ``None`` if it never does."""
@@ -24,5 +25,9 @@ async def check_eviction(read_policy: ReadPolicy) -> list[Finding]:
     text = f"Redis evicts keys when its memory is full (maxmemory-policy {policy})"
     step = "run redis-cli CONFIG SET maxmemory-policy noeviction, then redis-cli CONFIG REWRITE"
     if policy.startswith("allkeys"):
-        return [Finding(SUBJECT, f"{text}, which would lose files", step, Verdict.AT_RISK)]
-    return [warning(SUBJECT, f"{text}, including those that record whether a change was applied", step)]
+        return [Finding(Code.REDIS_EVICTION, SUBJECT, f"{text}, which would lose files", step, Verdict.AT_RISK)]
+    return [
+        warning(
+            Code.REDIS_EVICTION, SUBJECT, f"{text}, including those that record whether a change was applied", step
+        )
+    ]

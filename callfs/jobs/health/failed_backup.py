@@ -12,6 +12,7 @@ from callfs.config.schema import Config
 from callfs.jobs.health import offsite
 from callfs.jobs.health.backups import check_backups, check_scheduled_backup
 from callfs.jobs.health.last_backup import last_failure_at, read_backups, record_failure
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, warning
 
 _SAME_RUN_SECONDS = 300
@@ -23,7 +24,7 @@ _REMEDY = "check that the disks are mounted, and see journalctl -u callfs-backup
 def find_or_record_failure(config: Config, now: float) -> tuple[Finding, bool]:
     """Return the job's finding, and whether the status has it. Record a failure if the job itself has not."""
     found = next(_recorded(config, now), None)
-    reason, remedy = _REASON, _REMEDY
+    reason, remedy, cause = _REASON, _REMEDY, "unrecorded"
     if found is None:
         if absent := [each.destination for each in read_backups(config) if not os.path.exists(each.destination)]:
             reason += f"; the earlier backup {absent[0]} is not accessible"
@@ -31,12 +32,14 @@ def find_or_record_failure(config: Config, now: float) -> tuple[Finding, bool]:
         failed = [each for each in read_backups(config) if each.failure]
         if failed and _has_just_failed(config, now):
             latest = max(failed, key=lambda each: each.at)
-            reason, remedy = latest.failure, latest.remedy
+            reason, remedy, cause = latest.failure, latest.remedy, latest.cause
         with suppress(OSError):
-            record_failure(config, None, reason, remedy)
+            record_failure(config, None, reason, remedy, cause=cause)
         found = next(_recorded(config, now), None)
     if found is None:
-        return warning("backup", f"the scheduled backup failed: {reason}", remedy or _REMEDY), False
+        return warning(
+            Code.BACKUP_JOB_FAILED, about(Kind.BACKUP), f"the scheduled backup failed: {reason}", remedy or _REMEDY
+        ), False
     return found, True
 
 

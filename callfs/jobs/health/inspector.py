@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.internet.interfaces import IReactorTime
@@ -50,7 +50,9 @@ from callfs.model import Instance
 from callfs.runtime.deferreds import shielded, with_timeout
 from callfs.storage.cluster_state import probe_cluster
 from callfs.storage.context import MICROSECONDS, StorageContext
-from callfs.storage.findings import Assessment, Finding, Verdict, limitation, verdict_of
+from callfs.storage.finding_codes import Code, Kind, Subject, about
+from callfs.storage.finding_format import EncodedFinding
+from callfs.storage.findings import Assessment, Finding, Verdict, verdict_of
 from callfs.storage.placement.assessment import judge
 from callfs.storage.placement.rules import S3_BACKEND
 
@@ -81,7 +83,7 @@ class SelfReport(msgspec.Struct, frozen=True):
     instance_id: str
     version: str
     at: int
-    findings: Sequence[Finding] = ()
+    findings: Sequence[EncodedFinding] = ()
     machine: str | None = None
     backups: Sequence[LastBackup] | None = None
 
@@ -105,10 +107,20 @@ class _Round:
     sweep_alarm: Finding | None = None
 
 
+class _EncodedAssessment(msgspec.Struct, frozen=True):
+    """The fields of an :class:`Assessment`, in the form that nodes exchange."""
+
+    instance_id: str | None
+    at: int
+    findings: list[EncodedFinding]
+    backup_at: int | None = None
+    protected_at: int | None = None
+
+
 class _Shared(msgspec.Struct, frozen=True):
     """An assessment by the holder of the maintenance lease, and the URL of each node that it has covered."""
 
-    assessment: Assessment
+    assessment: _EncodedAssessment
     nodes: dict[str, str]
 
 
@@ -132,14 +144,14 @@ class Reports(Protocol):
         """
 
 
-async def run_checks(checks: Sequence[tuple[str, Check]], seconds: float, clock: IReactorTime) -> list[Finding]:
+async def run_checks(checks: Sequence[tuple[Subject, Check]], seconds: float, clock: IReactorTime) -> list[Finding]:
     """
     Run checks concurrently. A check that fails or times out results in a finding with the verdict "unknown".
 
     :param checks: each check with its subject.
     """
 
-    async def run(subject: str, check: Check) -> list[Finding]:
+    async def run(subject: Subject, check: Check) -> list[Finding]:
         try:
             return await with_timeout(shielded(Deferred.fromCoroutine(check)), seconds, clock, TimeoutError)
         except TimeoutError:
@@ -149,7 +161,7 @@ async def run_checks(checks: Sequence[tuple[str, Check]], seconds: float, clock:
         except FirstError as error:
             reason = error.subFailure.getErrorMessage()
         step = "fix the cause and check again; callfs doctor and the node's log have details"
-        return [Finding(subject, f"not checked: {reason}", step, Verdict.UNKNOWN)]
+        return [Finding(Code.NOT_CHECKED, subject, f"not checked: {reason}", step, Verdict.UNKNOWN)]
 
     results = await gatherResults([Deferred.fromCoroutine(run(*each)) for each in checks], consumeErrors=True)
     return [finding for result in results for finding in result]
@@ -209,8 +221,8 @@ class Inspector:
             return None
         if self._latest is not None and self._latest[1].at >= shared.assessment.at:
             return None if must_be_new else self._latest[1]
-        findings = [each for each in shared.assessment.findings if each.alarm != "notification"]
-        assessment = replace(shared.assessment, findings=findings + self.check_notifications())
+        findings = [each.decode() for each in shared.assessment.findings if each.alarm != "notification"]
+        assessment = Assessment(**asdict(shared.assessment) | {"findings": findings + self.check_notifications()})
         self._export(assessment, _Round(True, job_alarms=set(context.alarms.active)))
         self.peers = {node: url for node, url in shared.nodes.items() if node != self.instance_id}
         self.sees_cluster, self._latest = True, (context.clock.seconds() - age_seconds, assessment)
@@ -231,12 +243,12 @@ class Inspector:
         context, seen = self._context, _Round(in_background)
         checks = [
             (redundancy.SUBJECT, self._check_redundancy(seen)),
-            ("history and alarms", self._check_store(seen)),
-            ("this node", self._check_self(seen)),
-            ("other nodes", self._check_peers(seen)),
+            (about(Kind.STORED_ALARMS), self._check_store(seen)),
+            (about(Kind.THIS_NODE), self._check_self(seen)),
+            (about(Kind.OTHER_NODES), self._check_peers(seen)),
         ]
         found = await run_checks(checks, _CLUSTER_SECONDS, context.clock)
-        found = await run_checks([("Raft", self._check_quorum())], LOCAL_SECONDS, context.clock) + found
+        found = await run_checks([(about(Kind.RAFT), self._check_quorum())], LOCAL_SECONDS, context.clock) + found
         found += self.check_notifications()
         if (sweep := seen.sweep_alarm) is not None:  # it belongs to no node, so that a takeover does not resolve it
             found = [*(each for each in found if each.alarm != sweep.alarm), sweep]
@@ -244,7 +256,7 @@ class Inspector:
         if (survey := seen.survey) is not None:
             found += redundancy.check_machines(survey.cluster.topology.zones, machines, survey.survives_loss_of)
         if len(seen.reports) > 1 and not any(each.alarm == "clock_skew" for each in found):
-            found.append(Finding("clocks", f"the clocks of {len(seen.reports)} nodes agree"))
+            found.append(Finding(Code.OK, about(Kind.CLOCKS), f"the clocks of {len(seen.reports)} nodes agree"))
         backup, backup_at = self._check_backups(seen, found)
         if (protected_at := self._protected_at()) is not None:
             found = redundancy.with_backup(found)
@@ -252,7 +264,8 @@ class Inspector:
         self._export(assessment, seen)
         self.sees_cluster = seen.nodes is not None and survey is not None
         if seen.nodes is not None and survey is not None:
-            self._shared.publish(_Shared(assessment, seen.nodes))
+            fields = asdict(assessment) | {"findings": [EncodedFinding.of(each) for each in assessment.findings]}
+            self._shared.publish(_Shared(_EncodedAssessment(**fields), seen.nodes))
         else:
             self._shared.withdraw()
         self._latest = context.clock.seconds(), assessment
@@ -265,7 +278,8 @@ class Inspector:
             self._disks = list(seen.survey.cluster.topology.zones)
             self._needs_backup = any(each.verdict is Verdict.NO_REDUNDANCY for each in found)
         if not self._backups and not self._disks:
-            return Finding("backup", "not checked: no node has a disk, and no backup is recorded"), None
+            text = "not checked: no node has a disk, and no backup is recorded"
+            return Finding(Code.BACKUP_MISSING, about(Kind.BACKUP), text), None
         finding, at = check_backups(
             self._backups, self._disks, self.now(), self._max_backup_age, self._needs_backup
         )
@@ -333,7 +347,7 @@ class Inspector:
         found += redundancy.check_gaps(described)
         found += redundancy.check_topology(described) or _check_single_copies(status)
         return [
-            *(found or [Finding(redundancy.SUBJECT)]),
+            *(found or [Finding(Code.OK, redundancy.SUBJECT)]),
             *redundancy.check_capacity(described),
             redundancy.check_metadata(described, self._store_type),
         ]
@@ -341,7 +355,7 @@ class Inspector:
     async def _check_self(self, seen: _Round) -> list[Finding]:
         report = seen.reports[self.instance_id] = await self._reports.own(True, seen.in_background)
         seen.job_alarms.update(self._context.alarms.active)
-        return [replace(each, node=self.instance_id) for each in report.findings]
+        return [replace(each.decode(), node=self.instance_id) for each in report.findings]
 
     async def _check_peers(self, seen: _Round) -> list[Finding]:
         registered = await self._context.metadata.instances()
@@ -362,10 +376,11 @@ class Inspector:
             return [check_heartbeat(node, asked_at) or unreachable(node, f"not checked: {error.message}")]
         seen.reports[node.id] = report
         first = check_responding(node, (report.at - self.now()) / MICROSECONDS, asked_at)
-        found = [first, *(replace(each, node=node.id) for each in report.findings)]
+        found = [first, *(replace(each.decode(), node=node.id) for each in report.findings)]
         if report.machine is None:
             text = f"not checked on {node.id}, which runs an older version"
-            found.append(Finding("arrays and backups", text, "upgrade that node", is_advisory=True))
+            subject = about(Kind.ARRAYS_AND_BACKUPS, node.id)
+            found.append(Finding(Code.NODE_OUTDATED, subject, text, "upgrade that node", is_advisory=True))
         return found
 
     async def nodes(self) -> list[dict[str, Any]]:
@@ -399,13 +414,7 @@ def _check_single_copies(status: Status) -> list[Finding]:
     verdicts = [judge(group, status.survey.cluster) for group in status.survey.groups]
     if not any(each.tolerance == each.target == 0 for each in verdicts):
         return []
-    text = "some files have one copy because their policy sets survive to 0; a disk failure loses them"
-    step = (
-        "run callfs redundancy list --condition single_copy for the paths; set survive to 1, or run callfs backup "
-        "regularly. Deleted files and old versions keep one copy until they expire or you run "
-        "callfs trash empty PATH"
-    )
-    return [limitation(redundancy.SUBJECT, text, step)]
+    return [redundancy.single_copies()]
 
 
 def _role(status: ClusterStatus, node: Instance) -> str | None:

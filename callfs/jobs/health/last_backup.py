@@ -34,6 +34,7 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     :param is_external: whether it is on another disk than the data. :func:`record_backup` determines this.
     :param failure: why the latest attempt at a newer backup in the same directory failed, if it did.
     :param remedy: what to do about the failure, if that is known.
+    :param cause: a stable name for the cause of a failure that has a remedy.
     :param shortage: the warning and the next step, if the disk was filling up after the last backup or pruning.
     """
 
@@ -45,6 +46,7 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     is_external: bool = False
     failure: str = ""
     remedy: str = ""
+    cause: str = ""
     shortage: tuple[str, str] | None = None
 
 
@@ -54,6 +56,7 @@ class ScheduledFailure(msgspec.Struct, frozen=True):
     reason: str
     remedy: str = ""
     directory: str | None = None
+    cause: str = ""
 
 
 class _Schedule(msgspec.Struct, frozen=True):
@@ -89,7 +92,13 @@ def record_backup(config: Config, backup: LastBackup, *, is_scheduled: bool = Fa
 
 
 def record_failure(
-    config: Config, backups: Path | None, reason: str, remedy: str = "", *, is_scheduled: bool = False
+    config: Config,
+    backups: Path | None,
+    reason: str,
+    remedy: str = "",
+    *,
+    cause: str = "",
+    is_scheduled: bool = False,
 ) -> None:
     """
     Record that a backup failed, until the next one succeeds.
@@ -104,11 +113,11 @@ def record_failure(
     reason, remedy = _printable(reason), _printable(remedy)
     if backups is not None and (affected := _backups_in(config, backups)):
         for each in affected:
-            _write_record(directory, replace(each, failure=reason, remedy=remedy))
+            _write_record(directory, replace(each, failure=reason, remedy=remedy, cause=cause))
         _supersede_failure(config, directory, backups, is_scheduled)
     elif backups is None or is_scheduled:
         name = _scheduled_directory(directory) if backups is None else _name_of(backups)
-        _write(directory / FAILURE_FILE, ScheduledFailure(reason, remedy, name))
+        _write(directory / FAILURE_FILE, ScheduledFailure(reason, remedy, name, cause))
     if backups is not None and is_scheduled:
         _record_schedule(directory, backups)
 
@@ -128,18 +137,19 @@ def _preserve_failure(config: Config, records: Path, backups: Path) -> None:
     """Move another directory's failure out of its record, which a new backup would replace or outdate."""
     scheduled = _scheduled_directory(records)
     for each in read_backups(config):
-        name, remedy = os.path.dirname(each.destination), each.remedy
+        name, remedy, cause = os.path.dirname(each.destination), each.remedy, each.cause
         if not each.failure or _is_named(backups, name) or scheduled not in (None, name):
             continue
         if scheduled is None:  # a run from cron cannot be told from one by hand
+            cause = f"moved:{cause}"
             remedy = _printable(
                 f"if the backups have moved from {name} for good, delete {records / FAILURE_FILE}; "
                 f"otherwise {remedy or 'fix the cause'}"
             )
         standing = read_scheduled_failure(config)
         if standing is None or standing.directory is None or _is_named(backups, standing.directory):
-            _write(records / FAILURE_FILE, ScheduledFailure(each.failure, remedy, name))
-        _write_record(records, replace(each, failure="", remedy=""))
+            _write(records / FAILURE_FILE, ScheduledFailure(each.failure, remedy, name, cause))
+        _write_record(records, replace(each, failure="", remedy="", cause=""))
 
 
 def _supersede_failure(config: Config, records: Path, backups: Path, is_scheduled: bool) -> None:

@@ -5,9 +5,8 @@ from __future__ import annotations
 from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.topology import NODE_REPORTS, supported_level
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, warning
-
-_SUBJECT = "versions"
 
 
 async def check_levels(store: IMetadataStore) -> list[Finding]:
@@ -18,8 +17,8 @@ async def check_levels(store: IMetadataStore) -> list[Finding]:
         level = supported_level(each.value)
         if level < active:
             text = f"{each.name} runs an older version than the store requires, and ignores the newer access rules"
-            found.append(warning(_SUBJECT, text, step))
+            found.append(warning(Code.NODE_TOO_OLD, about(Kind.VERSIONS, each.name), text, step))
         elif level < COMMAND_VERSION:
             text = f"{each.name} runs an older version, which holds back new features and the witness of rewinds"
-            found.append(Finding(_SUBJECT, text, step, is_advisory=True))
+            found.append(Finding(Code.NODE_OUTDATED, about(Kind.VERSIONS, each.name), text, step, is_advisory=True))
     return found

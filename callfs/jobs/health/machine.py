@@ -21,6 +21,7 @@ from callfs.jobs.health.offsite import check_offsite
 from callfs.runtime.copy_on_write import btrfs_of, has_no_cow
 from callfs.runtime.disk_space import DiskState, describe_free_space, disk_state
 from callfs.runtime.quantities import size_text
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, warning
 
 _MIN_OPEN_FILES = 4096
@@ -63,22 +64,31 @@ def _directories(config: Config) -> list[Path]:
 def check_directories(config: Config) -> Iterator[Finding]:
     """Check the permissions and free space of the data directories."""
     for directory in _directories(config):
-        subject = f"directory {directory}"
+        subject = about(Kind.DIRECTORY, str(directory))
         if not directory.is_dir():
             step = "check that its disk is mounted. A new node creates the last path component itself"
-            yield warning(subject, "it does not exist", step)
+            yield warning(Code.DIRECTORY_MISSING, subject, "it does not exist", step)
         elif not os.access(directory, os.R_OK | os.W_OK | os.X_OK):
-            yield warning(subject, "the current user cannot write to it", "it must be owned by the daemon's user")
+            yield warning(
+                Code.DIRECTORY_DENIED,
+                subject,
+                "the current user cannot write to it",
+                "it must be owned by the daemon's user",
+            )
         elif (state := disk_state(directory, _PROBE_BYTES)) is DiskState.FULL:
-            yield warning(subject, f"a test write failed with {describe_free_space(directory)}", _FREE_SPACE)
+            yield warning(
+                Code.DISK_FULL, subject, f"a test write failed with {describe_free_space(directory)}", _FREE_SPACE
+            )
         elif state is not DiskState.WRITABLE:
             step = "check the kernel log, repair or replace the disk, and mount it again"
-            yield warning(subject, f"a test write failed because the disk is {state.value}", step)
+            yield warning(
+                Code.DISK_WRITE_FAILED, subject, f"a test write failed because the disk is {state.value}", step
+            )
         elif (free := shutil.disk_usage(directory).free) < 2 * (needed := config.server.min_free_bytes):
             text = f"{size_text(free)} free, and uploads are rejected below {size_text(needed)}"
-            yield warning(subject, text, _FREE_SPACE)
+            yield warning(Code.DISK_LOW, subject, text, _FREE_SPACE)
         else:
-            yield Finding(subject)
+            yield Finding(Code.OK, subject)
 
 
 def check_copy_on_write(config: Config) -> Iterator[Finding]:
@@ -92,7 +102,8 @@ def check_copy_on_write(config: Config) -> Iterator[Finding]:
             continue
         if btrfs.devices > 1 and any(map(has_no_cow, _sample(directory))):
             yield Finding(
-                f"files in {directory}",
+                Code.BTRFS_NO_COW,
+                about(Kind.DIRECTORY_FILES, str(directory)),
                 "they have the no-COW attribute, so btrfs cannot repair them, and one failed disk can lose them",
                 "stop the daemon, copy the directory with cp -a --reflink=never to a place without that attribute, "
                 "and replace it with the copy",
@@ -101,7 +112,8 @@ def check_copy_on_write(config: Config) -> Iterator[Finding]:
             )
         elif btrfs.devices == 1 and directory in databases and not has_no_cow(directory):
             yield warning(
-                f"database directory {directory}",
+                Code.BTRFS_DATABASE_COW,
+                about(Kind.DATABASE_DIRECTORY, str(directory)),
                 "it has copy-on-write enabled on btrfs, so a full disk or quota crashes the daemon",
                 f"stop the daemon, run chattr +C {directory}, and start it again",
             )
@@ -125,21 +137,24 @@ def check_certificates(config: Config) -> Iterator[Finding]:
         path: Path | None = getattr(getattr(config, section), name)
         if path is None:
             continue
+        subject = about(Kind.CERTIFICATE, key)
         try:
             certificates = x509.load_pem_x509_certificates(path.read_bytes())
         except (OSError, ValueError) as error:
-            yield warning(key, f"cannot read {path}: {error}", step)
+            yield warning(Code.CERTIFICATE_UNREADABLE, subject, f"cannot read {path}: {error}", step)
             continue
         if (starts_at := max(each.not_valid_before_utc for each in certificates)) > datetime.now(UTC):
             text = f"it is not valid before {starts_at:%Y-%m-%d %H:%M} UTC, so the clock is probably behind"
-            yield warning(key, text, "correct this machine's clock")
+            yield warning(Code.CERTIFICATE_NOT_YET_VALID, subject, text, "correct this machine's clock")
             continue
         first = min(certificates, key=lambda each: each.not_valid_after_utc)
         expires_at = first.not_valid_after_utc
         # A short-lived certificate is no problem until its usual renewal, with a third left, has been missed.
         notice = min(timedelta(days=_EXPIRY_WARNING_DAYS), (expires_at - first.not_valid_before_utc) / 4)
-        is_expiring = expires_at - datetime.now(UTC) < notice
-        yield warning(key, f"it expires on {expires_at.date()}", step) if is_expiring else Finding(key)
+        if expires_at - datetime.now(UTC) < notice:
+            yield warning(Code.CERTIFICATE_EXPIRING, subject, f"it expires on {expires_at.date()}", step)
+        else:
+            yield Finding(Code.OK, subject)
 
 
 def _open_files(pid: int | None) -> Finding:
@@ -147,8 +162,13 @@ def _open_files(pid: int | None) -> Finding:
     try:
         limit = resource.prlimit(pid or 0, resource.RLIMIT_NOFILE)[1]
     except OSError:
-        return Finding("open files")
+        return Finding(Code.OK, about(Kind.OPEN_FILES))
     if 0 <= limit < _MIN_OPEN_FILES:
         text = f"the daemon's limit is {limit}, including connections"
-        return warning("open files", text, "set LimitNOFILE=65536 in its systemd unit, and restart it")
-    return Finding("open files")
+        return warning(
+            Code.OPEN_FILES_LOW,
+            about(Kind.OPEN_FILES),
+            text,
+            "set LimitNOFILE=65536 in its systemd unit, and restart it",
+        )
+    return Finding(Code.OK, about(Kind.OPEN_FILES))

@@ -16,9 +16,9 @@ import msgspec
 from callfs.config.schema import Config
 from callfs.jobs.health.last_backup import record_directory
 from callfs.runtime.durable_files import replace_durably
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, time_text
 
-SUBJECT = "off-site backup"
 _PREFIX = ".offsite-backup-"
 _HOUR = 3600 * 1_000_000
 _RUN_AGAIN = "run the backup again (systemctl start callfs-backup)"
@@ -85,13 +85,14 @@ def describe(path: Path, record: OffsiteRecord | None, now: int, max_age_seconds
 
     :param max_age_seconds: the age at which a backup is overdue, or 0 if it never is.
     """
+    subject = about(Kind.OFFSITE_BACKUP, str(path))
 
-    def problem(text: str, step: str) -> Finding:
+    def problem(code: Code, text: str, step: str) -> Finding:
         step += f"; if you have stopped these backups, run callfs setup --no-offsite, or delete {path}"
-        return Finding(SUBJECT, text, step, Verdict.NEEDS_ATTENTION, alarm="offsite_backup", is_advisory=True)
+        return Finding(code, subject, text, step, Verdict.NEEDS_ATTENTION, alarm="offsite_backup", is_advisory=True)
 
     if record is None:
-        return problem("its record cannot be read", _RUN_AGAIN)
+        return problem(Code.OFFSITE_RECORD_UNREADABLE, "its record cannot be read", _RUN_AGAIN)
     if record.at is None:
         text = f"{record.repository} has no complete backup from this node yet"
     else:
@@ -101,15 +102,24 @@ def describe(path: Path, record: OffsiteRecord | None, now: int, max_age_seconds
             f"start a new repository with callfs setup --offsite REPOSITORY, or repair this one with restic and "
             f"{_RUN_AGAIN}"
         )
-        return problem(f"{record.repository} is damaged: {record.failure}", step)
+        return problem(Code.OFFSITE_DAMAGED, f"{record.repository} is damaged: {record.failure}", step)
     if record.failure:
         return problem(
+            Code.OFFSITE_FAILED,
             f"{text}; the last attempt failed: {record.failure}",
             f"correct the cause, such as the credentials in offsite.env, and {_RUN_AGAIN}",
         )
     age = now - (record.at or record.since)
     if age < -_HOUR:  # such a record would hide that the backups have stopped
-        return problem(f"{text}; its record is dated in the future", f"check the clock, and {_RUN_AGAIN}")
+        return problem(
+            Code.OFFSITE_RECORD_IN_FUTURE,
+            f"{text}; its record is dated in the future",
+            f"check the clock, and {_RUN_AGAIN}",
+        )
     if 0 < max_age_seconds * 1_000_000 < age:
-        return problem(f"{text}; the next is overdue", f"see journalctl -u callfs-backup, and {_RUN_AGAIN}")
-    return Finding(SUBJECT, text)
+        return problem(
+            Code.OFFSITE_OVERDUE,
+            f"{text}; the next is overdue",
+            f"see journalctl -u callfs-backup, and {_RUN_AGAIN}",
+        )
+    return Finding(Code.OK, subject, text)

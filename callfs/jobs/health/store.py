@@ -21,6 +21,7 @@ from callfs.runtime.deferreds import Mutex
 from callfs.runtime.quantities import count_text, size_text
 from callfs.storage.cluster_state import ALIVE_SECONDS, read_root
 from callfs.storage.context import MICROSECONDS, StorageContext
+from callfs.storage.finding_codes import Code, Kind, Subject, about
 from callfs.storage.findings import Finding, Verdict, time_text, warning
 
 _CENSUS_SECONDS = 5
@@ -81,17 +82,22 @@ async def check_checksums(
     deadline = time.monotonic() + _CENSUS_SECONDS
     census = await count_without_sidecar(store, placement, read, lambda: time.monotonic() < deadline)
     is_local = isinstance(placement, LocalPlacement)
-    subject = f"blobs without checksums {'on this disk' if is_local else 'in S3'}: {census.count}"
+    count = str(census.count)
     if not census.is_complete:
-        subject += f" found in {_CENSUS_SECONDS} s, not all were examined"
+        count += f" found in {_CENSUS_SECONDS} s, not all were examined"
+    subject = about(Kind.LOCAL_CHECKSUMS if is_local else Kind.S3_CHECKSUMS, detail=count)
     step = (
         "run callfs redundancy scrub to add them"
         if is_local
         else "download each file and old version once in full to add them"
     )
     if census.count and config.integrity.strict:
-        return [warning(subject, "integrity.strict refuses ranges that cannot be verified", step)]
-    return [Finding(subject)] if census.count or not census.is_complete else []
+        return [
+            warning(
+                Code.CHECKSUMS_MISSING, subject, "integrity.strict refuses ranges that cannot be verified", step
+            )
+        ]
+    return [Finding(Code.CHECKSUMS_MISSING, subject)] if census.count or not census.is_complete else []
 
 
 async def describe_history(store: IMetadataStore, clock: IReactorTime, now: int) -> list[Finding]:
@@ -103,24 +109,25 @@ async def describe_history(store: IMetadataStore, clock: IReactorTime, now: int)
         reading = await UsageReader(may_write=False).read(store, clock, now, [HISTORY_ID, FIRM_ID])
         total, firm = reading.totals[HISTORY_ID] + reading.totals[FIRM_ID], reading.totals[FIRM_ID]
         size = f"{size_text(total.bytes)} in {count_text(total.files, 'file')}, {size_text(firm.bytes)} firm"
-        found.append(Finding("history", size if reading.accuracy is Accuracy.CURRENT else "being counted"))
+        found.append(
+            Finding(
+                Code.HISTORY_SIZE,
+                about(Kind.HISTORY),
+                size if reading.accuracy is Accuracy.CURRENT else "being counted",
+            )
+        )
     if not rule_of(await store.get_chain(ROOT), now).keep:
         scope = ", except in directories with their own policy" if found else ""
         step = "to keep them, run callfs policy set / --keep 7d"
-        found.append(Finding("history", f"deleted files are not kept{scope}", step))
+        found.append(
+            Finding(Code.HISTORY_DISABLED, about(Kind.HISTORY), f"deleted files are not kept{scope}", step)
+        )
     return found
 
 
-def node_subject(node: Instance) -> str:
+def node_subject(node: Instance) -> Subject:
     """Return the subject of the findings about a registered node."""
-    return f"node {node.id} at {node.api_endpoint}"
-
-
-def node_of_subject(subject: str) -> str | None:
-    """Return the ID in a result of :func:`node_subject`, or ``None`` for any other subject."""
-    if subject.startswith("node ") and " at " in subject:
-        return subject.removeprefix("node ").rpartition(" at ")[0]
-    return None
+    return about(Kind.NODE, node.id, node.api_endpoint)
 
 
 def check_heartbeat(node: Instance, now: int) -> Finding | None:
@@ -135,27 +142,29 @@ def unreachable(node: Instance, text: str) -> Finding:
         f"start it or, if it is permanently gone, run callfs node drain {node.id} --forget; with Raft, run "
         "callfs cluster remove first"
     )
+    variant = ""
     if node.root_id is None:
+        variant = "diskless"
         step = (
             "start it, or wait: a stopped node without a disk is forgotten within three minutes; with Raft, run "
             f"callfs cluster remove and callfs node forget {node.id} instead"
         )
-    return Finding(node_subject(node), text, step, Verdict.UNKNOWN)
+    return Finding(Code.NODE_UNREACHABLE, node_subject(node), text, step, Verdict.UNKNOWN, variant=variant)
 
 
 def rejects_secret(node: Instance, text: str) -> Finding:
     """Return the finding for a node that has responded with status 401."""
     step = "set auth.internal_proxy_secret to the same value on all nodes, and restart those that you change"
-    return Finding(node_subject(node), text, step, Verdict.UNKNOWN)
+    return Finding(Code.NODE_REJECTS_SECRET, node_subject(node), text, step, Verdict.UNKNOWN)
 
 
 def check_clock(node: Instance, skew_seconds: float) -> Finding:
     """Check the difference between the clock of a node that has responded and the local clock."""
     if abs(skew_seconds) <= _MAX_SKEW_SECONDS:
-        return Finding(node_subject(node))
+        return Finding(Code.OK, node_subject(node))
     text = f"its clock differs from the local clock by {abs(skew_seconds):.0f} s"
     step = "synchronize both with chrony"
-    return Finding(node_subject(node), text, step, Verdict.NEEDS_ATTENTION, alarm="clock_skew")
+    return Finding(Code.CLOCK_SKEW, node_subject(node), text, step, Verdict.NEEDS_ATTENTION, alarm="clock_skew")
 
 
 def check_responding(node: Instance, skew_seconds: float, now: int) -> Finding:
@@ -165,7 +174,13 @@ def check_responding(node: Instance, skew_seconds: float, now: int) -> Finding:
     if clock.is_problem or check_heartbeat(node, now) is None:
         return clock
     step = "check that the metadata store is available, and that its disk is neither full nor read-only"
-    return Finding(node_subject(node), "it is running, but cannot record its heartbeat", step, Verdict.UNKNOWN)
+    return Finding(
+        Code.NODE_NO_HEARTBEAT,
+        node_subject(node),
+        "it is running, but cannot record its heartbeat",
+        step,
+        Verdict.UNKNOWN,
+    )
 
 
 class RetentionWatch:
@@ -192,7 +207,8 @@ class RetentionWatch:
                 policy = own_history(inode)
                 if (later := policy.firm_keep(policy.held_until)) < policy.firm_keep(now):
                     found[inode.id] = Finding(
-                        f"firm retention of {inode.path}",
+                        Code.RETENTION_REDUCED,
+                        about(Kind.FIRM_DIRECTORY, inode.path),
                         f"it {'becomes shorter' if later else 'ends'} at {time_text(policy.held_until)}",
                         "if this is not intended, restore the policy and rotate the administrators' keys",
                         Verdict.NEEDS_ATTENTION,
@@ -202,5 +218,7 @@ class RetentionWatch:
             self._matches = set(found)
             self._after = page[-1].path[1:] if len(page) == PAGE_SIZE else ""
             self._has_seen_all |= not self._after
-        remarks = [] if self._has_seen_all else [Finding("firm retention", "the root is still being examined")]
-        return [*found.values(), *remarks]
+        if self._has_seen_all:
+            return list(found.values())
+        text = "the root is still being examined"
+        return [*found.values(), Finding(Code.RETENTION_SCAN_PENDING, about(Kind.FIRM_RETENTION), text)]

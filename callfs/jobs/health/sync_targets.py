@@ -5,6 +5,7 @@ from __future__ import annotations
 from callfs.metadata.sync_targets import SYNC_TARGETS, SyncTarget
 from callfs.paths import is_addressable
 from callfs.storage.context import MICROSECONDS, StorageContext
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, time_text
 
 MAX_LAG_SECONDS = 15 * 60
@@ -45,8 +46,12 @@ def describe(path: str, target: SyncTarget, now: int) -> Finding:
     text = "".join(character if character.isprintable() else "?" for character in text)
     is_late = lag > MAX_LAG_SECONDS and (target.current_at is not None or is_silent or bool(target.problem))
     if not (target.is_monitored and (is_late or target.needs_action)):
-        return Finding("sync", text)
+        return Finding(Code.OK, about(Kind.SYNC, path), text)
+    code = Code.SYNC_BLOCKED
     step = "see the log of callfs sync --watch"
     if not target.needs_action:  # otherwise the state may be all that protects the copy
+        code = Code.SYNC_BEHIND
         step += "; if the sync has ended for good, run callfs sync --forget SOURCE TARGET"
-    return Finding("sync", text, step, Verdict.NEEDS_ATTENTION, alarm="sync_behind", is_advisory=True)
+    return Finding(
+        code, about(Kind.SYNC, path), text, step, Verdict.NEEDS_ATTENTION, alarm="sync_behind", is_advisory=True
+    )

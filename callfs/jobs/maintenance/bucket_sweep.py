@@ -24,6 +24,7 @@ from callfs.jobs.shared_results import SharedResult
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import encryption_of
 from callfs.runtime.periodic_job import LeaseState, RunSkipped
+from callfs.storage.finding_format import EncodedFinding
 from callfs.storage.findings import Finding
 
 
@@ -31,7 +32,7 @@ class _Outcome(msgspec.Struct, frozen=True):
     """The number of orphaned blobs that a pass has found, and its alarm."""
 
     orphaned: int
-    alarm: Finding | None
+    alarm: EncodedFinding | None
 
 
 class _Progress(msgspec.Struct, frozen=True):
@@ -57,7 +58,9 @@ def _stored_progress(metadata: IMetadataStore, now: Callable[[], int]) -> Stored
 async def read_sweep_alarm(metadata: IMetadataStore, now: Callable[[], int]) -> Finding | None:
     """Return the alarm of the last pass, whichever node has made it."""
     progress = await _stored_progress(metadata, now).load() or _Progress()
-    return None if progress.outcome is None else progress.outcome.alarm
+    if progress.outcome is None or progress.outcome.alarm is None:
+        return None
+    return progress.outcome.alarm.decode()
 
 
 class BucketSweep(Sweep):
@@ -157,7 +160,7 @@ class BucketSweep(Sweep):
         await self._candidates.remove(sorted(seen.keys() - set(current)))
         is_settled = await self._candidates.add(current) and verdict is Verdict.OK and not found.has_overflowed
         settled_at = found.before_at if is_settled else (await self._load()).settled_at
-        outcome = _Outcome(found.orphaned_blob_count, alarm)
+        outcome = _Outcome(found.orphaned_blob_count, None if alarm is None else EncodedFinding.of(alarm))
         await self._progress.save(_Progress(settled_at, outcome=outcome))
         self._publish(outcome)
 

@@ -36,6 +36,7 @@ from callfs.runtime.deferreds import returns_deferred, run_in_batches
 from callfs.runtime.failure_log import log_failed
 from callfs.storage.alarms import Alarms
 from callfs.storage.context import microseconds
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import warning
 from callfs.storage.settings import JanitorSettings
 from callfs.telemetry.metrics import Metrics
@@ -238,7 +239,7 @@ class Sweep:
         self._metrics = metrics
         self._stopping = stopping
         self._seen: dict[str, float] = {}
-        self._subject = f"orphan sweep of {backend.name}"
+        self._subject = about(Kind.ORPHAN_SWEEP, backend.name)
         self._alarm_name = f"sweep_{backend.name}"
         self._alarms.expect(self._alarm_name, self._subject)
 
@@ -273,7 +274,9 @@ class Sweep:
         )
         if is_held_back:
             step += ". After an adoption or a forced repair, this ends by itself within 14 days"
-        finding = warning(self._subject, text, step)
+        finding = warning(
+            Code.SWEEP_SUSPENDED, self._subject, text, step, variant="held_back" if is_held_back else ""
+        )
         self._alarms.set(self._alarm_name, finding if is_alarming else None)
         await self._remember(found, verdict)
         if verdict is not Verdict.OK:

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from callfs.storage.finding_codes import Kind, Subject, about
 from callfs.storage.findings import Finding
 
 _MAX_FINDINGS = 10
@@ -27,10 +28,28 @@ class Message(msgspec.Struct, frozen=True):
 
 def topic_of(finding: Finding) -> str:
     """Return the name of the thing that a finding is about. It stays the same while the problem lasts."""
-    subject = _inert(re.sub(r": [0-9]+( found in .*)?$", "", finding.subject))  # some subjects end in a count
-    if finding.node is None:
-        return subject
-    return f"{subject} on {finding.node}"
+    return topic_for(finding.subject, finding.node)
+
+
+def topic_for(subject: Subject, node: str | None = None) -> str:
+    """Return the topic of a subject on a node. Receipts store topics, so their form is permanent."""
+    label = subject.label
+    if subject.kind in (Kind.LOCAL_CHECKSUMS, Kind.S3_CHECKSUMS):
+        label = label.partition(":")[0]  # a count follows
+    label = _inert(re.sub(r": [0-9]+( found in .*)?$", "", label))  # stored topics also lack such an end of a path
+    if node is None:
+        return label
+    return f"{label} on {node}"
+
+
+def is_about_node(topic: str, node: str) -> bool:
+    """Return whether a topic is that of a node's own check, or of its disk."""
+    return topic.endswith(f" on {node}") or topic == topic_for(about(Kind.DISK, node))
+
+
+def is_about_kind(topic: str, kind: Kind) -> bool:
+    """Return whether a topic is that of a kind whose label has no name, on any node."""
+    return topic.partition(" on ")[0] == topic_for(about(kind))
 
 
 def trial_message(server_url: str) -> Message:

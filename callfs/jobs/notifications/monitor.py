@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from callfs.jobs.notifications.delivery import HEARTBEAT_SETTING
 from callfs.storage.alarms import Alarms
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, warning
 
 _ALARM = "heartbeat_url"
@@ -41,13 +41,18 @@ class OutsideMonitor:
             step = (
                 "check the monitor and its URL, run systemctl reload callfs, then callfs status --test-notification"
             )
-            self._alarms.set(_ALARM, warning(HEARTBEAT_SETTING, f"it cannot be called: {error}", step))
+            self._alarms.set(
+                _ALARM,
+                warning(
+                    Code.HEARTBEAT_URL_FAILED, about(Kind.HEARTBEAT_URL), f"it cannot be called: {error}", step
+                ),
+            )
 
     def restart(self, has_url: bool) -> None:
         """Begin with another URL or with none. Only calls can show whether a URL works."""
         self.reset()
         if has_url:
-            self._alarms.expect(_ALARM, HEARTBEAT_SETTING)
+            self._alarms.expect(_ALARM, about(Kind.HEARTBEAT_URL))
 
     def reset(self) -> None:
         """Forget all calls."""

@@ -27,7 +27,7 @@ from callfs.errors import CallFSError
 from callfs.jobs.health.inspector import Inspector
 from callfs.jobs.notifications import delivery
 from callfs.jobs.notifications.delivery import Attempt, Outcome, receiver_name
-from callfs.jobs.notifications.messages import topic_of
+from callfs.jobs.notifications.messages import topic_for
 from callfs.jobs.notifications.monitor import OutsideMonitor
 from callfs.jobs.notifications.receipts import (
     Receipt,
@@ -43,15 +43,16 @@ from callfs.jobs.notifications.rules import (
     Plan,
     Sightings,
     after_failure,
-    forget_ended,
     is_told,
     plan,
+    refresh,
 )
 from callfs.jobs.progress import StoredProgress
 from callfs.jobs.services import new_job
 from callfs.runtime.deferreds import shielded, with_timeout
 from callfs.runtime.threads import JobRunner
 from callfs.storage.context import MICROSECONDS, StorageContext
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict
 
 _STARTUP_SECONDS = 1.5 * ROUND_SECONDS
@@ -90,7 +91,7 @@ class Reported(msgspec.Struct, frozen=True):
 def startup_problem(instance_id: str, text: str) -> Finding:
     """Return the finding of a daemon that cannot start or continue."""
     step = "see journalctl -u callfs, correct the cause, and run systemctl restart callfs"
-    return Finding("daemon", text, step, Verdict.UNKNOWN, instance_id)
+    return Finding(Code.DAEMON_FAILED, about(Kind.DAEMON), text, step, Verdict.UNKNOWN, instance_id)
 
 
 class Notifier(Service):
@@ -163,7 +164,7 @@ class Notifier(Service):
         """Return the state that the peers ask for."""
         receipts = self._receipts if self.running else {}
         node, is_ready = self._inspector.instance_id, self.waiting_for is None
-        unchecked = [topic_of(Finding(each, node=node)) for each in self._context.alarms.unchecked.values()]
+        unchecked = [topic_for(each, node) for each in self._context.alarms.unchecked.values()]
         return SenderState(node, receipts, is_ready, self._sending.locked, self._inspector.sees_cluster, unchecked)
 
     def findings(self) -> list[Finding]:
@@ -171,7 +172,8 @@ class Notifier(Service):
         step = "check the receiver and its URL, run systemctl reload callfs, then callfs status --test-notification"
         return [
             Finding(
-                each.receiver,
+                Code.NOTIFICATION_FAILED,
+                about(Kind.RECEIVER, each.receiver),
                 f"messages cannot be sent: {each.error}",
                 step,
                 Verdict.NEEDS_ATTENTION,
@@ -212,7 +214,7 @@ class Notifier(Service):
             Outcome(each.receiver, each.error, not each.error and each.receiver not in self._delivered)
             for each in self._attempts()
         ]
-        return Reported([each.subject for each in self._seen.problems], outcomes)
+        return Reported([each.subject.label for each in self._seen.problems], outcomes)
 
     async def _run(self, is_urgent: bool = False) -> None:
         if self._settings == NotificationsConfig():
@@ -287,7 +289,7 @@ class Notifier(Service):
             key, name = receiver_id(url), receiver_name(index, url)
             if self._is_sender(key, states, is_urgent):
                 if self._inspector.sees_cluster:
-                    self._receipts[key] = forget_ended(self._receipts[key], self._seen)
+                    self._receipts[key] = refresh(self._receipts[key], self._seen)
                 planned = plan(self._receipts[key], self._seen, now, self._server_url, name, is_urgent)
                 if planned is not None:
                     due[url] = name, planned

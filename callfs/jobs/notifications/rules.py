@@ -2,9 +2,12 @@
 Decides whether a receiver is due a message. This module does no I/O.
 
 A *problem* is a finding that needs action. It has a *topic*, the thing that it is about, and a *signature*, which
-ignores the counts and times in its text. Each new signature is reported. A topic is resolved once it has no
+follows from its code and not its text. Each new signature is reported. A topic is resolved once it has no
 problem, so a warning that turns into a failure is never called resolved. A signature that stays away is forgotten
 even if its topic remains, so that its return is reported.
+
+A problem that version 0.5.0 knew also has the signature of that version. Receipts hold both, and either one proves
+that the problem was reported.
 
 After a restart, a suspended orphan sweep of a disk is resolved only by the next sweep, six hours later.
 """
@@ -18,9 +21,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from callfs.jobs.health.store import node_of_subject
-from callfs.jobs.notifications.messages import Message, status_message, topic_of
+from callfs.jobs.notifications.legacy_advice import legacy_advice
+from callfs.jobs.notifications.messages import Message, is_about_kind, is_about_node, status_message, topic_of
 from callfs.jobs.notifications.receipts import Receipt
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, worst_first
 
 ROUND_SECONDS = 30.0
@@ -33,14 +37,27 @@ RESTART_SECONDS = 180.0
 _CONFIRM_SECONDS = 2 * ROUND_SECONDS / 3
 _GONE_SECONDS = 1.5 * ROUND_SECONDS
 _MAX_RETRY_SECONDS = 900.0
-_NEED_ALL_NODES = ("backup", "zones", "repair")
+_NEED_ALL_NODES = (Kind.BACKUP, Kind.ZONES, Kind.REPAIR)
 """The subjects whose problems can be missed while any node does not respond."""
 
 
-def signature_of(finding: Finding) -> str:
-    """Return what distinguishes the problems of one topic: their gravity and their advice."""
-    step = re.sub(r"[0-9.]+( [KMGT]?i?B\b)?", "", finding.next_step)
-    return hashlib.sha256(ascii((finding.verdict.value, finding.alarm, step)).encode()).hexdigest()[:8]
+def signatures_of(finding: Finding) -> frozenset[str]:
+    """Return what distinguishes the problems of one topic: their gravity, code, variant and subject name."""
+
+    def digest(*parts: str) -> str:
+        return hashlib.sha256(ascii((finding.verdict.value, finding.alarm, *parts)).encode()).hexdigest()[:8]
+
+    def legacy_digest(advice: str) -> str:
+        return digest(re.sub(r"[0-9.]+( [KMGT]?i?B\b)?", "", advice))
+
+    if finding.code is Code.UNCLASSIFIED:
+        if finding.variant:  # it holds the code and the variant of a later release
+            return frozenset({digest(finding.variant, finding.subject.name)})
+        return frozenset({legacy_digest(finding.next_step)})
+    signatures = {digest(f"{finding.code}/{finding.variant}", finding.subject.name)}
+    if (advice := legacy_advice(finding)) is not None:
+        signatures.add(legacy_digest(advice))
+    return frozenset(signatures)
 
 
 class Sightings:
@@ -63,11 +80,13 @@ class Sightings:
         """Record an assessment."""
         self.problems, self._seconds = worst_first(each for each in findings if each.needs_action), seconds
         for each in self.problems:
-            key = topic_of(each), signature_of(each)
-            self._first_seen.setdefault(key, seconds)
-            self._last_seen[key[0]] = self._signature_seen[key] = seconds
-            if each.verdict is Verdict.UNKNOWN and (node := node_of_subject(each.subject)):
-                self._last_silent[node] = seconds
+            topic = topic_of(each)
+            self._last_seen[topic] = seconds
+            for signature in signatures_of(each):
+                self._first_seen.setdefault((topic, signature), seconds)
+                self._signature_seen[topic, signature] = seconds
+            if each.verdict is Verdict.UNKNOWN and each.subject.kind is Kind.NODE:
+                self._last_silent[each.subject.name] = seconds
         self._signature_seen = {
             key: at for key, at in self._signature_seen.items() if seconds - at < FLAPPING_SECONDS
         }
@@ -87,7 +106,7 @@ class Sightings:
     def _is_hidden(self, topic: str) -> bool:
         if topic in self._last_unchecked and self._seconds - self._last_unchecked[topic] < _GONE_SECONDS:
             return True
-        return any(topic.endswith((f" on {node}", f" of {node}")) for node in self._silent_nodes())
+        return any(is_about_node(topic, node) for node in self._silent_nodes())
 
     def has_ended(self, topic: str, signature: str) -> bool:
         """Return whether one problem has been away for so long that its return would be news."""
@@ -97,13 +116,15 @@ class Sightings:
 
     def is_confirmed(self, problem: Finding) -> bool:
         """Return whether a current problem has outlasted a round, which an election or a restart does not."""
-        return self._seconds - self._first_seen[topic_of(problem), signature_of(problem)] >= _CONFIRM_SECONDS
+        first_seen = min(self._first_seen[topic_of(problem), each] for each in signatures_of(problem))
+        return self._seconds - first_seen >= _CONFIRM_SECONDS
 
     def is_gone(self, topic: str, is_flapping: bool) -> bool:
         """Return whether a topic has been without a problem for long enough."""
-        if any(each.verdict is Verdict.UNKNOWN and not node_of_subject(each.subject) for each in self.problems):
+        if any(each.verdict is Verdict.UNKNOWN and each.subject.kind is not Kind.NODE for each in self.problems):
             return False  # the check that would find it may not have run
-        if self._is_hidden(topic) or (self._silent_nodes() and topic.partition(" on ")[0] in _NEED_ALL_NODES):
+        needs_all_nodes = any(is_about_kind(topic, kind) for kind in _NEED_ALL_NODES)
+        if self._is_hidden(topic) or (self._silent_nodes() and needs_all_nodes):
             return False
         needed = _GONE_SECONDS if topic in self._last_seen else RESTART_SECONDS
         if is_flapping:
@@ -122,13 +143,13 @@ def plan(receipt: Receipt, seen: Sightings, now: float, server_url: str, name: s
     """
     Decide what to tell one receiver, if anything.
 
-    :param name: the subject of the finding about this receiver's own failures, which only others are told.
+    :param name: the receiver's name. Only other receivers are told of its failures.
     :param is_urgent: whether to wait neither for a confirmation nor for the time of a retry.
     """
-    problems = [each for each in seen.problems if each.subject != name]
+    problems = [each for each in seen.problems if each.subject != about(Kind.RECEIVER, name)]
     current: dict[str, frozenset[str]] = {}
     for each in problems:
-        current[topic_of(each)] = current.get(topic_of(each), frozenset()) | {signature_of(each)}
+        current[topic_of(each)] = current.get(topic_of(each), frozenset()) | signatures_of(each)
     told = receipt.problems
     new = [each for each in problems if not is_told(receipt, each)]
     resolved = [topic for topic in told if seen.is_gone(topic, topic in receipt.resolved_at)]
@@ -161,15 +182,22 @@ def plan(receipt: Receipt, seen: Sightings, now: float, server_url: str, name: s
 
 def is_told(receipt: Receipt, problem: Finding) -> bool:
     """Return whether a receiver knows of a problem."""
-    return signature_of(problem) in receipt.problems.get(topic_of(problem), ())
+    return not signatures_of(problem).isdisjoint(receipt.problems.get(topic_of(problem), ()))
 
 
-def forget_ended(receipt: Receipt, seen: Sightings) -> Receipt:
-    """Return a receipt without the problems that have ended. Their topics stay until they are called resolved."""
+def refresh(receipt: Receipt, seen: Sightings) -> Receipt:
+    """
+    Return a receipt without the problems that have ended, and with all signatures of the others.
+
+    Topics stay until they are called resolved.
+    """
     problems = {
         topic: frozenset(each for each in signatures if not seen.has_ended(topic, each))
         for topic, signatures in receipt.problems.items()
     }
+    for problem in seen.problems:
+        if is_told(receipt, problem):
+            problems[topic_of(problem)] |= signatures_of(problem)
     if problems == receipt.problems:
         return receipt
     return replace(receipt, version=receipt.version + 1, problems=problems)

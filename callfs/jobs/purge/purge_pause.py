@@ -10,6 +10,7 @@ from twisted.logger import Logger
 
 from callfs.jobs.purge.candidates import Reason
 from callfs.storage.context import StorageContext
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import warning
 
 SETTLE_SECONDS = 6.0
@@ -48,13 +49,13 @@ class PurgePause:
             self._until_seconds, self._has_space_appeared = self._context.clock.seconds(), None
         is_paused = is_backup_running or self._context.clock.seconds() < self._until_seconds
         step = "a backup is running; wait until it has finished, or add space"
-        self._alert(is_paused or self._context.clock.seconds() < self._futile_until_seconds, step)
+        self._alert(is_paused or self._context.clock.seconds() < self._futile_until_seconds, "backup", step)
         return is_paused
 
     def report_futile(self) -> None:
         """Alert for a while, because a purge was needed but would not have freed the space."""
         self._futile_until_seconds = self._context.clock.seconds() + _FUTILE_ALERT_SECONDS
-        self._alert(True, "snapshots, clones or hard links hold its content; add space, or delete them")
+        self._alert(True, "futile", "snapshots, clones or hard links hold its content; add space, or delete them")
 
     async def expect(self, gain: Callable[[], Awaitable[int]], purged_bytes: int) -> bool:
         """Wait for a purge to show a gain in space, and return whether it did. If not, pause."""
@@ -84,15 +85,17 @@ class PurgePause:
             self._pause_seconds = _MIN_PAUSE_SECONDS
         self._until_seconds = seconds + self._pause_seconds
         self._pause_seconds = min(2 * self._pause_seconds, _MAX_PAUSE_SECONDS)
-        self._alert(True, "the last purge freed nothing; add space, or delete snapshots")
+        self._alert(True, "no_effect", "the last purge freed nothing; add space, or delete snapshots")
 
-    def _alert(self, is_paused: bool, step: str = "") -> None:
+    def _alert(self, is_paused: bool, variant: str, step: str) -> None:
         alarm = f"{self._reason}_purge_paused"
         if not is_paused:
             self._context.alarms.set(alarm, None)
         elif not self.is_alerting:
             text = f"{self._reason} space is low, but the early purge is paused"
-            self._context.alarms.set(alarm, warning("history", text, step))
+            self._context.alarms.set(
+                alarm, warning(Code.HISTORY_PURGE_PAUSED, about(Kind.HISTORY), text, step, variant=variant)
+            )
             _log.error(
                 "{reason} space is low, but the early purge of history is paused: {cause}",
                 event="history_purge_paused",

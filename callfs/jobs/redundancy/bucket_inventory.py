@@ -32,6 +32,7 @@ from callfs.jobs.stored_alarms import BUCKET_CONTENT, store_alarm
 from callfs.metadata.timeline import read_timeline
 from callfs.model import S3Placement
 from callfs.storage.context import StorageContext, microseconds
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict
 from callfs.storage.placement.rules import S3_BACKEND
 from callfs.storage.settings import JanitorSettings
@@ -197,4 +198,8 @@ async def _report_wrong_bucket(context: StorageContext, missing: int, expected: 
         "correct the bucket's settings or restore its objects, or run callfs fsck to list the affected files; "
         "then run callfs redundancy scrub"
     )
-    await store_alarm(context, BUCKET_CONTENT, Finding("redundancy", text, step, Verdict.UNAVAILABLE))
+    await store_alarm(
+        context,
+        BUCKET_CONTENT,
+        Finding(Code.S3_OBJECTS_MISSING, about(Kind.REDUNDANCY), text, step, Verdict.UNAVAILABLE),
+    )

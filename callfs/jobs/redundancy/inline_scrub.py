@@ -14,6 +14,7 @@ from callfs.runtime.quantities import count_text
 from callfs.storage.content.inline_repair import is_intact, read_from_peers, repair
 from callfs.storage.context import StorageContext
 from callfs.storage.display import display_path
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict
 from callfs.storage.marks import log_corrupt
 
@@ -85,7 +86,8 @@ class InlineScrub:
                 await repair(context, blob, intact)
             self._pending.pop(blob_id, None)
         finding = Finding(
-            "inline content",
+            Code.INLINE_DAMAGED,
+            about(Kind.INLINE_CONTENT),
             f"{count_text(len(self._pending), 'small file')} damaged in the metadata, and not repaired yet",
             "start or upgrade any other nodes, and run callfs fsck; the log names the files",
             Verdict.AT_RISK,

@@ -12,6 +12,7 @@ from twisted.logger import Logger
 from callfs.metadata.records import prefix_range
 from callfs.storage.cluster_state import read_cluster, read_groups
 from callfs.storage.context import StorageContext
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import warning
 
 _log = Logger()
@@ -44,7 +45,7 @@ class LostNodes:
         if 2 * len(lost) > len(ages) + 1:
             text = f"it is suspended, because {len(lost)} of {len(ages) + 1} nodes appear to be lost"
             step = "check this node's network, and start the other nodes or run callfs node drain ID --forget"
-            context.alarms.set("most_nodes_lost", warning("repair", text, step))
+            context.alarms.set("most_nodes_lost", warning(Code.REPAIR_SUSPENDED, about(Kind.REPAIR), text, step))
             context.metrics.error("repair", "most_nodes_lost")
             _log.critical(
                 "{count} of {all} nodes appear to be lost, so nothing will be rebuilt. Check whether this node is "

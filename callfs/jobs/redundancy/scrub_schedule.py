@@ -22,6 +22,7 @@ from callfs.jobs.progress import StoredProgress
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.records import RecordKind
 from callfs.storage.context import MICROSECONDS, StorageContext
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import warning
 
 _DAY_SECONDS = 86_400
@@ -211,7 +212,12 @@ class ScrubSchedule:
         finding = None
         if progress.after is not None and progress.run_seconds > limit_seconds:
             text = f"its pass has run for {progress.run_seconds // _DAY_SECONDS:.0f} days and has not finished"
-            finding = warning("scrubber", text, "look for scrub_failed in the log, or raise erasure.scrub_rate")
+            finding = warning(
+                Code.SCRUB_OVERDUE,
+                about(Kind.SCRUBBER),
+                text,
+                "look for scrub_failed in the log, or raise erasure.scrub_rate",
+            )
         if finding != alarms.active.get("scrub_overdue"):
             alarms.set("scrub_overdue", finding)
 

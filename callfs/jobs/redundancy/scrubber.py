@@ -49,6 +49,7 @@ from callfs.storage.content.read import Unreadable
 from callfs.storage.content.verified import check_small_blobs, verify_blob
 from callfs.storage.context import StorageContext, do_nothing
 from callfs.storage.display import display_path
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict
 from callfs.storage.marks import log_corrupt, mark
 from callfs.storage.placement.cluster import responsible_node
@@ -68,7 +69,8 @@ _ROW_BYTES = 8192
 """The cost of listing a blob that is not on this disk, for the rate limit."""
 _MAX_REMEMBERED = 100_000
 _DENIED = Finding(
-    "data directory",
+    Code.CONTENT_DENIED,
+    about(Kind.DATA_DIRECTORY),
     "the daemon's user may not read some content",
     "give backend.localfs_root_path to that user with chown -R, and make it readable with chmod -R u+rwX",
     Verdict.UNAVAILABLE,

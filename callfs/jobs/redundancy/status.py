@@ -22,6 +22,7 @@ from callfs.storage import findings
 from callfs.storage.cluster_state import probe_bucket, probe_cluster, read_groups, read_root
 from callfs.storage.context import StorageContext
 from callfs.storage.display import display_path
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.placement.assessment import FINDINGS, Condition, Quorum, Verdict, explain, judge
 from callfs.storage.placement.cluster import Cluster
 
@@ -104,11 +105,17 @@ class Status:
             for node in cluster.down(cluster.topology.zones):
                 text = f"the only disk, on {node}, is unavailable; check that it is mounted"
                 step = "mount the disk, or restore a backup if it has failed"
-                found.append(findings.Finding("redundancy", text, step, unavailable))
+                found.append(
+                    findings.Finding(Code.DISK_UNAVAILABLE, about(Kind.REDUNDANCY), text, step, unavailable)
+                )
         if survey.is_bucket_down:
             text = "S3 is unavailable, so the content in it cannot be read"
             step = "check the S3 service and the node's log"
-            found.append(findings.Finding("redundancy", text, step, unavailable, alarm="s3_outage"))
+            found.append(
+                findings.Finding(
+                    Code.S3_UNAVAILABLE, about(Kind.REDUNDANCY), text, step, unavailable, alarm="s3_outage"
+                )
+            )
         if survey.quorum is not None and (actual := survey.quorum.tolerance(cluster)) < survey.target:
             voters = survey.quorum.voters
             text = (
@@ -116,7 +123,7 @@ class Status:
                 f"{len(voters)} voters available; it needs {2 * survey.target + 1} in separate zones"
             )
             step = "start the voters that are down, or add nodes"
-            found.append(findings.Finding("redundancy", text, step, at_risk))
+            found.append(findings.Finding(Code.RAFT_BELOW_TARGET, about(Kind.REDUNDANCY), text, step, at_risk))
         return [*found, *survey.alarms]
 
     @property

@@ -16,10 +16,11 @@ from callfs.metadata.storage.encryption import encryption_of
 from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.timeline import Timeline, change_timeline, read_timeline
 from callfs.paths import ROOT
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, time_text
 
 ALARM = "rewind"
-SUBJECT = "lost commits"
+SUBJECT = about(Kind.LOST_COMMITS)
 
 
 async def record_rewind(store: IMetadataStore, at: int, witness: Witness | None = None) -> None:
@@ -74,7 +75,7 @@ async def check_rewind(store: IMetadataStore, has_bucket: bool = False) -> list[
         "callfs fsck --adopt-unclaimed to get the files back (stop the nodes that have a disk, and include them "
         "with --node), or callfs fsck --discard-unclaimed to give them up"
     )
-    return [Finding(SUBJECT, text, step, Verdict.UNAVAILABLE, alarm=ALARM)]
+    return [Finding(Code.REWIND, SUBJECT, text, step, Verdict.UNAVAILABLE, alarm=ALARM)]
 
 
 async def note_adoption(

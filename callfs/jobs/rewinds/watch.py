@@ -44,6 +44,7 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import Procedure
 from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob, PeriodicService, RunSkipped
 from callfs.storage.context import StorageContext
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, warning
 from callfs.storage.placement.rules import S3_BACKEND
 
@@ -217,7 +218,12 @@ class RewindWatch(Service):
                     await _until_saved(partial(self._check_witness, name, keeper))
             except (OSError, PeerUnavailable, S3Unusable) as error:
                 text = f"it cannot be updated, so a rewind of the database may go unnoticed: {error}"
-                problem = warning(f"witness in {name}", text, "make the witness readable and writable again")
+                problem = warning(
+                    Code.WITNESS_FAILED,
+                    about(Kind.WITNESS, name),
+                    text,
+                    "make the witness readable and writable again",
+                )
             self._context.alarms.set(f"witness_{name}", problem)
 
     async def _check_witness(self, name: str, keeper: Keeper) -> bool:
@@ -280,7 +286,13 @@ class RewindWatch(Service):
         else:
             self._unrecorded.discard(evidence)
         text = "the database went back in time, and does not accept the record of that"
-        finding = Finding(SUBJECT, text, "connect this node to a primary that accepts writes", Verdict.UNAVAILABLE)
+        finding = Finding(
+            Code.REWIND_UNRECORDED,
+            SUBJECT,
+            text,
+            "connect this node to a primary that accepts writes",
+            Verdict.UNAVAILABLE,
+        )
         self._context.alarms.set("rewind_unrecorded", finding if self._unrecorded else None)
 
 

@@ -9,6 +9,7 @@ from klein import Klein
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from callfs.jobs.notifications.delivery import Attempt
+from callfs.storage.finding_codes import Code, Kind
 from callfs.storage.findings import SUMMARIES, Assessment, Verdict
 from callfs.web.messages import Request
 from callfs.web.query import Parameter
@@ -17,6 +18,7 @@ from callfs.web.schemas import DateTime
 from callfs.web.semantics.dates import rfc3339
 
 _VERDICTS = " ".join(f"{verdict}: {summary}" for verdict, summary in SUMMARIES.items())
+_CODES = " ".join(f"{code}: {code.meaning}" for code in Code)
 _CACHED = Parameter(
     "cached", "Accept the node's latest assessment, which is up to 90 seconds old.", bool, is_reserved=False
 )
@@ -25,20 +27,25 @@ _CACHED = Parameter(
 class Finding(Struct):
     """
     :param severity: ``unknown`` if the check could not be completed.
-    :param subject: the thing that was checked.
+    :param subject: the thing that was checked, in words.
+    :param subject_name: its ID, path or setting, or null if the kind suffices.
     :param node: the node that ran a check on itself, or null for the cluster.
-    :param text: what was found. It is empty if the severity is ok.
+    :param text: what was found. It is empty if the severity is ok. The wording can change, so match the code.
     :param next_step: what to do, if anything.
     :param alarm: its name in the metric callfs_alarm, if it has one.
     :param advisory: whether callfs doctor succeeds in spite of it.
     :param needs_action: whether it makes callfs status fail, and causes a notification.
-    :param details: only with the subject server.acme_domains. Its state is pending, valid or failed. After a
+    :param details: only if the subject_kind is acme. Its state is pending, valid or failed. After a
         failure, reason is listen, dns, connection, wrong_server, rate_limit, ca_unreachable or other. failed_at,
-        expires_at and next_attempt_at are times or null. The last is null during an order.
+        expires_at and next_attempt_at are times or null. The last is null during an order. After a failure, error
+        and remedy describe it without the retry.
     """
 
     severity: Literal["critical", "unknown", "warning", "info", "ok"]
+    code: Annotated[Code, Meta(description=_CODES)]
     subject: str
+    subject_kind: Kind
+    subject_name: str | None
     node: str | None
     text: str
     next_step: str | None

@@ -16,7 +16,7 @@ from callfs.jobs.health import acme, early_purges, redundancy
 
 ROOT = Path(__file__).parents[3]
 STEP_NAMES = {"step", "steps", "next_step", "remedy"}
-CONSTRUCTORS = {"Finding": 2, "warning": 2, "limitation": 2}
+CONSTRUCTORS = {"Finding": 3, "warning": 3, "limitation": 3}
 """The position of the next step among the arguments."""
 TABLES = {
     acme.__name__: [step for _, step in acme._EXPLANATIONS.values()],
@@ -123,8 +123,8 @@ def test_no_test_follows_advice_that_is_no_longer_given():
 
 def test_new_advice_is_noticed():
     source = (
-        '_A = "do a"\ndef bad(step: str): warning("", "", step)\nbad(f"{_A} now" if x else "do b")\nstep = "do c"'
+        '_A = "do a"\ndef bad(step: str): warning(c, s, "", step)\nbad(f"{_A} now" if x else "do b")\nstep = "do c"'
     )
     assert advice_in(source) == {"do a now", "do b", "do c"}
     with pytest.raises(AssertionError, match="cannot find"):
-        advice_in('warning("", "", advice())')
+        advice_in('warning(c, s, "", advice())')

@@ -16,6 +16,7 @@ from callfs.jobs.redundancy.lost_nodes import LostNodes
 from callfs.jobs.redundancy.walker import Walker
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.storage.topology import NodeReport
+from callfs.storage.finding_codes import Kind
 from callfs.telemetry.metrics import Metrics
 from tests.support.advice import SETUP_HISTORY, follows_advice
 from tests.support.engine import ADMIN, NODE
@@ -64,7 +65,7 @@ class AdviceCase(NodesCase):
     async def has_ended(self):
         for each in (await self.assess()).findings:
             assert not any(piece in each.next_step for piece in self.advised), each
-            assert not each.needs_action or each.subject == "backup", each
+            assert not each.needs_action or each.subject.kind is Kind.BACKUP, each
 
     def back_up(self, **fields):
         backup = {"at": self.now(), "store_id": "", "scope": "cluster", "destination": "/b", "is_external": True}
@@ -120,7 +121,7 @@ class TestAdvice(AdviceCase):
         await self.reconcile()
         await self.has_ended()
 
-    @follows_advice("callfs.jobs.health.inspector", "--condition single_copy")
+    @follows_advice("callfs.jobs.health.redundancy", "--condition single_copy")
     async def test_single_copies(self):
         await self.set_policy("/docs", survive=0)
         await self.write_twice("/docs/single")

@@ -271,7 +271,8 @@ class TestWithoutTheLease(ClusterCase):
         context, bucket = self.context_of(**self.diskless()), SimpleNamespace(gate=SimpleNamespace(is_open=True))
         reports = NodeReports(Config(), context, None, bucket, None, None, None)
         for in_background in (False, True):
-            assert ("foreign files in S3" in [each[0] for each in reports._checks(in_background)]) != in_background
+            kinds = [subject.kind for subject, _, _ in reports._checks(in_background)]
+            assert ("s3_foreign_file_scan" in kinds) != in_background
 
     async def test_a_scratch_backup_does_not_hide_an_external_one(self):
         for is_external in (True, False):

@@ -10,6 +10,7 @@ from callfs.config.secret import Secret
 from callfs.config.sources import ConfigurationError
 from callfs.jobs.notifications import delivery
 from callfs.jobs.notifications.messages import status_message, trial_message
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import warning
 from tests.support.daemon import Daemon
 from tests.support.receivers import TOKEN, HttpReceiver, MailReceiver
@@ -17,7 +18,13 @@ from tests.support.receivers import TOKEN, HttpReceiver, MailReceiver
 
 def test_names_stay_text():
     name = "/é<b>x</b>\r\nBcc: other@example.org\n.\n[pay](https://example.org) @everyone <!here> \u202e\udcff"
-    message = status_message("https://files.example.org", [warning(name, name, name)], (), is_new=True, missed=())
+    message = status_message(
+        "https://files.example.org",
+        [warning(Code.DISK_LOW, about(Kind.OTHER, name), name, name)],
+        (),
+        is_new=True,
+        missed=(),
+    )
     with HttpReceiver() as http, HttpReceiver() as ntfy, MailReceiver() as mail:
         urls = (http.url, f"{mail.url}&format=html", f"ntfy://{ntfy.address}/topic?mode=private")
         assert delivery.deliver([(Secret(url), message) for url in urls]) == ["", "", ""]

@@ -15,15 +15,16 @@ from callfs.jobs.notifications import delivery, receipts, without_daemon
 from callfs.jobs.notifications.notifier import Notifier, startup_problem
 from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.alarms import Alarms
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Assessment, Finding, Verdict, limitation, warning
 from callfs.telemetry.metrics import Metrics
 from tests.support.advice import follows_advice
 from tests.support.disk_calls import DiskCalls
 
 MAIL, CHAT, MONITOR = Secret("mail://x"), Secret("chat://x"), Secret("http://monitor")
-FULL = warning("disk", "3 MiB free", "free up space")
-LATE = warning("backup", "it is late", "run it")
-OUTAGE = Finding("store", "not checked", "start it", Verdict.UNKNOWN)
+FULL = warning(Code.DISK_LOW, about(Kind.OTHER, "disk"), "3 MiB free", "free up space")
+LATE = warning(Code.BACKUP_OVERDUE, about(Kind.BACKUP), "it is late", "run it")
+OUTAGE = Finding(Code.NOT_CHECKED, about(Kind.COMPONENTS), "not checked", "start it", Verdict.UNKNOWN)
 NEEDED, STILL, PARTLY, RESOLVED = "action is needed", "action is still needed", "partly resolved", "resolved"
 
 
@@ -124,15 +125,22 @@ def world(tmp_path, monkeypatch):
 
 def test_a_message_a_daily_reminder_and_the_end(world):
     world.start()
-    assert world.after(300, limitation("redundancy", "one disk", "back up")) == []
+    assert world.after(300, limitation(Code.SINGLE_DISK, about(Kind.REDUNDANCY), "one disk", "back up")) == []
     assert world.after(60, FULL) == [NEEDED]
     assert world.body == "disk: 3 MiB free\nNext step: free up space"
-    assert world.after(86370, warning("disk", "2 MiB free", "free up space")) == []
+    assert world.after(86370, replace(FULL, text="2 MiB free")) == []
     assert world.after(60, FULL) == [STILL]
     assert "Next step: free up space" in world.body
     assert world.after(60) == [RESOLVED]
     assert world.body == "Resolved: disk.\n\nNext step: none. No action is needed."
     assert world.after(600) == []
+
+
+def test_another_code_is_news_and_other_words_are_not(world):
+    world.start()
+    assert world.after(60, LATE) == [NEEDED]
+    assert world.after(300, replace(LATE, text="other words", next_step="other advice")) == []
+    assert world.after(60, replace(LATE, code=Code.BACKUP_FAILED)) == [NEEDED]
 
 
 class OneRecord:
@@ -163,7 +171,7 @@ def test_a_new_problem_beside_an_old_one(world):
     world.start()
     assert world.after(60, FULL) + world.after(60, FULL, LATE) == [NEEDED, NEEDED]
     assert world.body.startswith("backup: it is late")
-    assert world.after(300, FULL, warning("backup", "it failed", "prune")) == [NEEDED]
+    assert world.after(300, FULL, warning(Code.BACKUP_FAILED, about(Kind.BACKUP), "it failed", "prune")) == [NEEDED]
     assert "Resolved" not in world.body
     assert world.after(300, FULL) == [PARTLY]
 
@@ -336,7 +344,7 @@ def test_a_node_that_is_off_holds_back_only_its_own_topics(world):
 
 
 def test_a_problem_returns_while_its_topic_remains(world):
-    node, failed = world.start(), warning("backup", "it failed", "prune")
+    node, failed = world.start(), warning(Code.BACKUP_FAILED, about(Kind.BACKUP), "it failed", "prune")
     for seconds, count, is_repeat in ((60, 2, False), (600, 2, True), (1900, 3, False)):
         world.after(seconds, LATE)
         world.findings = [failed]

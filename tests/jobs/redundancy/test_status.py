@@ -56,7 +56,7 @@ class StatusTests(StatusCase):
 
     async def test_s3_is_down(self):
         self.s3.steps.fail("stat", PeerUnavailable("no response"))
-        assert (await read_status(self.context)).cluster_findings()[0].text.startswith("S3 is unavailable")
+        assert (await read_status(self.context)).cluster_findings()[0].code == "s3_unavailable"
 
     async def test_a_node_is_down(self):
         self.network.down.add(SECOND)
