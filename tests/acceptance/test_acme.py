@@ -63,7 +63,7 @@ def node(start_daemon, pebble):
 def finding(node):
     with closing(node.client("carol")) as client:
         findings = client.request("GET", "/v1/status").json()["findings"]
-    (found,) = [each for each in findings if each["subject"] == "server.acme_domains"]
+    (found,) = [each for each in findings if each["subject_kind"] == "acme"]
     return found
 
 

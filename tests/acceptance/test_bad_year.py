@@ -26,8 +26,8 @@ def cluster(tmp_path, request):
         yield cluster
 
 
-def status(node):
-    return node.client("carol").request("GET", "/v1/status").body.decode()
+def codes(node):
+    return {each["code"] for each in node.client("carol").request("GET", "/v1/status").json()["findings"]}
 
 
 @follows_advice("callfs.jobs.redundancy.inline_scrub", "start or upgrade any other nodes")
@@ -54,7 +54,7 @@ def test_inline_content_is_repaired_once_all_nodes_are_upgraded(cluster):
     damage("healed", first, third)
     assert first.client().content("/healed") == b"healed"
     scrub()
-    eventually(lambda: "not repaired yet" in status(second), what="the alarm")
+    eventually(lambda: "inline_damaged" in codes(second), what="the alarm")
     assert third.terminate() == 0
     third.launcher = SERVER
     third.start()
@@ -63,14 +63,14 @@ def test_inline_content_is_repaired_once_all_nodes_are_upgraded(cluster):
         within_seconds=40,
         what="the repair",
     )
-    eventually(lambda: "not repaired yet" not in status(second), within_seconds=40, what="the end of the alarm")
+    eventually(lambda: "inline_damaged" not in codes(second), within_seconds=40, what="the end of the alarm")
     damage("lost", *cluster.nodes)
     scrub()
-    eventually(lambda: "1 file lost" in status(second), what="the finding")
+    eventually(lambda: "files_lost" in codes(second), what="the finding")
     assert second.client().get("/lost").json()["code"] == "CONTENT_LOST"
     assert "/lost" in callfs("redundancy", "list", "-c", str(first.config_path)).stdout
     second.client().stored("/lost", b"restored")
-    assert "file lost" not in status(second)
+    assert "files_lost" not in codes(second)
 
 
 def test_a_node_that_starts_days_ahead_purges_nothing(cluster):
@@ -82,7 +82,7 @@ def test_a_node_that_starts_days_ahead_purges_nothing(cluster):
     assert third.terminate() == 0
     third.launcher = (sys.executable, "-m", "tests.support.later_daemon", "4")
     third.start()
-    eventually(lambda: "ahead of the other nodes" in status(first), within_seconds=60, what="the alarm")
+    eventually(lambda: "clock_wrong" in codes(first), within_seconds=60, what="the alarm")
     assert trash(third.client()) == ["/firm/f"]
     written = third.client().head(third.client().stored("/new", b"x"))["Last-Modified"]
     assert abs(parsedate_to_datetime(written).timestamp() - time()) < 3600

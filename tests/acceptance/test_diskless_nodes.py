@@ -1,5 +1,6 @@
 """Diskless nodes on a database server and a bucket come and go, and share their maintenance."""
 
+import json
 import secrets
 import sys
 from collections import Counter
@@ -138,7 +139,8 @@ def test_a_rolling_upgrade_from_format_4(tmp_path, settings, kind, format_4_code
         return node.start()
 
     def status():
-        return callfs("status", "--json", "-c", str(new.config_path)).stdout
+        report = json.loads(callfs("status", "--json", "-c", str(new.config_path)).stdout)
+        return [(each["code"], each["subject_name"]) for each in report["findings"]]
 
     with running_cluster(tmp_path, kind, settings=settings, nodes=0) as cluster:
         old = start_released()
@@ -147,14 +149,14 @@ def test_a_rolling_upgrade_from_format_4(tmp_path, settings, kind, format_4_code
             put(writer, "file", data := instance_of(writer).encode())
             with closing(reader.client()) as client:
                 assert client.get("/file").body == data
-        assert "node-1 runs an older version, which holds back" in status()
+        assert ("node_outdated", "node-1") in status()
         assert old.terminate() == 0
         old.environment = {}
         with closing(old.start().client()) as client:
             assert client.get("/file").body == data
-        assert "older version" not in run(new, "status", "--json")
+        assert "node_outdated" not in run(new, "status", "--json")
         start_released()
-        eventually(lambda: "node-3 runs an older version than the store requires" in status())
+        eventually(lambda: ("node_too_old", "node-3") in status())
 
 
 def test_slow_statistics_leave_the_node_ready(tmp_path, settings):

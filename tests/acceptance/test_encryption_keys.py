@@ -41,7 +41,7 @@ def identity(node):
 
 def findings(node):
     status = json.loads(node.client("carol").request("GET", "/v1/status").body)
-    return [each for each in status["findings"] if each["subject"] == "encryption"]
+    return [each for each in status["findings"] if each["subject_kind"] == "encryption"]
 
 
 def reload(node, event):
@@ -73,7 +73,7 @@ def test_a_node_refuses_to_start_without_its_key(node, saved, tmp_path):
 
 
 def test_a_running_node_keeps_its_keys_and_reports_their_loss(node, saved, tmp_path):
-    assert [(each["severity"], "same file system" in each["text"]) for each in findings(node)] == [("info", True)]
+    assert [(each["severity"], each["code"]) for each in findings(node)] == [("info", "key_file_beside_data")]
     key_file = node.folder / "encryption.keys"
     key_file.chmod(0o644)
     assert "every user may read" in callfs("doctor", "-c", str(node.config_path)).stdout

@@ -48,7 +48,7 @@ def night(node, disk, *options):
 
 def finding(node):
     with Client(node.origin, node.internal_secret) as admin:
-        return next(each for each in admin.status()["findings"] if each["subject"] == "backup")
+        return next(each for each in admin.status()["findings"] if each["subject_kind"] == "backup")
 
 
 def prune_as_advised(node, disk):
@@ -76,7 +76,7 @@ def test_a_full_disk_is_announced_and_is_no_dead_end(node, disk, scope):
     newest = generations(disk.inside)[-1]
     prune_as_advised(node, disk)
     assert generations(disk.inside) == [newest]
-    assert not re.search("failed|filling", finding(node)["text"])
+    assert finding(node)["code"] not in ("backup_failed", "backup_job_failed", "backup_disk_low")
 
 
 def test_pruning_needs_no_space_and_keeps_the_last_intact_copy(node, disk):

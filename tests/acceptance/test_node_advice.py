@@ -15,7 +15,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.moto]
 def test_a_peer_with_a_wrong_secret_and_a_crashed_peer(start_daemon, redis, diskless):
     def advice():
         return "".join(
-            each["next_step"] or "" for each in findings(node) if each["subject"].startswith("node peer")
+            each["next_step"] or ""
+            for each in findings(node)
+            if (each["subject_kind"], each["subject_name"]) == ("node", "peer")
         )
 
     node = start_daemon(settings := on_redis(redis) | diskless)

@@ -48,10 +48,10 @@ class Site:
         assert PASSWORD not in done.stdout + done.stderr
         return json.loads(done.stdout)
 
-    def finding(self, subject="off-site backup"):
+    def finding(self, kind="offsite_backup"):
         with closing(self.node.client("carol")) as client:
             findings = client.request("GET", "/v1/status").json()["findings"]
-        return next((each for each in findings if each["subject"] == subject), None)
+        return next((each for each in findings if each["subject_kind"] == kind), None)
 
 
 @pytest.fixture
@@ -104,7 +104,7 @@ def test_a_failure_is_reported_until_its_cause_is_corrected(site, tmp_path):
         result = site.back_up()
         assert (result["exit_status"], Path(result["path"]).is_dir(), repository.exists()) == (1, True, False)
         assert (site.finding()["alarm"], cause in site.finding()["text"]) == ("offsite_backup", True)
-        assert "failed" not in site.finding("backup")["text"]
+        assert site.finding("backup")["code"] not in ("backup_failed", "backup_job_failed")
         site.file.unlink(missing_ok=True)
     site.use(repository).run("init")
 

@@ -556,7 +556,7 @@ class PreservedSinceFormat5(PreservedSinceFormat4):
         assert old.admin.read("/plain/unsigned") == b"unsigned" * 32_769
 
     def test_no_rewind_is_reported(self, old):
-        assert "went back in time" not in json.dumps(old.admin.status())
+        assert "lost_commits" not in [each["subject_kind"] for each in old.admin.status()["findings"]]
 
 
 def status_through_link(old, link, name):
@@ -572,7 +572,7 @@ class TestStore(PreservedSinceFormat5, PreservedInPlaceSinceFormat4):
 
     def test_acknowledged_alarm(self, old):
         status = json.dumps(old.admin.status())
-        assert "purged early" in status
+        assert "history_purged_early" in status
         assert "quota_purge" not in status
 
 

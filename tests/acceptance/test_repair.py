@@ -33,9 +33,9 @@ def rot_inline(node):
         database.execute("UPDATE contents SET data = zeroblob(length(data))")
 
 
-def advice(admin, text):
-    """Return the next steps of the findings that have a text."""
-    return [each["next_step"] for each in admin.status()["findings"] if text in each["text"]]
+def advice(admin, *prefixes):
+    """Return the next steps of the findings whose code starts with one of the prefixes."""
+    return [each["next_step"] for each in admin.status()["findings"] if each["code"].startswith(prefixes)]
 
 
 def repair(node, *options, status=0):
@@ -80,9 +80,9 @@ def test_every_kind_of_file_gets_its_content_back_and_keeps_everything_else(node
     before = list(admin.list(recursive=True)), list(admin.history("/", recursive=True))
 
     assert node.client().get("/inline").status >= 500
-    assert "run callfs repair" in eventually(lambda: advice(admin, " lost:"))[0]
+    assert "run callfs repair" in eventually(lambda: advice(admin, "files_lost"))[0]
     assert {"path": "/inline"} in repair(node)["repaired"]
-    assert not advice(admin, " lost:")
+    assert not advice(admin, "files_lost")
     repair(node, "--deep")
 
     assert (list(admin.list(recursive=True)), list(admin.history("/", recursive=True))) == before
@@ -102,7 +102,7 @@ def test_a_file_that_no_backup_has_is_named_and_removed_only_on_request(node, ad
     damaged = node.blob_of(b"n" * 500)
     rot(*node.blobs())
     assert command(node, "backup", str(backups)).returncode == 1
-    assert "callfs repair --deep" in advice(admin, "a later one failed")[0]
+    assert "callfs repair --deep" in advice(admin, "backup_failed")[0]
 
     backups.rename(tmp_path / "unplugged")
     assert repair(node, "--deep", "--remove-lost", status=1)["removed"] == []
@@ -125,7 +125,7 @@ def test_a_file_that_no_backup_has_is_named_and_removed_only_on_request(node, ad
     assert result["removed"] == [{"path": "/new"}]
     assert result["messages"][:2] == ["removed /new", "Permanently removed 1 lost file, as listed above."]
     succeeds(node, "backup", str(backups))
-    assert advice(admin, " lost:") == advice(admin, "failed") == []
+    assert advice(admin, "files_lost") == advice(admin, "backup_failed", "backup_job_failed") == []
     for route in ("verify", "lost", "content", "recover"):
         assert node.client().request("POST", f"/v1/internal/repair/{route}", body=b"{}").status in (401, 403)
 
@@ -154,7 +154,7 @@ def test_a_cluster_gets_all_its_copies_back(tmp_path):
         assert repair(first, "--deep")["repaired"] == [{"path": "/f"}]
         assert cluster.nodes[-1].client().content("/f") == content
         with Client(first.origin, first.internal_secret) as admin:
-            eventually(lambda: not advice(admin, "1 file "), within_seconds=60)
+            eventually(lambda: not advice(admin, "files_"), within_seconds=60)
 
 
 def test_the_output_says_how_to_end_the_corruption_alarm(node, admin, tmp_path):
@@ -162,7 +162,7 @@ def test_the_output_says_how_to_end_the_corruption_alarm(node, admin, tmp_path):
     succeeds(node, "backup", str(tmp_path / "backups"))
     rot(*node.blobs())
     assert node.client().get("/file").status >= 500
-    eventually(lambda: advice(admin, "read corrupt content"))
+    eventually(lambda: advice(admin, "corruption"))
     assert "callfs status --acknowledge corruption" in command(node, "repair", "--deep").stdout
     admin.acknowledge_alarm("corruption")
     result = command(node, "repair")

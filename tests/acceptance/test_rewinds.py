@@ -50,7 +50,7 @@ def findings(node):
 
 
 def alarms(node):
-    return [each["alarm"] for each in findings(node) if each["subject"] == "lost commits"]
+    return [each["alarm"] for each in findings(node) if each["subject_kind"] == "lost_commits"]
 
 
 def wait_for_alarm(node, name="rewind"):
@@ -360,4 +360,4 @@ def test_the_status_shows_an_eviction_policy(start_daemon, redis):
     node = start_daemon(on_redis(redis))
     for policy, expected in (("volatile-lru", ["warning"]), ("allkeys-lru", ["critical"]), ("noeviction", [])):
         redis.configure(maxmemory="1gb", maxmemory_policy=policy)
-        assert [each["severity"] for each in findings(node) if "maxmemory-policy" in each["text"]] == expected
+        assert [each["severity"] for each in findings(node) if each["code"] == "redis_eviction"] == expected

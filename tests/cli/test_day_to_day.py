@@ -155,7 +155,7 @@ def test_a_doubtful_unit_is_shown_but_fails_no_check(daemon: Daemon) -> None:
     assert doubt in command(daemon, "status").stdout
     status = json.loads(command(daemon, "status", "--json").stdout)
     assert (status["verdict"], status["needs_action"]) == (verdict, False)
-    assert [each["severity"] for each in status["findings"] if doubt in each["text"]] == ["info"]
+    assert [each["severity"] for each in status["findings"] if each["code"] == "configuration_doubt"] == ["info"]
     assert f"Warning: {doubt}" in command(daemon, "node", "list").stderr
     assert doubt in daemon.log_text()
 

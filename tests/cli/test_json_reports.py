@@ -56,6 +56,6 @@ def test_reports_of_a_running_and_a_stopped_node(daemon):
     assert report(daemon, "user set alice --quota 1k")["quota"] == {"bytes": 1024}
     daemon.terminate()
     assert "cannot reach" in report(daemon, "healthcheck", 1)["errors"][0]["message"]
-    states = {each["subject"]: each["state"] for each in report(daemon, "doctor", 1)["findings"]}
+    states = {each["subject_kind"]: each["state"] for each in report(daemon, "doctor", 1)["findings"]}
     assert states["configuration"] == "ok"
     assert "problem" in states.values()

@@ -14,7 +14,7 @@ from callfs.jobs.health.machine import check_copy_on_write
 from callfs.runtime.copy_on_write import has_no_cow
 from tests.acceptance.importing.conftest import importing
 from tests.acceptance.test_backup import command
-from tests.acceptance.test_status import alarms, get, wait_for
+from tests.acceptance.test_status import alarms, finding, get, wait_for
 from tests.support.advice import follows_advice
 from tests.support.daemon import Daemon
 from tests.support.disk_calls import DiskCalls
@@ -45,15 +45,15 @@ def start_on(disks, daemon):
 def test_a_mirror_survives_the_absence_of_one_disk_and_the_loss_of_the_other(disks, daemon):
     disks.create("mkfs.btrfs -d raid1 -m raid1", "a", "b")
     start_on(disks, daemon)
-    assert "all 2 devices are present" in str(findings := wait_for(daemon, "no_redundancy"))
-    assert "chattr" not in str(findings)
+    finding(findings := wait_for(daemon, "no_redundancy"), "ok", "btrfs_array")
+    assert "btrfs_database_cow" not in [each["code"] for each in findings]
     daemon.terminate()
 
     disks.mount("a", options="degraded")
     daemon.start()
     for path, content in FILES.items():
         daemon.client().stored(path, content)
-    assert "1 of 2 devices missing" in wait_for(daemon, "at_risk")[0]["text"]
+    assert wait_for(daemon, "at_risk")[0]["code"] == "array_degraded"
     assert "array" in alarms(daemon)
     for line in ("status", "doctor", "redundancy status --wait 600"):
         done = command(daemon, *line.split())

@@ -286,7 +286,7 @@ def assert_healthy_cluster(pods):
 
     def complete_status():
         done = pods[0].exec("callfs", "status", "--json")
-        return "incomplete: " not in done.stdout and done
+        return "assessment_incomplete" not in done.stdout and done
 
     done = eventually(complete_status, within_seconds=60, what="a complete status")
     assert done.returncode == 0, done.stdout + done.stderr

@@ -64,7 +64,7 @@ class Levels:
         for needs_action in (False, True):  # before the activation, and after it
             await register(store, "old", is_old=True)
             (finding,) = await check_levels(store)
-            assert (finding.text.split()[0], finding.needs_action) == ("old", needs_action)
+            assert (finding.subject.name, finding.needs_action) == ("old", needs_action)
             await register(store, "old")
             assert await check_levels(store) == []
 

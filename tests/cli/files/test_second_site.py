@@ -77,7 +77,7 @@ class Sites:
         eventually(lambda: names(self.source) == names(self.target), within_seconds=30, what="equal trees")
 
     def finding(self):
-        return next((each for each in self.target.status()["findings"] if each["subject"] == "sync"), None)
+        return next((each for each in self.target.status()["findings"] if each["subject_kind"] == "sync"), None)
 
     def trim_feed(self):
         """Restart the main server with a feed that keeps one entry."""
@@ -119,7 +119,7 @@ def test_the_sync_survives_its_own_end_and_that_of_either_server(sites):
     assert "warning" not in sites.log.read_text()
     finding = sites.finding()
     assert (finding["severity"], finding["alarm"]) == ("info", None)
-    assert finding["text"].startswith("/projects is at most")
+    assert (finding["code"], finding["subject_name"]) == ("ok", "/projects")
     metrics = sites.offsite.client().request("GET", "/metrics").body.decode()
     assert 0 < float(metrics.partition("\ncallfs_sync_lag_seconds ")[2].split()[0]) < 60
 
@@ -321,7 +321,11 @@ def test_the_state_follows_its_directory(daemon, files, home):
     with Client(daemon.origin, daemon.keys["carol"]) as admin:
 
         def findings():
-            return [each for each in admin.status()["findings"] if each["text"].startswith(f"{home}/")]
+            return [
+                each
+                for each in admin.status()["findings"]
+                if each["subject_name"] and each["subject_name"].startswith(f"{home}/")
+            ]
 
         (finding,) = findings()
         assert finding["text"] == f"{home}/b does not have a complete copy of https://main/x yet; ?[2J"

@@ -216,7 +216,7 @@ def test_a_failure_ends_with_its_cause(ca, monkeypatch, reason):
     def fail(*_):
         raise OrderFailed(reason, "refused", 0)
 
-    assert check_acme(ca.config, ca.now, None).next_step == "check again in a minute"
+    assert check_acme(ca.config, ca.now, None).code == "acme_pending"
     with monkeypatch.context() as patch:
         patch.setattr(acme_order, "order", fail)
         ca.start_node()
