@@ -1,5 +1,5 @@
 """
-Generates the command, metric and route references from the source code on every Sphinx build.
+Generates the command, metric, finding and route references from the source on every Sphinx build.
 
 ``python docs/reference.py DIRECTORY`` appends them to the stub pages in a copy of ``docs``, for use without Sphinx.
 """
@@ -17,6 +17,7 @@ import click
 import callfs
 from callfs.cli import FULL_HELP, main
 from callfs.daemon.tls import certificate_watch
+from callfs.storage.finding_codes import Code, Kind
 from callfs.web.rest.openapi import document
 from tests.support.published_names import Source
 from tests.support.route_table import described_routes
@@ -54,6 +55,14 @@ def metrics() -> Iterator[str]:
     for name, (text, labels) in sorted(known.items()):
         yield f"``{name}``" + (f" ({', '.join(labels)})" if labels else "")
         yield f"    {text}"
+
+
+def findings() -> Iterator[str]:
+    """Yield a table of the codes of health findings, and the kinds of their subjects."""
+    yield from (".. list-table::", "")
+    for code in Code:
+        yield from (f"   * - ``{code}``", f"     - {code.meaning}")
+    yield from ("", f"The kinds are {', '.join(f'``{kind}``' for kind in sorted(Kind))}.")
 
 
 def type_text(schema: dict[str, Any]) -> str:
@@ -125,6 +134,7 @@ def routes() -> Iterator[str]:
 
 PAGES: dict[str, Callable[[], Iterator[str]]] = {
     "reference/cli": commands,
+    "reference/errors": findings,
     "reference/metrics": metrics,
     "reference/routes": routes,
 }
