@@ -11,7 +11,7 @@ The server process, which builds a node from the configuration, starts it and st
 ``encryption.py``         Loads and confirms the encryption keys
 ``s3_api.py``             Builds the S3 API and its listener
 ``sftp.py``               Builds the SFTP server and its listener
-``space.py``              Builds the early purge of history, and connects the writes to it
+``space.py``              Builds the early purge of history, and the guards that wait for it
 ``rewinds.py``            Builds the service that notices lost commits of PostgreSQL or Redis
 ``metadata.py``           Builds the metadata store and the lock service
 ``cluster.py``            Builds the node's Raft member

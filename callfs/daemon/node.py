@@ -38,7 +38,7 @@ from callfs.daemon.settings import (
     master_secrets,
     scrub_settings,
 )
-from callfs.daemon.space import build_early_purge, connect_writes, disk_low_bytes
+from callfs.daemon.space import build_early_purge, build_space_guards, disk_low_bytes
 from callfs.daemon.storage import (
     LocalDisk,
     PeerClients,
@@ -68,6 +68,7 @@ from callfs.jobs.charges import ChargeJob
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.departures import Departures
 from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
+from callfs.jobs.guarded_store import guarded_store
 from callfs.jobs.health.acknowledgments import acknowledge
 from callfs.jobs.health.inspector import Inspector, StatusWatch
 from callfs.jobs.lifecycle import LifecycleJob
@@ -76,10 +77,11 @@ from callfs.jobs.maintenance_lease import MaintenanceLease
 from callfs.jobs.notifications.notifier import Notifier
 from callfs.jobs.older_links import OlderLinksJob
 from callfs.jobs.purge.early_purge import EarlyPurge
-from callfs.jobs.purge.held_retention import guarded_apply
+from callfs.jobs.purge.held_retention import RetentionGuard
 from callfs.jobs.redundancy.monitor import Monitor
 from callfs.jobs.redundancy.reconciler import Reconciler
 from callfs.jobs.redundancy.scrubber import Scrubber
+from callfs.jobs.rewinds.watch import RewindGuard, RewindWatch
 from callfs.jobs.services import BackgroundJobs
 from callfs.jobs.stored_alarms import CorruptionAlarm
 from callfs.jobs.usage import UsageJob
@@ -270,7 +272,7 @@ class Node:
     :param membership: ``None`` unless the metadata is stored in a Raft cluster.
     :param internal_secrets: the secrets that cluster members authenticate with. A reload updates the list in place.
     :param processes: the process model, which coordinates with the node's other processes.
-    :param raw_store: ``store`` without metrics instrumentation.
+    :param raw_store: ``store`` without guards and metrics instrumentation.
     :param jobs: all background jobs. Only the main process starts them.
     :param rewind_watch: the one job that workers start too. ``None`` unless the store is on a database server.
     :param s3_api: ``None`` unless ``s3.listen_addr`` is set.
@@ -345,7 +347,10 @@ def build(
         cluster=ResilientThreadPool(_CLUSTER_THREADS, "callfs-cluster"),
     )
     keyring = Keyring(path=config.encryption.key_file)  # NodeKeys fills it
-    disk = build_local_disk(config, reactor, pools.disk, pools.queries, metrics, wall_clock, failpoint, keyring)
+    space_requests, reclaimer = build_space_guards(config, reactor, processes, lambda: early_purge)
+    disk = build_local_disk(
+        config, reactor, pools.disk, pools.queries, metrics, wall_clock, failpoint, keyring, reclaimer
+    )
     on_bucket_recovered = processes.notifier("bucket_back", lambda: reconciler.retry_now())
     bucket = build_shared_bucket(
         config, reactor, pools.disk, metrics, CLOCK.likeliest, on_bucket_recovered, keyring
@@ -374,9 +379,13 @@ def build(
         )
     if raw_store is None:
         raw_store = membership.store(config) if membership else build_store(*store_args, failpoint)
-    store = instrumented_store(raw_store, metrics.metadata_query, reactor.seconds)
-    store.apply = guarded_apply(store, CLOCK)  # type: ignore[method-assign,assignment]
-    space_requests = connect_writes(config, reactor, processes, store, disk, lambda: early_purge)
+    rewinds = RewindGuard(lambda: rewind_watch if isinstance(rewind_watch, RewindWatch) else None)
+    store = guarded_store(
+        instrumented_store(raw_store, metrics.metadata_query, reactor.seconds),
+        retention=RetentionGuard(CLOCK),
+        space=space_requests,
+        rewinds=rewinds,
+    )
     peer_clients = build_peer_clients(config, reactor, pools.disk, metrics, store, processes.suspected)
     raft_tls = None if membership is None else membership.tls
     certificates = Certificates(config, peer_clients, raft_tls, metrics.registry, reactor)
@@ -391,6 +400,7 @@ def build(
     storage = StorageContext(
         maintenance=maintenance,
         metadata=store,
+        is_rewound=rewinds.is_rewound,
         recent_metadata=recent,
         backends=backends,
         peers=peer_clients.peers,
@@ -419,6 +429,7 @@ def build(
         locks=locks.service,
         earliest=storage.earliest,
         alarms=storage.alarms,
+        is_rewound=storage.is_rewound,
         lease=maintenance,
         slow_reader=partial(extra_connection, raw_store, metrics, reactor) if is_postgres else None,
     )
@@ -434,6 +445,7 @@ def build(
         locks=locks.service,
         quotas=storage.quotas,
         alarms=storage.alarms,
+        is_rewound=storage.is_rewound,
         keys=keyring,
         settings=settings,
         now=wall_clock,
@@ -557,7 +569,8 @@ def build(
         jobs.add("the check for departed nodes", departures)
     if disk is not None:
         jobs.add("the disk check", disk.watch)
-    status_watch, rewind_watch = StatusWatch(storage, inspector), None
+    status_watch = StatusWatch(storage, inspector)
+    rewind_watch: Service | None = None
     if isinstance(raw_store, ServerStore):
         rewind_watch = build_rewind_watch(
             storage, raw_store, disk, bucket, scrubber, janitor, processes, status_watch.assess_soon

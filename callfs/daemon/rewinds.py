@@ -29,7 +29,7 @@ def build_rewind_watch(
     on_alarm: Callable[[], None],
 ) -> Service:
     """
-    Build this process's service, and make garbage collection and expiry wait for its checks.
+    Build this process's service.
 
     :param store: the metadata store, without instrumentation.
     """
@@ -45,11 +45,9 @@ def build_rewind_watch(
     if bucket is not None:
         keepers[S3_BACKEND] = Keeper(bucket.bucket, lambda: succeed(bucket.gate.is_open), check_content)
     watch = RewindWatch(context, store.receipts, lambda: store.connections_opened, keepers, on_alarm)
-    store.receipts.on_feed_bypassed = processes.notifier("uncounted_change", watch.note_uncounted_change)
+    on_uncounted_change = processes.notifier("uncounted_change", watch.note_uncounted_change)
     on_loss = processes.notifier("lost_command", watch.note_lost_command)
     hand_over = processes.procedure("receipts", watch.take_over_receipts)
     if processes.is_worker:
-        return WorkerReceiptWatch(context, store.receipts, on_loss, hand_over)
-    context.metadata.garbage = watch.guarding(context.metadata.garbage)  # type: ignore[method-assign]
-    context.alarms.is_rewound = watch.is_rewound
+        return WorkerReceiptWatch(context, store.receipts, on_loss, on_uncounted_change, hand_over)
     return watch

@@ -1,4 +1,4 @@
-"""Construction of the early purge, and of the hooks through which writes wait for it."""
+"""Construction of the early purge, and of the guards through which writes wait for it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, succeed
 
 from callfs.backends.localfs.backup_hold import is_holding
-from callfs.backends.localfs.disk import FreeSpace
+from callfs.backends.localfs.disk import FreeSpace, Reclaimer
 from callfs.backends.localfs.extents import shared_bytes
 from callfs.config.schema import Config, ServerConfig
 from callfs.daemon.process_model import ProcessModel
@@ -60,7 +60,7 @@ class _BlobDisk:
 
     def low_bytes(self) -> Deferred[int]:
         """Return the space that the background purge keeps free."""
-        return self.jobs.run(lambda: self.space.low_bytes(shutil.disk_usage(self.space.directory).total))
+        return self.jobs.run(lambda: self.space.reclaimer.low_bytes(shutil.disk_usage(self.space.directory).total))
 
     def measure(self) -> Deferred[tuple[int, int]]:
         """See :meth:`FreeSpace.measure`."""
@@ -114,16 +114,11 @@ def _measure_disk(path: Path, data_directory: Path | None) -> tuple[int, int, bo
     return free, total, data_directory is not None and os.stat(path).st_dev == os.stat(data_directory).st_dev
 
 
-def connect_writes(
-    config: Config,
-    reactor: Any,
-    processes: ProcessModel,
-    store: Any,
-    disk: LocalDisk | None,
-    purge: Callable[[], EarlyPurge],
-) -> SpaceRequests:
+def build_space_guards(
+    config: Config, reactor: Any, processes: ProcessModel, purge: Callable[[], EarlyPurge]
+) -> tuple[SpaceRequests, Reclaimer]:
     """
-    Make the writes to the disk and the store wait for the early purge if they lack space.
+    Build the guards of the store and of the disk, which make a write wait for the early purge if it lacks space.
 
     :param purge: returns the service, which is built later.
     """
@@ -132,12 +127,10 @@ def connect_writes(
         reactor,
         config.server.file_op_timeout,
     )
-    store.apply = requests.retrying(store.apply)
-    if disk is not None:
-        reclaimable = processes.procedure("reclaimable", lambda _: succeed(b"%d" % purge().reclaimable_bytes))
-        space = disk.raw_backend.space
-        space.reclaim = partial(requests.attempts, Resource.DISK)
-        space.should_reserve_in_steps = requests.should_reserve_in_steps
-        space.low_bytes = partial(disk_low_bytes, config.server)
-        disk.watch.reclaimable_bytes = lambda: reclaimable(b"").addCallback(int)
-    return requests
+    reclaimable = processes.procedure("reclaimable", lambda _: succeed(b"%d" % purge().reclaimable_bytes))
+    return requests, Reclaimer(
+        attempts=partial(requests.attempts, Resource.DISK),
+        should_reserve_in_steps=requests.should_reserve_in_steps,
+        low_bytes=partial(disk_low_bytes, config.server),
+        reclaimable_bytes=lambda: reclaimable(b"").addCallback(int),
+    )

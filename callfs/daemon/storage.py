@@ -18,7 +18,7 @@ from callfs.backends.encrypted.partial_uploads import EncryptedPartialUploadStor
 from callfs.backends.instrumented import instrumented_backend
 from callfs.backends.interfaces import IBlobBackend, IPartialUploadStore, IScratchSpace
 from callfs.backends.localfs.backend import LocalBackend
-from callfs.backends.localfs.disk import FreeSpace
+from callfs.backends.localfs.disk import NO_RECLAIMER, FreeSpace, Reclaimer
 from callfs.backends.localfs.disk_watch import DiskWatch
 from callfs.backends.localfs.identity import Identity
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
@@ -131,6 +131,7 @@ def build_local_disk(
     now: Callable[[], int],
     failpoint: Failpoint,
     keys: Keyring,
+    reclaimer: Reclaimer,
 ) -> LocalDisk | None:
     """
     Build the local disk backend, or return ``None`` if ``backend.localfs_root_path`` is empty.
@@ -146,6 +147,7 @@ def build_local_disk(
         pool=pool,
         now=now,
         min_free_bytes=config.server.min_free_bytes,
+        reclaimer=reclaimer,
         failpoint=failpoint,
         keys=keys,
     )
@@ -171,14 +173,17 @@ def build_scratch_space(config: Config, disk: LocalDisk | None, jobs: JobRunner)
     """Build the scratch space in the data directory, or in the temporary directory if the node has no disk."""
     if disk is not None:
         return ScratchSpace(disk.raw_backend.space, jobs)
-    return ScratchSpace(FreeSpace(os.environ.get("TMPDIR") or "/var/tmp", config.server.min_free_bytes), jobs)  # noqa: S108 # nosec B108
+    directory = os.environ.get("TMPDIR") or "/var/tmp"  # noqa: S108 # nosec B108
+    return ScratchSpace(FreeSpace(directory, config.server.min_free_bytes, NO_RECLAIMER), jobs)
 
 
 def build_command_disk(
     root: Path, reactor: Any, pool: ThreadPool, now: Callable[[], int], keys: Keyring
 ) -> IBlobBackend:
     """Build the blobs of a data directory for a command, which neither reserves space nor records metrics."""
-    blobs = LocalBackend(root, reactor=reactor, pool=pool, now=now, min_free_bytes=0, keys=keys)
+    blobs = LocalBackend(
+        root, reactor=reactor, pool=pool, now=now, min_free_bytes=0, reclaimer=NO_RECLAIMER, keys=keys
+    )
     return encrypted_backend(blobs, keys, ThreadRunner(reactor, pool))
 
 

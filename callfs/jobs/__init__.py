@@ -5,6 +5,7 @@ Each job is a Twisted service that only the main process runs. :func:`callfs.dae
 :class:`~callfs.jobs.services.BackgroundJobs`.
 
 - ``services``: that parent service, and the factory for periodic work
+- ``guarded_store``: builds the store whose operations consult the clock check, the purge and the rewind watch
 - ``leases``: lets one node do the work for the whole cluster
 - ``maintenance_lease``: chooses the node that does the periodic work on shared state
 - ``progress``, ``shared_results``: pass that node's progress to its successor, and its results to the others

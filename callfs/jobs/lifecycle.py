@@ -97,7 +97,7 @@ class LifecycleJob(PeriodicService):
         possible = range(now // self._period, self._context.now() // self._period + 1)
         if state is not None and state.value.began_at // self._period in possible:
             return
-        if await self._context.alarms.is_rewound():
+        if await self._context.is_rewound():
             return
         await self._renew()
         if days := (self._context.now() - now) // DAY:
@@ -106,7 +106,7 @@ class LifecycleJob(PeriodicService):
         async for record in BUCKET_SETTINGS.read_all(metadata, prefix):
             with suppress(_Interrupted):
                 await self._apply(record)
-            if self.job.should_stop() or await self._context.alarms.is_rewound():
+            if self.job.should_stop() or await self._context.is_rewound():
                 return
         write = _STATES.create(SETTING, _State(now)) if state is None else state.replace(_State(now))
         with suppress(Conflict):  # another node has made the same pass
@@ -134,7 +134,7 @@ class LifecycleJob(PeriodicService):
                 return
             await deferLater(context.clock, min(busy_seconds, 1.0))
             await self._renew()
-            if await context.alarms.is_rewound():
+            if await context.is_rewound():
                 raise _Interrupted
             current = await context.metadata.get(bucket.path)
             is_same = current is not None and current.id == bucket.id and await principal_of(lifecycle) == principal

@@ -69,11 +69,11 @@ class Receipts:
     """
     The latest acknowledged command of each connection. Heartbeats and other bookkeeping are ignored.
 
-    :ivar on_feed_bypassed: called after each command for which :func:`bypasses_feed` holds.
+    :ivar on_feed_bypassed: the listeners to call after each command for which :func:`bypasses_feed` holds.
     """
 
     def __init__(self, look_up: LookUp) -> None:
-        self.on_feed_bypassed: Callable[[], None] = lambda: None
+        self.on_feed_bypassed: list[Callable[[], None]] = []
         self._look_up = look_up
         self._latest: dict[Hashable, Receipt] = {}
 
@@ -84,7 +84,8 @@ class Receipts:
         :param connection: identifies the connection on which the server confirmed the command.
         """
         if bypasses_feed(command):
-            self.on_feed_bypassed()
+            for listener in self.on_feed_bypassed:
+                listener()
         elif getattr(command, "principal", None) is None:
             return receipt
         superseded = self._latest.get(connection)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache, cached_property, partial
+from operator import attrgetter
 from typing import Any, TypeVar, cast
 
 from zope.interface import implementer
@@ -13,9 +14,9 @@ T = TypeVar("T")
 
 
 class _Proxy:
-    def __init__(self, target: object, call: Callable[..., Any]) -> None:
+    def __init__(self, target: object, bind: Callable[[str], Callable[..., Any]]) -> None:
         self._target = target
-        self._call = call
+        self._bind = bind
 
 
 def make_proxy(target: T, call: Callable[..., Any], *interfaces: Any) -> T:
@@ -26,8 +27,20 @@ def make_proxy(target: T, call: Callable[..., Any], *interfaces: Any) -> T:
         arguments.
     :param interfaces: the candidate zope interfaces.
     """
+
+    def bind(name: str) -> Callable[..., Any]:
+        method = partial(call, name, getattr(target, name))
+        method.__name__ = name  # type: ignore[attr-defined]
+        return method
+
     proxy_class = _proxy_class(*[interface for interface in interfaces if interface.providedBy(target)])
-    return cast(T, proxy_class(target, call))
+    return cast(T, proxy_class(target, bind))
+
+
+def with_methods(target: T, interface: Any, **methods: Callable[..., Any]) -> T:
+    """Return a proxy with the given methods of an interface. Its other methods are the target's own, unwrapped."""
+    assert all(isinstance(interface.get(name), Method) for name in methods)
+    return cast(T, _proxy_class(interface)(target, lambda name: methods.get(name) or getattr(target, name)))
 
 
 @cache
@@ -41,13 +54,8 @@ def _proxy_class(*interfaces: Any) -> type[_Proxy]:
 
 
 def _method(name: str) -> cached_property[Callable[..., Any]]:
-    def bound(proxy: _Proxy) -> Callable[..., Any]:
-        method = partial(proxy._call, name, getattr(proxy._target, name))
-        method.__name__ = name  # type: ignore[attr-defined]
-        return method
-
-    return cached_property(bound)
+    return cached_property(lambda proxy: proxy._bind(name))
 
 
 def _attribute(name: str) -> property:
-    return property(lambda self: getattr(self._target, name))
+    return property(attrgetter(f"_target.{name}"))

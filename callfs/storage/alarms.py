@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 from msgspec.structs import replace
-from twisted.internet.defer import succeed
 
 from callfs.storage.finding_codes import Subject
 from callfs.storage.findings import Finding
@@ -17,14 +16,12 @@ class Alarms:
 
     :ivar unchecked: by name, the subject of each alarm whose slow check has had no result since the start. Its
         absence from ``active`` proves nothing.
-    :ivar is_rewound: returns whether the database has lost commits that the operator has yet to deal with.
     """
 
     def __init__(self) -> None:
         self.active: dict[str, Finding] = {}
         self.unchecked: dict[str, Subject] = {}
         self.on_change: Callable[[], None] = lambda: None
-        self.is_rewound: Callable[[], Awaitable[bool]] = lambda: succeed(False)
 
     def findings(self) -> list[Finding]:
         """Return the active alarms, each with its name."""

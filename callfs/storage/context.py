@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, Protocol
@@ -109,6 +109,11 @@ class QuotaSettings:
     protects_fresh_history: bool = False
 
 
+def never_rewound() -> Deferred[bool]:
+    """Return ``False``. This is the check for rewinds in a context in which nothing expires."""
+    return succeed(False)
+
+
 def disk_is_present() -> Deferred[bool]:
     """Return ``True``. This is the default for the check of the data directory."""
     return succeed(True)
@@ -122,6 +127,7 @@ class StorageContext:
     :param backends: this node's backends, keyed by the names used in requests and in ``X-CallFS-Backend``.
     :param peers: the other nodes.
     :param now: a function that returns the current wall-clock timestamp.
+    :param is_rewound: returns whether the database has lost commits that the operator has yet to deal with.
     :param lower_bound: the function behind :meth:`earliest`, or ``None`` if ``now`` is never in doubt.
     :param credential_clock: the function behind :meth:`credential_time`, or ``None`` in the same case.
     :param recent_metadata: the store's view behind :attr:`recent`, or ``None`` if it has none.
@@ -144,6 +150,7 @@ class StorageContext:
     clock: IReactorTime
     token_bytes: TokenBytes
     metrics: Metrics
+    is_rewound: Callable[[], Awaitable[bool]]
     lower_bound: Callable[[], int] | None = None
     credential_clock: Callable[[], int] | None = None
     recent_metadata: IMetadataStore | None = None

@@ -12,6 +12,7 @@ from twisted.python.threadpool import ThreadPool
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.localfs.backend import LocalBackend
+from callfs.backends.localfs.disk import NO_RECLAIMER
 from callfs.runtime.failpoints import no_failpoint
 from tests.contract.backends import Instant
 
@@ -51,6 +52,7 @@ def make_local(
         failpoint=failpoint,
         linux_calls=linux_calls,
         keys=keys,
+        reclaimer=NO_RECLAIMER,
     )
     case.addCleanup(backend.close)
     return backend

@@ -329,11 +329,10 @@ class TestQuota(PurgeCase):
         assert await self.items() == 9
 
     async def test_a_rewind_stops_the_purge(self):
-        async def is_rewound():
-            return True
-
+        is_rewound = False
+        self.context = replace(self.context, is_rewound=lambda: succeed(is_rewound))
         (running,) = await self.start_and_hold()
-        self.context.alarms.is_rewound = is_rewound
+        is_rewound = True
         self.store.steps.release("applied Purge")
         await running
         await self.start()

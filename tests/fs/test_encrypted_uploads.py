@@ -12,6 +12,7 @@ from twisted.internet import reactor
 from callfs.backends.encrypted.backend import encrypted_backend
 from callfs.backends.encrypted.partial_uploads import EncryptedPartialUploadStore
 from callfs.backends.localfs.backend import LocalBackend
+from callfs.backends.localfs.disk import NO_RECLAIMER
 from callfs.backends.localfs.partial_file import PartialFile
 from callfs.encryption.keys import Keyring
 from callfs.encryption.messages import HEADER_BYTES
@@ -51,7 +52,13 @@ class EncryptedCase(EngineCase):
         self.root.mkdir()
         self.jobs = ThreadRunner(reactor, self.pool)
         self.local = LocalBackend(
-            self.root, reactor=reactor, pool=self.pool, now=self.now, min_free_bytes=0, keys=self.keys
+            self.root,
+            reactor=reactor,
+            pool=self.pool,
+            now=self.now,
+            min_free_bytes=0,
+            keys=self.keys,
+            reclaimer=NO_RECLAIMER,
         )
         return encrypted_backend(self.local, self.keys, self.jobs)
 

@@ -11,6 +11,7 @@ from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable,
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.redundancy.drain import drain_batch
 from callfs.metadata.storage.stored import damaged_ids
+from callfs.storage.context import never_rewound
 from callfs.storage.placement.rules import lacks_replica
 from callfs.storage.settings import JanitorSettings
 from tests.support.engine import ADMIN, ALICE, settled, started
@@ -56,6 +57,7 @@ class TestTogether(NodesCase):
             clock=self.clock,
             metrics=self.counts[name],
             locks=self.locks,
+            is_rewound=never_rewound,
         )
 
     def actor(self, number: int) -> Deferred[None]:

@@ -282,13 +282,15 @@ class TestVisibility(HistoryCase):
 
 
 class TestExpiry(HistoryCase):
+    is_rewound = False
+
     async def run_janitor(self, days=0.0):
         await self.advance(days * DAY)
         await self.run_once()
 
     async def run_once(self, earliest=None):
         janitor = Janitor(
-            alarms=self.filesystem.context.alarms,
+            is_rewound=lambda: succeed(self.is_rewound),
             metadata=self.store,
             backends={"localfs": self.backend},
             settings=JanitorSettings(instance_id=NODE),
@@ -316,7 +318,7 @@ class TestExpiry(HistoryCase):
         await self.put("/f")
         await self.remove("/f")
         for is_rewound, blobs in ((True, 1), (False, 0)):
-            self.filesystem.context.alarms.is_rewound = lambda value=is_rewound: succeed(value)
+            self.is_rewound = is_rewound
             await self.run_janitor(8)
             assert len(await self.blob_ids()) == blobs
 

@@ -14,6 +14,7 @@ from callfs.fs.read import MAX_LOOKUP_ATTEMPTS, open_with_retry
 from callfs.metadata.commands import CreateFile
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import BlobRef, LocalPlacement
+from callfs.storage.context import never_rewound
 from callfs.storage.settings import EngineSettings
 from tests.support.engine import ALICE, BOB, NODE, EngineCase, NoPeers, read_all, settled, started
 from tests.support.nodes import NodesCase
@@ -146,6 +147,7 @@ class TestOpen(EngineCase):
             token_bytes=bytes,
             metrics=self.metrics,
             on_garbage_queued=lambda: None,
+            is_rewound=never_rewound,
         )
         await self.refused(PeerUnavailable, open_with_retry(ports, find))
         assert self.backend.steps.passed["open"] == MAX_LOOKUP_ATTEMPTS

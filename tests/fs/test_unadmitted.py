@@ -1,6 +1,8 @@
 """A write purges history only after its permissions and quotas have been checked."""
 
 from contextvars import copy_context
+from dataclasses import replace
+from functools import partial
 
 import msgspec
 from twisted.internet import reactor
@@ -51,7 +53,8 @@ class TestFullStorage(HistoryCase):
 
     async def test_a_full_disk(self):
         self.disk.space.min_free_bytes = 1 << 60
-        self.disk.space.reclaim = lambda size: self.requests.attempts(Resource.DISK, size)
+        attempts = partial(self.requests.attempts, Resource.DISK)
+        self.disk.space.reclaimer = replace(self.disk.space.reclaimer, attempts=attempts)
         await self.check(bytes(100))
 
     async def test_a_blob_and_a_full_store(self):

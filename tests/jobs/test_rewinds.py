@@ -21,7 +21,7 @@ from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.fs.webhooks.records import HOOKS, PROGRESS, write
 from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.jobs.rewinds.alarm import check_rewind, end_alarm, note_adoption, record_rewind
-from callfs.jobs.rewinds.watch import INTERVAL_SECONDS, Keeper, RewindWatch
+from callfs.jobs.rewinds.watch import INTERVAL_SECONDS, Keeper, RewindGuard, RewindWatch
 from callfs.jobs.rewinds.witness import WitnessFile, load_witness, save_witness
 from callfs.metadata import receipts
 from callfs.metadata.accounts import REVISION_NAME, REVISIONS
@@ -40,7 +40,7 @@ from callfs.offline.salvage.bucket import BucketBlobs
 from callfs.offline.salvage.survey import FoundBlob
 from callfs.offline.salvage.unclaimed import adopt_unclaimed
 from callfs.runtime.threads import SynchronousRunner
-from callfs.storage.context import StorageContext
+from callfs.storage.context import StorageContext, never_rewound
 from callfs.storage.discard import is_condemned
 from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
@@ -68,6 +68,7 @@ class Rewinds:
             clock=Clock(),
             token_bytes=secrets.token_bytes,
             metrics=Metrics(),
+            is_rewound=never_rewound,
         )
         self.file = await self.create("/old")
 
@@ -76,9 +77,7 @@ class Rewinds:
         store = self.store
         keeper = Keeper(place or self.place, lambda: succeed(True), lambda: self.inventories.append(place))
         own = store.receipts if is_writer else receipts.Receipts(None)
-        watch = RewindWatch(self.context, own, lambda: store.connections_opened, {backend: keeper}, lambda: None)
-        own.on_feed_bypassed = watch.note_uncounted_change
-        return watch
+        return RewindWatch(self.context, own, lambda: store.connections_opened, {backend: keeper}, lambda: None)
 
     async def alarms(self, watch=None):
         await (watch or self.watch()).check()
@@ -187,7 +186,8 @@ class Rewinds:
 
     async def test_no_garbage_is_listed_before_a_new_connection_is_checked(self):
         await self.store.apply(self.make.remove("/old"))
-        garbage, rewind = self.watch().guarding(self.store.garbage), self.checkpoint()
+        watch = self.watch()
+        garbage, rewind = RewindGuard(lambda: watch).guarding(self.store.garbage), self.checkpoint()
         await self.create("/lost")
         assert len(await garbage(self.make.now, "localfs", "node-1", 9)) == 1
         rewind()

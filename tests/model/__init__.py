@@ -6,7 +6,7 @@ The model test of durability. It runs the real engine of several nodes through s
 - ``cluster``: nodes and their processes, which can crash or freeze
 - ``oracle``: the true tolerance of a file, computed from the disks without the product's code
 - ``properties``: the assertions
-- ``clients``, ``faults``, ``bad_year`` and ``encryption``: the steps of a history
+- ``clients``, ``faults``, ``bad_year``, ``guards`` and ``encryption``: the steps of a history
 - ``history``: chooses the steps
 
 ``workday`` is the model test of sharing, history and quotas. ``seeds`` selects the seeds of both.

@@ -14,25 +14,31 @@ from callfs.backends.encrypted.backend import encrypted_backend
 from callfs.backends.interfaces import IBlobReader, IPartialUpload, IPeers, IStagedBlob
 from callfs.encryption.keys import Keyring
 from callfs.jobs.clock import ClockWatch
+from callfs.jobs.guarded_store import guarded_store
 from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.maintenance_lease import MaintenanceLease
+from callfs.jobs.purge.held_retention import RetentionGuard
+from callfs.jobs.purge.space_requests import SpaceRequests, Verdict
 from callfs.jobs.redundancy.reconciler import Reconciler
 from callfs.jobs.redundancy.scrubber import Scrubber
+from callfs.jobs.rewinds.watch import Keeper, RewindGuard, RewindWatch
 from callfs.locks.local import LocalLocks
 from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.receipts import Receipts
 from callfs.metadata.server_store import ServerStore
 from callfs.metadata.storage.topology import NodeReport
 from callfs.runtime.clock import NodeClock
 from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import SynchronousRunner
-from callfs.storage.context import StorageContext
+from callfs.storage.context import StorageContext, never_rewound
 from callfs.storage.settings import EngineSettings, ErasureSettings, JanitorSettings
 from tests.model.disks import Disk, PartialUploads
 from tests.model.scheduler import Scheduler, State
 from tests.support.encryption import confirmed_keyring
 from tests.support.engine import START_AT, USERS, build_filesystem
 from tests.support.nodes import FAST_SCRUB
+from tests.support.rewinds import MemoryWitness
 
 THRESHOLD = 8192
 """The size from which policies and ``erasure.automatic`` select shards."""
@@ -183,13 +189,27 @@ class Daemon(Process):
         super().__init__(cluster, node)
         parts = self.parts | {"on_replication_queued": lambda: self.reconciler.kick()}
         clock = NodeClock(lambda: cluster.now() + node.clock_error, lambda: cluster.now() - START_AT)
+        rewinds = RewindGuard(lambda: self.rewind_watch)
+        store = guarded_store(
+            parts["metadata"],
+            retention=RetentionGuard(clock),
+            space=SpaceRequests(self._free_space, cluster.clock, parts["settings"].file_op_timeout_seconds),
+            rewinds=rewinds,
+        )
         parts |= {"now": clock.now, "lower_bound": clock.earliest}
+        parts |= {"metadata": store, "is_rewound": rewinds.is_rewound}
         self.context = context = StorageContext(
             **parts, maintenance=LeaseState(isinstance(cluster.store, ServerStore))
         )
         self.clock_watch = ClockWatch(context, clock)
         self.reconciler = Reconciler(context, REPAIR_DELAY_SECONDS)
         self.scrubber = Scrubber(context, cluster.scrub_settings)
+        self.rewind_watch = None
+        if isinstance(cluster.store, ServerStore):
+            keepers = {"localfs": Keeper(node.witness, lambda: succeed(True), self.scrubber.inventory_soon)}
+            self.rewind_watch = RewindWatch(
+                context, Receipts(None), lambda: cluster.failovers, keepers, lambda: None
+            )
         common = {name: parts[name] for name in ("metadata", "now", "clock", "metrics")}
         self.heartbeat = Heartbeat(
             instance_id=node.id,
@@ -211,6 +231,7 @@ class Daemon(Process):
             backends=context.backends,
             settings=settings,
             earliest=clock.earliest,
+            is_rewound=context.is_rewound,
             lease=context.maintenance,
             **common,
         )
@@ -221,6 +242,11 @@ class Daemon(Process):
             upload_store=self.scheduled(PartialUploads(node.disk)),
             **parts,
         )
+
+    def _free_space(self, _request):
+        """Stand in for the early purge."""
+        self.cluster.is_store_full = False
+        return succeed(Verdict.GRANTED.value)
 
     def _report(self):
         free = 0 if self.node.disk.is_full else _CAPACITY
@@ -251,6 +277,7 @@ class Node:
     def __init__(self, name, zone, disk):
         self.id, self.zone, self.disk = name, zone, disk
         self.started_at, self.clock_error, self.damaged_inline = 0.0, 0, set()
+        self.witness = MemoryWitness()
         self.server = SimpleNamespace(state=State.DEAD, crash=lambda: None)
 
     @property
@@ -265,6 +292,8 @@ class Cluster:
     :ivar nodes: the registered nodes. ``all_nodes`` also has the forgotten ones.
     :ivar observed_store: the store as the processes see it.
     :ivar outages: the number of faults so far that made a node unavailable or full.
+    :ivar failovers: the number of times that the nodes have reached another database server.
+    :ivar is_store_full: whether the store refuses the commands that need space.
     :ivar events: the history so far, for the report of a failure.
     """
 
@@ -277,6 +306,7 @@ class Cluster:
         self.locks = LocalLocks(self.clock)
         self.nodes, self.all_nodes = {}, {}
         self.outages, self.events = 0, []
+        self.failovers, self.is_store_full = 0, False
         self.scrub_settings = FAST_SCRUB
         self.size = 3 + seed % 4
         self.zone_count = random.choice((None, None, 2, 3, 3, 4))
@@ -337,6 +367,7 @@ class Cluster:
             "token_bytes": self._ids.randbytes,
             "metrics": _NoMetrics(),
             "keys": self.keys,
+            "is_rewound": never_rewound,
         }
 
     def inspector(self):

@@ -7,6 +7,7 @@ from tests.model.clients import Clients
 from tests.model.cluster import REPAIR_DELAY_SECONDS, Cluster
 from tests.model.encryption import EncryptionSteps
 from tests.model.faults import Faults
+from tests.model.guards import check_guards
 from tests.model.parts import UnsignedParts
 from tests.model.properties import Properties
 from tests.model.rewinds import Rewinds
@@ -104,6 +105,7 @@ class History:
         if self._checkpoint is not None:
             await self._rewind()
         await UnsignedParts(cluster, self._properties, clients).upload_with_damage()
+        await check_guards(cluster, self._properties, clients)
         assert list(await cluster.store.verify()) == []
 
     async def _repair_from_backup(self):

@@ -15,7 +15,7 @@ import hashlib
 import json
 from functools import partial
 
-from callfs.errors import OutcomeUnknown
+from callfs.errors import InsufficientStorage, OutcomeUnknown
 from callfs.jobs.redundancy.status import read_status
 from callfs.metadata.commands import CreateFile, PutFile, Relocate, RepairInline, SetDirectory, UpdateGoal
 from callfs.metadata.decisions.instances import draining_in
@@ -139,6 +139,8 @@ class Properties:
         return max(0, min(policy.get("min_survive", 1), policy.get("survive", 0), zone_count - 2))
 
     async def apply(self, command):
+        if self._cluster.is_store_full and command.needs_space:
+            raise InsufficientStorage("the store is full")
         if self.lost_response is None or not isinstance(command, CreateFile | PutFile | Relocate):
             return await self._apply(command)
         when, self.lost_response = self.lost_response, None

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from twisted.internet.defer import succeed
-
 from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.jobs.rewinds.alarm import check_rewind, end_alarm
-from callfs.jobs.rewinds.watch import Keeper, RewindWatch
-from callfs.metadata.receipts import Receipts
 from tests.model.oracle import intact_data, pieces_of
 from tests.model.properties import describe, digests_of
-from tests.support.rewinds import MemoryWitness
 
 LOST_STEPS = 8
 GARBAGE_DELAY_SECONDS = 3600.0
@@ -26,7 +21,6 @@ class Rewinds:
     def __init__(self, cluster, properties, faults, clients, checkpoint):
         self._cluster, self._properties, self._faults, self._clients = cluster, properties, faults, clients
         self._checkpoint = checkpoint
-        self._witnesses = {name: MemoryWitness() for name in cluster.nodes}
 
     async def lose_commits(self):
         """Lose overwrites, moves and relocations whose garbage the janitors have seen. No older piece may go."""
@@ -50,6 +44,7 @@ class Rewinds:
 
         cluster.log("the standby is promoted")
         rewind()
+        cluster.failovers += 1
         clients.contents = contents
         assert await properties.digests() == digests_of(contents)
         assert await self._is_alarming(), "the rewind was not noticed"
@@ -77,8 +72,6 @@ class Rewinds:
     async def _is_alarming(self):
         """Let all nodes check their witnesses concurrently."""
         for node in self._cluster.up_nodes():
-            keeper = Keeper(self._witnesses[node.id], lambda: succeed(True), node.server.scrubber.inventory_soon)
-            watch = RewindWatch(node.server.context, Receipts(None), int, {"localfs": keeper}, lambda: None)
-            self._clients.in_background(node, watch.check())
+            self._clients.in_background(node, node.server.rewind_watch.check())
         await self._clients.finish_tasks()
         return bool(await check_rewind(self._cluster.store))

@@ -34,6 +34,10 @@ from callfs.fs.filesystem import Filesystem
 from callfs.fs.types import OpenFile
 from callfs.fs.users import Users
 from callfs.fs.write.spec import Source, WriteSpec
+from callfs.jobs.guarded_store import guarded_store
+from callfs.jobs.purge.held_retention import RetentionGuard
+from callfs.jobs.purge.space_requests import SpaceRequests, Verdict
+from callfs.jobs.rewinds.watch import RewindGuard
 from callfs.locks.interfaces import ILease, ILockService
 from callfs.locks.local import LocalLocks
 from callfs.metadata.commands import Command
@@ -41,7 +45,9 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.rolling_upgrade import LocalNode, apply_compatibly
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.model import Inode, Instance, Principal
+from callfs.runtime.clock import NodeClock
 from callfs.runtime.deferreds import returns_deferred
+from callfs.storage.context import never_rewound
 from callfs.storage.settings import EngineSettings
 from tests.support.clock import IdleClock
 from tests.support.memory_backend import MemoryBackend
@@ -103,7 +109,11 @@ class NoPeers:
 
 def build_filesystem(*, link_secrets=(b"a secret of the links",), users=(), upload_store=None, **parts):
     """Return a file system over the parts of a context, by default without peers."""
-    defaults = {"peers": NoPeers(parts["settings"].instance_id), "on_garbage_queued": lambda: None}
+    defaults = {
+        "peers": NoPeers(parts["settings"].instance_id),
+        "on_garbage_queued": lambda: None,
+        "is_rewound": never_rewound,
+    }
     users = Users(users, parts["metadata"], parts["now"], parts["clock"].seconds)
     return Filesystem(FileContext(users=users, **defaults | parts), link_secrets, upload_store)
 
@@ -315,11 +325,13 @@ class SteppedStore:
     A store whose commands have steps, named as their classes: one before the command, and one, with ``applied``
     before the name, between the command and its answer. Most reads pass through; some are steps themselves.
 
+    :param guard: adds the guards to ``inner``. It is called for each operation, because tests replace ``inner``.
     :ivar walked: how many entries :meth:`walk` has given out.
     """
 
-    def __init__(self, inner: IMetadataStore) -> None:
+    def __init__(self, inner: IMetadataStore, guard: Callable[[IMetadataStore], IMetadataStore]) -> None:
         self.inner = inner
+        self._guard = guard
         self.steps = Steps()
         self.walked = 0
         self.node: LocalNode | None = None
@@ -330,9 +342,13 @@ class SteppedStore:
         name = type(command).__name__
         await self.steps.pass_by(name)
         # Like the Raft store, so that a test can imitate a rolling upgrade by setting ``inner.version``.
-        result = await apply_compatibly(self.inner, command, self.node, self.inner.apply)
+        result = await apply_compatibly(self.inner, command, self.node, self._guard(self.inner).apply)
         await self.steps.pass_by(f"applied {name}")
         return result
+
+    def garbage(self, *args: Any, **kwargs: Any) -> Deferred[Any]:
+        """See :meth:`IMetadataStore.garbage`."""
+        return self._guard(self.inner).garbage(*args, **kwargs)
 
     @returns_deferred
     async def with_foreign_entries(self, directory_ids: Sequence[str]) -> frozenset[str]:
@@ -554,7 +570,7 @@ class EngineCase(TestCase):
         self.kicks = 0
         self.reached: list[str] = []
         self.at_point: Callable[[str], None] = lambda point: None
-        self.store = SteppedStore(await self.open_store("metadata.sqlite3"))
+        self.store = SteppedStore(await self.open_store("metadata.sqlite3"), self.guard_store)
         self.addCleanup(lambda: self.store.inner.close())
         self.backend = SteppedBackend(self.clock.watch(await self.make_backend()))
         self.addCleanup(lambda: self.backend.inner.close())
@@ -585,6 +601,15 @@ class EngineCase(TestCase):
         )
         await store.open()
         return self.clock.watch(store)
+
+    def guard_store(self, store: IMetadataStore) -> IMetadataStore:
+        """Add the guards of a node that trusts its clock, can free no space, and runs no rewind watch."""
+        return guarded_store(
+            store,
+            retention=RetentionGuard(NodeClock(self.now)),
+            space=SpaceRequests(lambda _: succeed(Verdict.REFUSED.value), self.clock, HOUR_SECONDS),
+            rewinds=RewindGuard(lambda: None),
+        )
 
     async def make_backend(self) -> IBlobBackend:
         """Where the bytes go."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import random
 
-from callfs.backends.localfs.disk import FreeSpace
+from callfs.backends.localfs.disk import NO_RECLAIMER, FreeSpace
 from callfs.backends.localfs.scratch import ScratchSpace
 from callfs.fs.handles.staged import BLOCK_BYTES, MEMORY_BYTES
 from callfs.fs.handles.table import Handles, OpenMode
@@ -24,7 +24,7 @@ MAX_SIZE = 100 * BLOCK_BYTES
 class HandlesCase(EngineCase):
     async def setUp(self):
         await super().setUp()
-        self.space = FreeSpace(str(self.folder), 0)
+        self.space = FreeSpace(str(self.folder), 0, NO_RECLAIMER)
         self.handles = Handles(self.filesystem.context, ScratchSpace(self.space, SynchronousRunner()))
         self.results = []
         self.table = self.begin(ALICE)

@@ -33,7 +33,7 @@ from callfs.metadata.storage.topology import NodeReport
 from callfs.model import BlobRef, Inode, LocalPlacement, Placement, Principal, S3Placement
 from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.content.executor import layout_of
-from callfs.storage.context import StorageContext
+from callfs.storage.context import StorageContext, never_rewound
 from callfs.storage.settings import EngineSettings
 from tests.support.engine import (
     ALICE,
@@ -344,6 +344,7 @@ class NodesCase(EngineCase):
             "clock": self.clock,
             "token_bytes": secrets.token_bytes,
             "failpoint": self._reached,
+            "is_rewound": never_rewound,
         }
 
     def settings(self, name: str, **changes: Any) -> EngineSettings:

@@ -31,7 +31,7 @@ from callfs.backends.interfaces import (
 from callfs.backends.labels import ILabelingBackend, ShardLabel
 from callfs.backends.localfs.backup_hold import hold_for_backup
 from callfs.backends.localfs.commits import GroupCommitter
-from callfs.backends.localfs.disk import FreeSpace, ReservationRefused, translate_read_error
+from callfs.backends.localfs.disk import FreeSpace, Reclaimer, ReservationRefused, translate_read_error
 from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.labels import replace_path, write_shard_label
 from callfs.backends.localfs.layout import BlobLayout
@@ -75,6 +75,7 @@ class LocalBackend:
     :param pool: the thread pool for blocking calls. Its owner starts and stops it.
     :param now: returns the current timestamp in microseconds.
     :param min_free_bytes: uploads fail before the disk's free space falls below this value.
+    :param reclaimer: frees space for an upload that lacks it.
     :param failpoint: called at each step of a write, in the thread that performs it.
     :param linux_calls: whether to use Linux-specific system calls if the kernel and file system support them.
     :param keys: the keys for labels. Content is encrypted by :mod:`callfs.backends.encrypted`.
@@ -93,6 +94,7 @@ class LocalBackend:
         pool: ThreadPool,
         now: Callable[[], int],
         min_free_bytes: int,
+        reclaimer: Reclaimer,
         failpoint: Failpoint = no_failpoint,
         linux_calls: bool = True,
         keys: Keyring | None = None,
@@ -103,7 +105,7 @@ class LocalBackend:
         self._jobs = ThreadRunner(reactor, pool)
         self._directory_sync = directory_sync
         self._layout = BlobLayout(root, directory_sync)
-        self.space = FreeSpace(str(root), min_free_bytes)
+        self.space = FreeSpace(str(root), min_free_bytes, reclaimer)
         self.blob_path = self._layout.blob_path
         self._disk = Disk(self._layout, directory_sync, self.space, Allocator(linux_calls), failpoint, now, keys)
         self._commits = GroupCommitter(reactor, self._jobs, SyncfsFlusher(str(root), linux_calls))

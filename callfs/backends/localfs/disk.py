@@ -8,6 +8,7 @@ import os
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
@@ -59,6 +60,38 @@ def no_space_error() -> InsufficientStorage:
     return InsufficientStorage(_NO_SPACE_MESSAGE)
 
 
+@dataclass(frozen=True, kw_only=True)
+class Reclaimer:
+    """
+    The functions through which a disk gets space back from the history.
+
+    :param attempts: frees space for a number of bytes, and yields each time that they should fit. It ends if they
+        cannot fit.
+    :param should_reserve_in_steps: returns whether a declared size can fit, but only by displacing history.
+    :param low_bytes: returns the free space below which history is purged, given the size of the file system.
+    :param reclaimable_bytes: returns the space that ordinary history occupies, and gives up if a write needs it.
+    """
+
+    attempts: Callable[[int], AsyncIterator[None]]
+    should_reserve_in_steps: Callable[[int], Awaitable[bool]]
+    low_bytes: Callable[[int], int]
+    reclaimable_bytes: Callable[[], Awaitable[int]]
+
+
+async def _no_attempts(_wanted_bytes: int) -> AsyncIterator[None]:
+    for _ in range(0):  # an empty generator
+        yield
+
+
+NO_RECLAIMER = Reclaimer(
+    attempts=_no_attempts,
+    should_reserve_in_steps=lambda _: succeed(False),
+    low_bytes=lambda _: 0,
+    reclaimable_bytes=lambda: succeed(0),
+)
+"""The reclaimer of offline commands and temporary directories, which purge nothing."""
+
+
 class FreeSpace:
     """
     Thread-safe accounting of the free space on a file system.
@@ -69,19 +102,13 @@ class FreeSpace:
     :param directory: any directory on the file system.
     :param min_free_bytes: the space that is kept free for the operator and the metadata.
     :ivar refused: whether a write failed because the disk was full or read-only, and that may still be the case.
-    :ivar reclaim: frees space for a number of bytes, and yields each time that they should fit. It ends if they
-        cannot fit.
-    :ivar should_reserve_in_steps: returns whether a declared size can fit, but only by displacing history.
-    :ivar low_bytes: returns the free space below which history is purged, given the size of the file system.
     """
 
-    def __init__(self, directory: str, min_free_bytes: int) -> None:
+    def __init__(self, directory: str, min_free_bytes: int, reclaimer: Reclaimer) -> None:
         self.directory = directory
         self.min_free_bytes = min_free_bytes
         self.refused = False
-        self.reclaim: Callable[[int], AsyncIterator[None]] | None = None
-        self.should_reserve_in_steps: Callable[[int], Awaitable[bool]] = lambda _: succeed(False)
-        self.low_bytes: Callable[[int], int] = lambda _: 0
+        self.reclaimer = reclaimer
         self._lock = threading.Lock()
         self._table = ReservationTable()
         self._last_available_bytes = 0
@@ -103,7 +130,7 @@ class FreeSpace:
         """
         Reserve space until :meth:`release` is called.
 
-        :param keep_margin: whether to leave :attr:`low_bytes` free too.
+        :param keep_margin: whether to leave :attr:`Reclaimer.low_bytes` free too.
         :raises ReservationRefused: the reservation would leave less than ``min_free_bytes``.
         """
         # Space that is released during the measurement may have been written too late to show up in it.
@@ -112,7 +139,7 @@ class FreeSpace:
         status = os.statvfs(self.directory)
         available = self._last_available_bytes = status.f_bavail * status.f_frsize - self.min_free_bytes
         if keep_margin:
-            available -= max(0, self.low_bytes(status.f_blocks * status.f_frsize) - self.min_free_bytes)
+            available -= max(0, self.reclaimer.low_bytes(status.f_blocks * status.f_frsize) - self.min_free_bytes)
         with self._lock:
             if table.held_since(mark) + wanted_bytes > available:
                 raise ReservationRefused(wanted_bytes)
@@ -142,7 +169,7 @@ class FreeSpace:
         """
         with suppress(_DeclarationRefused):
             return await create(Reservation.IF_HARMLESS)
-        in_steps = await self.should_reserve_in_steps(declared_bytes)
+        in_steps = await self.reclaimer.should_reserve_in_steps(declared_bytes)
         with suppress(_DeclarationRefused):
             return await create(Reservation.IN_STEPS if in_steps else Reservation.IN_FULL)
         raise no_space_error()
@@ -156,10 +183,9 @@ class FreeSpace:
         :raises callfs.errors.InsufficientStorage: not enough space can be reclaimed.
         :raises callfs.errors.RetryableError: the space is still being reclaimed.
         """
-        if self.reclaim is not None:
-            async for _ in self.reclaim(refusal.wanted_bytes):
-                with suppress(ReservationRefused):
-                    return await step()
+        async for _ in self.reclaimer.attempts(refusal.wanted_bytes):
+            with suppress(ReservationRefused):
+                return await step()
         raise no_space_error() from None
 
     def measure(self) -> tuple[int, int]:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
 from prometheus_client import Gauge
 from twisted.application.service import Service
-from twisted.internet.defer import succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
@@ -49,7 +48,6 @@ class DiskWatch(Service):
     :param jobs: runs the blocking checks.
     :param store_file: a file beside the metadata database, which holds small files and may be on another disk.
     :ivar usage: the last measurement, or ``None`` before the first check.
-    :ivar reclaimable_bytes: returns the space that ordinary history occupies, and gives up if a write needs it.
     """
 
     _log = Logger()
@@ -67,7 +65,6 @@ class DiskWatch(Service):
         self._space = space
         self._jobs = jobs
         self.usage: DiskUsage | None = None
-        self.reclaimable_bytes: Callable[[], Awaitable[int]] = lambda: succeed(0)
         self._problem = ""
         self._metrics = metrics
         self._job = PeriodicJob(
@@ -121,7 +118,7 @@ class DiskWatch(Service):
 
     async def _update_usage(self, status: _DiskStatus) -> None:
         if status.used_bytes is not None:
-            reclaimable = min(await self.reclaimable_bytes(), status.used_bytes)
+            reclaimable = min(await self._space.reclaimer.reclaimable_bytes(), status.used_bytes)
             free = int(status.free_bytes) - self._space.min_free_bytes
             self.usage = DiskUsage(max(0, free), status.used_bytes, max(0, reclaimable + min(0, free)))
 

@@ -48,7 +48,7 @@ from callfs.offline.keys import confirm_directory
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.saved_secrets import omitted_secrets_note
 from callfs.runtime.threads import ThreadRunner
-from callfs.storage.context import StorageContext
+from callfs.storage.context import StorageContext, never_rewound
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
@@ -246,6 +246,7 @@ async def _back_up_cluster(
         metrics=metrics,
         jobs=jobs,
         keys=order.keys,
+        is_rewound=never_rewound,
     )
     builder = ClusterBackup(context, order.directory, set_lease, bool(order.include_s3))
     order.configure(builder)

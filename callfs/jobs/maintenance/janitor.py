@@ -74,6 +74,7 @@ class Janitor(Service):
     :param now: a function that returns the current wall-clock timestamp.
     :param earliest: see :meth:`callfs.storage.context.StorageContext.earliest`. It defaults to ``now``.
     :param clock: the clock that schedules the jobs.
+    :param is_rewound: see :class:`callfs.storage.context.StorageContext`. No history expires while it holds.
     :param lease: the state of the maintenance lease.
     :param slow_reader: provides the store for the statistics, if not ``metadata``.
     """
@@ -87,6 +88,7 @@ class Janitor(Service):
         now: Callable[[], int],
         clock: IReactorTime,
         metrics: Metrics,
+        is_rewound: Callable[[], Awaitable[bool]],
         locks: ILockService | None = None,
         earliest: Callable[[], int] | None = None,
         alarms: Alarms | None = None,
@@ -130,7 +132,7 @@ class Janitor(Service):
             microseconds(settings.garbage_delay_seconds),
             self._collect,
             lambda: self._history.should_stop(),
-            lambda: self._alarms.is_rewound(),
+            is_rewound,
         )
         self._history: PeriodicJob = self._job_on_demand("history", self._expiry.run)
         self._lineages = self._rare_job("lineages", self._delete_unused_records, _LINEAGE_INTERVAL_SECONDS)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
@@ -20,24 +20,30 @@ R = TypeVar("R")
 _RETRY_AFTER_SECONDS = 30.0
 
 
-def guarded_apply(store: IMetadataStore, clock: NodeClock) -> Callable[[Command[R]], Deferred[R]]:
+class RetentionGuard:
     """
-    Return a replacement for ``store.apply`` that refuses changes in a directory whose protection may have ended.
+    The guard that refuses changes in a directory whose protection may have ended.
 
     A command has only one timestamp, the latest possible, by which its decision would find the protection over.
     """
-    apply: Callable[[Command[R]], Deferred[R]] = store.apply
 
-    @returns_deferred
-    async def check_and_apply(command: Command[R]) -> R:
-        for top in {paths.ROOT + each.split("/")[1] for each in command.locks() if each.startswith(paths.ROOT)}:
-            directory = await store.get(top)
-            if directory is not None and clock.earliest() < own_history(directory).held_until <= command.at:
-                text = (
-                    "firm retention may still apply here, because the time is in doubt; wait for up to an hour "
-                    "after a start, or check the node's clock"
-                )
-                raise ServiceUnavailable(text, _RETRY_AFTER_SECONDS)
-        return await apply(command)
+    def __init__(self, clock: NodeClock) -> None:
+        self._clock = clock
 
-    return lambda command: check_and_apply(command) if clock.is_in_doubt else apply(command)
+    def checking(self, store: IMetadataStore) -> Callable[[Command[Any]], Deferred[Any]]:
+        """Return a function that checks commands and applies them to a store."""
+        apply, clock = store.apply, self._clock
+
+        @returns_deferred
+        async def check_and_apply(command: Command[R]) -> R:
+            for top in {paths.ROOT + each.split("/")[1] for each in command.locks() if each.startswith(paths.ROOT)}:
+                directory = await store.get(top)
+                if directory is not None and clock.earliest() < own_history(directory).held_until <= command.at:
+                    text = (
+                        "firm retention may still apply here, because the time is in doubt; wait for up to an hour "
+                        "after a start, or check the node's clock"
+                    )
+                    raise ServiceUnavailable(text, _RETRY_AFTER_SECONDS)
+            return await apply(command)
+
+        return lambda command: check_and_apply(command) if clock.is_in_doubt else apply(command)

@@ -187,7 +187,7 @@ class QuotaPurge:
         candidates = self._candidates[target]
         candidates.refresh()
         try:
-            while not self._should_stop() and await self._has_lease() and not await context.alarms.is_rewound():
+            while not self._should_stop() and await self._has_lease() and not await context.is_rewound():
                 began_seconds = context.clock.seconds()
                 if not (excesses := await self._excesses(target)):
                     return

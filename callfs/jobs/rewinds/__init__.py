@@ -6,6 +6,6 @@ store has come. :mod:`callfs.metadata.receipts` covers the seconds since then. A
 :mod:`~callfs.metadata.timeline`, which supersedes all older witnesses, so that it is reported once.
 
 - ``witness``: the content of a witness, and its comparison with the store
-- ``watch``: the services that check the evidence and advance the witnesses
+- ``watch``: the services that check the evidence and advance the witnesses, and the guard that waits for them
 - ``alarm``: the reaction to a rewind, and its end
 """

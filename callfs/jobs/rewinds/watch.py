@@ -108,6 +108,7 @@ class RewindWatch(Service):
         self._jobs = [_job(context, _RECEIPTS, self._check_commands)]
         self._jobs += [_job(context, f"witness_{name}", partial(self._run, name)) for name in keepers]
         context.maintenance.on_acquired.append(self._trigger)
+        receipts.on_feed_bypassed.append(self.note_uncounted_change)
 
     def startService(self) -> None:
         """Start the jobs, with their first run now."""
@@ -139,19 +140,17 @@ class RewindWatch(Service):
         """Advance the timeline's counter in the next run, because a change has bypassed the feed."""
         self._has_uncounted_change = True
 
-    def guarding(self, read_garbage: ReadGarbage) -> ReadGarbage:
-        """Return a replacement for ``store.garbage`` that returns no rows from a server that is not checked."""
-
-        @returns_deferred
-        async def read(now: int, backend: str, *args: Any) -> Sequence[Garbage]:
-            keeper = self._keepers.get(backend)
-            while True:
-                rows = await read_garbage(now, backend, *args)
-                if not rows or keeper is None or keeper.checked_connections == self._connections():
-                    return rows
-                await self._check_new_connections(backend)
-
-        return read
+    @returns_deferred
+    async def checked_garbage(
+        self, read: Callable[[], Awaitable[Sequence[Garbage]]], backend: str
+    ) -> Sequence[Garbage]:
+        """Read a backend's garbage, but return no rows from a server that is not checked."""
+        keeper = self._keepers.get(backend)
+        while True:
+            rows = await read()
+            if not rows or keeper is None or keeper.checked_connections == self._connections():
+                return rows
+            await self._check_new_connections(backend)
 
     async def is_rewound(self) -> bool:
         """Return whether a rewind awaits the operator. A server that is not checked yet is checked first."""
@@ -296,21 +295,54 @@ class RewindWatch(Service):
         self._context.alarms.set("rewind_unrecorded", finding if self._unrecorded else None)
 
 
+class RewindGuard:
+    """
+    The guard that makes garbage collection and expiry wait for the checks of a :class:`RewindWatch`.
+
+    :param watch: returns the watch, which needs the guarded store and is therefore built later. It returns ``None``
+        if the store cannot lose commits, and in a worker, which runs neither job.
+    """
+
+    def __init__(self, watch: Callable[[], RewindWatch | None]) -> None:
+        self._watch = watch
+
+    def guarding(self, read_garbage: ReadGarbage) -> ReadGarbage:
+        """Return a function like ``store.garbage`` that returns no rows from a server that is not checked."""
+
+        def garbage(now: int, backend: str, *args: Any, **kwargs: Any) -> Deferred[Sequence[Garbage]]:
+            read, watch = partial(read_garbage, now, backend, *args, **kwargs), self._watch()
+            return read() if watch is None else watch.checked_garbage(read, backend)
+
+        return garbage
+
+    async def is_rewound(self) -> bool:
+        """See :meth:`RewindWatch.is_rewound`."""
+        watch = self._watch()
+        return watch is not None and await watch.is_rewound()
+
+
 class WorkerReceiptWatch(PeriodicService):
     """
     The service of a worker, which looks up the receipts of its own connections.
 
     :param on_loss: calls :meth:`RewindWatch.note_lost_command` in the main process.
+    :param on_uncounted_change: calls :meth:`RewindWatch.note_uncounted_change` there.
     :param hand_over: calls :meth:`RewindWatch.take_over_receipts` there.
     """
 
     def __init__(
-        self, context: StorageContext, receipts: Receipts, on_loss: Callable[[], None], hand_over: Procedure
+        self,
+        context: StorageContext,
+        receipts: Receipts,
+        on_loss: Callable[[], None],
+        on_uncounted_change: Callable[[], None],
+        hand_over: Procedure,
     ) -> None:
         super().__init__(_job(context, _RECEIPTS, self._check))
         self._receipts = receipts
         self._on_loss = on_loss
         self._hand_over = hand_over
+        receipts.on_feed_bypassed.append(on_uncounted_change)
 
     @returns_deferred
     async def stopService(self) -> None:

@@ -13,6 +13,7 @@ from twisted.internet.task import react
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.localfs.backend import LocalBackend
+from callfs.backends.localfs.disk import NO_RECLAIMER
 from tests.contract.backends import Instant, content, put
 
 
@@ -26,7 +27,13 @@ def main(reactor: Any, root: str, blob_id: str, size: str, last_step: str) -> De
     pool = ThreadPool(0, 4)
     pool.start()
     backend = LocalBackend(
-        Path(root), reactor=reactor, pool=pool, now=Instant(), min_free_bytes=0, failpoint=reached
+        Path(root),
+        reactor=reactor,
+        pool=pool,
+        now=Instant(),
+        min_free_bytes=0,
+        failpoint=reached,
+        reclaimer=NO_RECLAIMER,
     )
 
     async def write() -> None:

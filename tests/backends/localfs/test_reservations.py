@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from callfs.backends.localfs.disk import FreeSpace
+from callfs.backends.localfs.disk import NO_RECLAIMER, FreeSpace
 from callfs.backends.localfs.reservations import SLOT_BYTES, ReservationTable
 from callfs.errors import InsufficientStorage
 from callfs.runtime.shared_memory import shared_memory
@@ -22,7 +22,10 @@ def disk(free_bytes: int) -> SimpleNamespace:
 def spaces(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[FreeSpace]]:
     """The accounting of two processes that may use 100 bytes together."""
     monkeypatch.setattr(os, "statvfs", lambda _: disk(100))
-    memory, spaces = shared_memory("test", 2 * SLOT_BYTES), [FreeSpace("/", 0), FreeSpace("/", 0)]
+    memory, spaces = (
+        shared_memory("test", 2 * SLOT_BYTES),
+        [FreeSpace("/", 0, NO_RECLAIMER), FreeSpace("/", 0, NO_RECLAIMER)],
+    )
     for slot, space in enumerate(spaces):
         space.share(ReservationTable(memory, slot))
     yield spaces

@@ -23,7 +23,7 @@ from callfs.backends.peer.circuit_breaker import BreakerSettings
 from callfs.model import BlobRef, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.content.read import open_blob
-from callfs.storage.context import StorageContext
+from callfs.storage.context import StorageContext, never_rewound
 from callfs.storage.settings import EngineSettings
 from callfs.web.server.http.context import SiteSettings
 from tests.backends.peer.support import (
@@ -286,6 +286,7 @@ class Copies:
             clock=cast(Any, reactor),
             token_bytes=secrets.token_bytes,
             metrics=self.metrics,
+            is_rewound=never_rewound,
         )
 
     @returns_deferred

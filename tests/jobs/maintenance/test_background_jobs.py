@@ -7,6 +7,7 @@ from twisted.internet.defer import Deferred
 
 from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.maintenance.janitor import Janitor
+from callfs.storage.context import never_rewound
 from callfs.storage.settings import JanitorSettings
 from tests.support.engine import HOUR_SECONDS, settled
 from tests.support.nodes import NODES, NodesCase
@@ -31,6 +32,7 @@ class TestAllJobs(NodesCase):
                 settings=JanitorSettings(instance_id=name),
                 locks=self.locks,
                 **parts,
+                is_rewound=never_rewound,
             )
             for service in (heartbeat, janitor, self.make_reconciler(name)):
                 self.addCleanup(service.stopService)

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from callfs.errors import PermissionDenied, ServiceUnavailable
 from callfs.jobs.clock import ClockWatch
-from callfs.jobs.purge.held_retention import guarded_apply
+from callfs.jobs.purge.held_retention import RetentionGuard
 from callfs.metadata.buckets.versioning import Mode, Period
 from callfs.metadata.commands import RegisterInstance, Remove, SetDirectory
 from callfs.metadata.history.items import retained_of
@@ -165,7 +165,7 @@ class TestClock(EngineCase):
         await self.start()
         self.error = 4 * DAY
         await self.after()
-        apply = guarded_apply(self.store, self.node_clock)
+        apply = RetentionGuard(self.node_clock).checking(self.store)
         removal = Remove(at=self.node_clock.now(), principal=ADMIN, path="/firm/f", garbage_not_before_at=0)
         await self.refused(ServiceUnavailable, apply(removal))
         await self.after(DAY)

@@ -9,6 +9,7 @@ from callfs.jobs.maintenance import statistics
 from callfs.jobs.maintenance.garbage import BATCH_SIZE, MAX_RETRY_SECONDS
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
+from callfs.storage.context import never_rewound
 from callfs.storage.settings import JanitorSettings
 from tests.support.engine import ALICE, DAY_SECONDS, NODE, EngineCase, read_all, settled, started
 
@@ -28,6 +29,7 @@ class JanitorCase(EngineCase):
             now=self.now,
             clock=self.clock,
             metrics=self.metrics,
+            is_rewound=never_rewound,
         )
 
     def _kicked(self) -> None:
@@ -204,6 +206,7 @@ class TestGarbage(JanitorCase):
             now=self.now,
             clock=self.clock,
             metrics=self.metrics,
+            is_rewound=never_rewound,
         )
         self.janitor.startService()
         await self.advance(120)

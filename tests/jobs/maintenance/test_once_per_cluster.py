@@ -31,6 +31,7 @@ from callfs.jobs.stored_alarms import BUCKET_CONTENT, read_alarm
 from callfs.metadata.commands import RegisterInstance, SetEncryption, WriteRecords
 from callfs.metadata.records import SetRecord
 from callfs.runtime.periodic_job import LeaseState
+from callfs.storage.context import never_rewound
 from callfs.storage.settings import JanitorSettings
 from callfs.telemetry.metrics import Metrics
 from tests.support.engine import DAY_SECONDS, HOUR_SECONDS, NODE, START_AT, started
@@ -84,6 +85,7 @@ class ClusterCase(NodesCase):
             locks=self.locks,
             alarms=context.alarms,
             lease=lease,
+            is_rewound=never_rewound,
         )
         jobs = [
             MaintenanceLease(context, lambda: has_bucket),

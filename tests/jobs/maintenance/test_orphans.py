@@ -13,6 +13,7 @@ from twisted.internet.defer import gatherResults
 
 from callfs.backends.interfaces import BlobStat, IBlobBackend
 from callfs.backends.localfs.backend import LocalBackend
+from callfs.backends.localfs.disk import NO_RECLAIMER
 from callfs.errors import Conflict, MetadataUnavailable, OutcomeUnknown
 from callfs.ids import new_blob_id, new_shard_ids
 from callfs.jobs.maintenance import orphans
@@ -41,7 +42,14 @@ class SweepCase(EngineCase):
 
     async def make_backend(self) -> IBlobBackend:
         (self.folder / "root").mkdir()
-        return LocalBackend(self.folder / "root", reactor=reactor, pool=self.pool, now=self.now, min_free_bytes=0)
+        return LocalBackend(
+            self.folder / "root",
+            reactor=reactor,
+            pool=self.pool,
+            now=self.now,
+            min_free_bytes=0,
+            reclaimer=NO_RECLAIMER,
+        )
 
     async def setUp(self) -> None:
         await super().setUp()

@@ -11,6 +11,7 @@ from twisted.internet.defer import CancelledError
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.localfs.backend import LocalBackend
+from callfs.backends.localfs.disk import NO_RECLAIMER
 from callfs.errors import (
     BadRequest,
     Conflict,
@@ -508,4 +509,6 @@ class TestOnRealDisks(TestTree):
 
     async def make_backend(self) -> IBlobBackend:
         folder = Path(mkdtemp(dir=self.folder))
-        return LocalBackend(folder, reactor=reactor, pool=self.pool, now=self.now, min_free_bytes=0)
+        return LocalBackend(
+            folder, reactor=reactor, pool=self.pool, now=self.now, min_free_bytes=0, reclaimer=NO_RECLAIMER
+        )

@@ -28,6 +28,7 @@ from callfs.metadata.rolling_upgrade import LocalNode
 from callfs.metadata.storage.stored import with_stored
 from callfs.runtime.deferreds import MAX_CONCURRENT
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
+from callfs.storage.context import never_rewound
 from callfs.storage.settings import JanitorSettings
 from tests.support.engine import ALICE, NODE, Feed, chunks, settled, started, upload
 from tests.support.nodes import NODES, S3, SECOND, THIRD, NodesCase
@@ -340,6 +341,7 @@ class TestBackground(BackgroundCase):
             clock=self.clock,
             metrics=self.counts[THIRD],
             locks=self.locks,
+            is_rewound=never_rewound,
         )
         self.addCleanup(lambda: janitor.stopService())
         janitor.startService()
