@@ -259,6 +259,14 @@ def test_content_is_reached_only_through_the_encrypting_wrapper() -> None:
                 assert "keys" in {each.arg for each in node.keywords} or len(node.args) == 7, module
 
 
+def test_no_method_is_reassigned() -> None:
+    """mypy enforces this, unless it is silenced or the object is typed ``Any``, as stores sometimes are."""
+    methods = re.findall(r"    def (\w+)", MODULES["callfs.metadata.interfaces"].read_text())
+    pattern = re.compile(rf"method-assign|\.(?<!self\.)(?:{'|'.join(methods)}) = ")
+    found = {(module, text) for module, path in MODULES.items() for text in pattern.findall(path.read_text())}
+    assert found <= {("callfs.metadata.sqlite.effects", ".replications = ")}  # a field with the name of a method
+
+
 def test_few_modules_know_the_upgrade_level() -> None:
     """Older nodes are handled by ``callfs.metadata.rolling_upgrade``, where a command enters the store."""
     asking = {
