@@ -277,6 +277,10 @@ class MetadataUnavailable(RetryableError):
     code = "METADATA_UNAVAILABLE"
 
 
+class MetadataDamaged(MetadataUnavailable):
+    """The SQLite database is corrupt. Clients see the code of the base class."""
+
+
 class PeerUnavailable(RetryableError):
     """The node that holds the content is unavailable, or the content is temporarily unreadable."""
 

@@ -255,7 +255,7 @@ def _foreign_files(notice: str | None) -> list[Finding]:
 def _component(subject: Subject, state: Mapping[str, Any]) -> Finding:
     """Convert the state of a component in ``/health/ready``."""
     step = "check that it is running and reachable; the node's log has details"
-    if not state["ok"] and state.get("type") == "sqlite" and "is damaged" in state.get("message", ""):
+    if state.get("damaged") and state.get("type") == "sqlite":
         step = "stop the daemon and run callfs fsck --salvage, with --backup DIR if you have one"
         return Finding(Code.METADATA_DAMAGED, subject, "the database is damaged", step, Verdict.UNAVAILABLE)
     if not state["ok"]:

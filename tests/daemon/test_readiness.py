@@ -9,8 +9,10 @@ from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from callfs.daemon.health import _component
 from callfs.daemon.readiness import BUCKET_CACHE_SECONDS, ReadinessChecks
-from callfs.errors import MetadataUnavailable, PeerUnavailable
+from callfs.errors import MetadataDamaged, MetadataUnavailable, PeerUnavailable
+from callfs.storage.finding_codes import Code, Kind, about
 from callfs.telemetry.metrics import Metrics
 
 
@@ -51,6 +53,20 @@ class TestTogether(SynchronousTestCase):
         later = self.checks.parts()
         self.looks[1].errback(MetadataUnavailable("down"))
         assert self.successResultOf(later)["metadata"]["ok"] is False
+
+    def test_damage_is_recognized_by_the_type_of_the_error(self) -> None:
+        """Only a standalone SQLite database can be salvaged."""
+        reworded = MetadataDamaged("other words")
+        for store, error, expected in (
+            ("sqlite", reworded, (Code.METADATA_DAMAGED, "unavailable", True)),
+            ("sqlite", MetadataUnavailable("it is damaged"), (Code.COMPONENT_FAILED, "unknown", False)),
+            ("raft", reworded, (Code.COMPONENT_FAILED, "unknown", False)),
+        ):
+            parts = self.checks.parts()
+            self.looks[-1].errback(error)
+            state = self.successResultOf(parts)["metadata"] | {"type": store}
+            found = _component(about(Kind.METADATA_STORE, store), state)
+            assert (found.code, found.verdict, "--salvage" in found.next_step) == expected
 
     def test_one_goes_away(self) -> None:
         """Who goes away takes nothing from the others."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 
-from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable
+from callfs.errors import CallFSError, InsufficientStorage, MetadataDamaged, MetadataUnavailable
 
 _CONTENDED = frozenset([sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED])
 _DAMAGED = frozenset([sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB])
@@ -80,5 +80,5 @@ def to_client_error(error: sqlite3.Error) -> CallFSError:
     if is_contended(error):
         return MetadataUnavailable("the metadata store is locked by another process; nothing was changed")
     if is_damaged(error):
-        return MetadataUnavailable("the metadata store is damaged; contact the operator", retry_after_seconds=60)
+        return MetadataDamaged("the metadata store is damaged; contact the operator", retry_after_seconds=60)
     return MetadataUnavailable("the metadata store currently can't access its disk; nothing was changed")

@@ -36,7 +36,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorFromThreads, IReac
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from callfs.errors import CallFSError, MetadataUnavailable, OutcomeUnknown
+from callfs.errors import CallFSError, MetadataDamaged, MetadataUnavailable, OutcomeUnknown
 from callfs.metadata.commands import Command
 from callfs.metadata.sqlite.disk import DatabaseDisk
 from callfs.metadata.sqlite.errors import is_damaged
@@ -180,7 +180,7 @@ class CommandWriter:
 
     def stop_changes(self) -> None:
         """Reject all further changes because the database is corrupt. Safe to call from any thread."""
-        self._rejection = MetadataUnavailable("the metadata store is damaged; contact the operator", 60)
+        self._rejection = MetadataDamaged("the metadata store is damaged; contact the operator", 60)
 
     def check(self) -> None:
         """
