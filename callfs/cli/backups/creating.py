@@ -130,7 +130,7 @@ def _incomplete(count: int, is_cluster: bool, removed: int) -> BackupFailed:
     reason = f"the content of {count_text(count, 'file')} is {state}. Everything else was backed up"
     if is_cluster and not removed:
         reason += ", and no older backup was removed"
-    return BackupFailed("incomplete", reason, next_step)
+    return BackupFailed("cluster_incomplete" if is_cluster else "incomplete", reason, next_step)
 
 
 async def _making_room(
@@ -157,10 +157,11 @@ async def _making_room(
             break
         removed, has_leftovers = removed + count, False
     needed = await jobs.run(space.failed_bytes, directory, order.instance_id, config.backend.localfs_root_path)
+    advice = await jobs.run(advise_after_pruning, order, needed)
     raise BackupFailed(
-        "disk_full",
+        f"disk_full:{advice.kind}",
         f"the backup disk of {directory} is full ({space.describe(directory)}), so nothing was backed up",
-        await jobs.run(advise_after_pruning, order, needed),
+        advice.text,
     )
 
 

@@ -70,7 +70,7 @@ def run_prune(config: Config, order: Order) -> int:
     return 0
 
 
-def advise_after_pruning(order: Order, needed: int = 0) -> str:
+def advise_after_pruning(order: Order, needed: int = 0) -> space.Advice:
     """Return the step that makes more room, without counting on the backups that have just been held back."""
     directory = order.directory.absolute()
     held = space.held_back(directory, order.instance_id, order.keep, order.periods)
@@ -97,12 +97,12 @@ def _remove(order: Order, created: Path | None, store_id: str | None, spared: li
 
 def _check_room(config: Config, order: Order) -> None:
     """Warn, also in the status, if the next backups may not fit."""
-    directory, text, next_step = order.directory.absolute(), "", ""
+    directory, text, next_step, kind = order.directory.absolute(), "", "", ""
     try:
         if space.is_filling_up(directory, order.instance_id):
             text = f"the backup disk of {directory} is filling up ({describe_free_space(directory)})"
-            next_step = advise_after_pruning(order)
+            kind, next_step = advise_after_pruning(order)
             click.echo(f"Warning: {text}; {next_step}.", err=True)
-        record_shortage(config, directory, text, next_step)
+        record_shortage(config, directory, text, next_step, kind)
     except OSError as error:
         click.echo(f"Warning: the status will not show the room for backups: {os_error_text(error)}", err=True)

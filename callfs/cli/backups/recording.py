@@ -32,7 +32,7 @@ from callfs.runtime.clock import system_clock
 
 
 class BackupFailed(CommandFailed):
-    """A failure whose remedy is known. ``cause`` is a stable name for it."""
+    """A failure whose remedy is known. ``cause`` is a stable name that differs for each kind of remedy."""
 
     def __init__(self, cause: str, reason: str, next_step: str) -> None:
         super().__init__(f"{reason}; {next_step}")

@@ -41,7 +41,7 @@ def check_backup_room(config: Config, client: DaemonClient) -> None:
         advice = space.advise(directory, config.instance_discovery.instance_id, needed)
         raise DaemonFailure(
             f"the next backup would need {size_text(needed)}, but the backup disk of {directory} has "
-            f"{space.describe(directory)}; {advice}. Nothing was rewritten. To rewrite anyway, add --force"
+            f"{space.describe(directory)}; {advice.text}. Nothing was rewritten. To rewrite anyway, add --force"
         )
 
 

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection, Mapping, Sequence
 
 from callfs.config.schema import Config
-from callfs.jobs.health.last_backup import (
-    FAILURE_FILE,
-    LastBackup,
-    ScheduledFailure,
-    read_scheduled_failure,
-    record_directory,
-)
+from callfs.jobs.health.last_backup import FAILURE_FILE, LastBackup, read_scheduled_failure, record_directory
 from callfs.runtime.quantities import count_text
 from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, time_text
@@ -81,7 +76,8 @@ def check_backups(
         if each.failure:
             text += f"; a later one failed: {each.failure}"
             step = f"{each.remedy or _CHECK_JOB}; {_AGAIN}"
-            return problem(Code.BACKUP_FAILED, text, step, _variant(each), each.remedy), whole_at
+            variant = _variant(each.cause, each.remedy, os.path.dirname(each.destination))
+            return problem(Code.BACKUP_FAILED, text, step, variant, each.remedy), whole_at
     if now - last.at > max_age_seconds * 1_000_000:
         code = Code.BACKUP_OVERDUE if max_age_seconds else Code.OK
         return problem(code, text, f"{_CHECK_JOB}, or raise integrity.max_backup_age"), whole_at
@@ -89,7 +85,8 @@ def check_backups(
         if each.shortage:
             shortage, remedy = each.shortage
             step = f"{remedy}. The next backup measures the room again"
-            return problem(Code.BACKUP_DISK_LOW, f"{text}; {shortage}", step, recorded=remedy), whole_at
+            variant = _variant(each.shortage_kind, remedy, os.path.dirname(each.destination))
+            return problem(Code.BACKUP_DISK_LOW, f"{text}; {shortage}", step, variant, remedy), whole_at
     if is_required and not last.is_external:
         text += "; it is not on a separate disk"
         return problem(Code.BACKUP_SAME_DISK, text, f"{step}; {_OTHER_TOOL}", scope), whole_at
@@ -112,14 +109,15 @@ def check_scheduled_backup(config: Config) -> list[Finding]:
             Verdict.NEEDS_ATTENTION,
             alarm="backup",
             is_advisory=True,
-            variant=_variant(failure),
+            variant=_variant(failure.cause, failure.remedy, failure.directory or ""),
             recorded_step=failure.remedy,
         )
     ]
 
 
-def _variant(record: LastBackup | ScheduledFailure) -> str:
-    return record.cause or record.remedy  # versions up to 0.5.0 recorded only the remedy
+def _variant(kind: str, remedy: str, directory: str) -> str:
+    """Return the identity of a recorded remedy, which can name the directory of the backups."""
+    return f"{kind or remedy}:{directory}"  # versions up to 0.5.0 recorded only the remedy
 
 
 def covering(records: Records, disks: Collection[str]) -> LastBackup | None:

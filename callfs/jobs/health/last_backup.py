@@ -36,6 +36,7 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     :param remedy: what to do about the failure, if that is known.
     :param cause: a stable name for the cause of a failure that has a remedy.
     :param shortage: the warning and the next step, if the disk was filling up after the last backup or pruning.
+    :param shortage_kind: a stable name for that next step.
     """
 
     at: int
@@ -48,6 +49,7 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     remedy: str = ""
     cause: str = ""
     shortage: tuple[str, str] | None = None
+    shortage_kind: str = ""
 
 
 class ScheduledFailure(msgspec.Struct, frozen=True):
@@ -141,7 +143,7 @@ def _preserve_failure(config: Config, records: Path, backups: Path) -> None:
         if not each.failure or _is_named(backups, name) or scheduled not in (None, name):
             continue
         if scheduled is None:  # a run from cron cannot be told from one by hand
-            cause = f"moved:{cause}"
+            cause = f"moved:{cause or remedy}"
             remedy = _printable(
                 f"if the backups have moved from {name} for good, delete {records / FAILURE_FILE}; "
                 f"otherwise {remedy or 'fix the cause'}"
@@ -178,7 +180,7 @@ def last_failure_at(config: Config) -> int | None:
     return max(times, default=None)
 
 
-def record_shortage(config: Config, backups: Path, text: str, next_step: str) -> None:
+def record_shortage(config: Config, backups: Path, text: str, next_step: str, kind: str) -> None:
     """
     Record that the disk of a recorded backup is filling up, or with an empty text that it is not.
 
@@ -187,8 +189,8 @@ def record_shortage(config: Config, backups: Path, text: str, next_step: str) ->
     shortage = (_printable(text), _printable(next_step)) if text else None
     if (directory := record_directory(config)) is not None:
         for each in _backups_in(config, backups):
-            if each.shortage != shortage:
-                _write_record(directory, replace(each, shortage=shortage))
+            if (each.shortage, each.shortage_kind) != (shortage, kind):
+                _write_record(directory, replace(each, shortage=shortage, shortage_kind=kind))
 
 
 def _backups_in(config: Config, backups: Path) -> list[LastBackup]:

@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
+from typing import NamedTuple
 
 from callfs.offline.backup.retention import select_kept
 from callfs.offline.blob_tree import BlobTree
@@ -22,6 +23,17 @@ from callfs.runtime.quantities import count_text, size_text
 
 _WARNING_RUNS = 2
 _BLOCK_BYTES = 512
+
+
+class Advice(NamedTuple):
+    """
+    A way to make room for backups.
+
+    :param kind: a stable name for the remedy. A change of it is notified.
+    """
+
+    kind: str
+    text: str
 
 
 def series_of(directory: Path, instance_id: str) -> list[Path]:
@@ -74,7 +86,7 @@ def held_back(directory: Path, instance_id: str, keep: int, periods: Periods | N
     return [each for index, each in enumerate(series) if index not in selected]
 
 
-def advise(directory: Path, instance_id: str, needed: int = 0, held: Collection[Path] = ()) -> str:
+def advise(directory: Path, instance_id: str, needed: int = 0, held: Collection[Path] = ()) -> Advice:
     """
     Return the step that makes room for ``needed`` more bytes, and for the backups after that.
 
@@ -91,10 +103,12 @@ def advise(directory: Path, instance_id: str, needed: int = 0, held: Collection[
         freed += _unshared_bytes(older, newer, *staying[-1:])
         if freed >= lacking:
             command = _prune_command(directory, instance_id, len(series) - count)
-            return f"run {command} to remove {count_text(count - len(staying), 'old backup')}, or {otherwise}"
+            removed = count_text(count - len(staying), "old backup")
+            return Advice("prune", f"run {command} to remove {removed}, or {otherwise}")
     if freed:
-        return f"{otherwise} (removing the old backups would free only {size_text(freed)})"
-    return otherwise
+        text = f"{otherwise} (removing the old backups would free only {size_text(freed)})"
+        return Advice("prune_insufficient", text)
+    return Advice("free_space", otherwise)
 
 
 def tree_bytes(directory: Path) -> int:

@@ -10,10 +10,12 @@ from callfs.cli.backups.order import Order
 from callfs.cli.setup.backups import has_backup
 from callfs.config.schema import BackendConfig, Config
 from callfs.jobs.health.backups import check_backups, check_scheduled_backup
-from callfs.jobs.health.last_backup import LastBackup, read_backups, record_backup, record_failure
+from callfs.jobs.health.last_backup import LastBackup, read_backups, record_backup, record_failure, record_shortage
+from callfs.jobs.notifications.rules import is_told
 from callfs.offline.backup import space
 from callfs.offline.generation import Periods
 from tests.cli.backups.test_making import Node
+from tests.jobs.notifications.sample_problems import receipt_after
 from tests.support.advice import follows_advice
 
 
@@ -65,8 +67,33 @@ def test_moving_the_backups_without_the_timer(config, tmp_path):
     assert problems(config) == []
 
 
-@pytest.mark.parametrize(("needed", "advice"), [(150_000, "--keep 1 .* remove 1 old"), (250_000, "; free up")])
-def test_the_advice_does_not_count_a_backup_that_is_held_back(tmp_path, monkeypatch, capsys, needed, advice):
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_another_remedy_is_notified_but_another_wording_is_not(config, tmp_path, has_failed):
+    def problem(kind, remedy, name="nightly"):
+        back_up(config, tmp_path / name, is_scheduled=True)
+        if has_failed:
+            record_failure(config, tmp_path / name, "no room", remedy, cause=kind)
+        else:
+            record_shortage(config, tmp_path / name, "little room", remedy, kind)
+        [found] = problems(config)
+        return found
+
+    receipt = receipt_after(problem("prune", "prune nightly"))
+    assert is_told(receipt, problem("prune", "remove old backups"))
+    assert not is_told(receipt, problem("free_space", "free up space"))
+    assert not is_told(receipt, problem("prune", "prune usb", "usb"))
+
+    # The records of version 0.5.0 have no kind.
+    receipt = receipt_after(problem("", "prune 2 backups"))
+    assert is_told(receipt, problem("prune", "prune 3 backups"))
+    assert not is_told(receipt, problem("", "free up space"))
+
+
+@pytest.mark.parametrize(
+    ("needed", "advice", "kind"),
+    [(150_000, "--keep 1 .* remove 1 old", "prune"), (250_000, "; free up", "prune_insufficient")],
+)
+def test_the_advice_does_not_count_a_backup_that_is_held_back(tmp_path, monkeypatch, capsys, needed, advice, kind):
     node = Node(tmp_path, "node-1", tmp_path / "backups")
     node.write("/lost", b"l" * 400_000)
     node.write("/shared", b"s" * 400_000)
@@ -95,3 +122,4 @@ def test_the_advice_does_not_count_a_backup_that_is_held_back(tmp_path, monkeypa
     )
     assert pruning.run_prune(Config(backend=BackendConfig(localfs_root_path=None)), order) == 0
     assert re.search(f"(?s)Kept {re.escape(str(held))}.*{advice}", capsys.readouterr().err)
+    assert pruning.advise_after_pruning(order).kind == kind
