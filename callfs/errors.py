@@ -275,10 +275,8 @@ class MetadataUnavailable(RetryableError):
     """The metadata store is unavailable. Nothing was changed."""
 
     code = "METADATA_UNAVAILABLE"
-
-
-class MetadataDamaged(MetadataUnavailable):
-    """The SQLite database is corrupt. Clients see the code of the base class."""
+    is_damaged = False
+    """Whether the database is corrupt. This is not a subclass, because metrics publish the name of the class."""
 
 
 class PeerUnavailable(RetryableError):

@@ -14,7 +14,7 @@ from callfs.backends.localfs.root import RootUnusable
 from callfs.config.schema import Config
 from callfs.daemon.node import Node
 from callfs.daemon.storage import LocalDisk, SharedBucket
-from callfs.errors import CallFSError, MetadataDamaged, MetadataUnavailable, StartupError
+from callfs.errors import CallFSError, MetadataUnavailable, StartupError
 from callfs.runtime.deferreds import Mutex, returns_deferred, shielded, with_timeout
 from callfs.runtime.periodic_job import PeriodicJob
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
@@ -190,9 +190,9 @@ async def _run_check(check: Deferred[None]) -> dict[str, Any]:
     """Wait for a check and convert its outcome to the state of a component."""
     try:
         await check
-    except MetadataDamaged as error:
-        return {"ok": False, "message": error.message, "damaged": True}
     except CallFSError as error:
+        if isinstance(error, MetadataUnavailable) and error.is_damaged:
+            return {"ok": False, "message": error.message, "damaged": True}
         return {"ok": False, "message": error.message}
     except StartupError as error:
         return {"ok": False, "message": str(error)}

@@ -3,7 +3,6 @@
 import json
 import os
 import signal
-import sqlite3
 import sys
 import time
 
@@ -14,12 +13,9 @@ from callfs import __version__
 from callfs.cli.doctor import check_daemon
 from callfs.client import Client
 from callfs.config.loader import load
-from callfs.daemon.health import _component
 from callfs.fs import policies
 from callfs.jobs.health.last_backup import LastBackup, record_backup
-from callfs.metadata.sqlite.errors import to_client_error
 from callfs.model import Instance
-from callfs.storage.finding_codes import Kind, about
 from callfs.web.rest.openapi import document
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_metrics import value
@@ -374,13 +370,3 @@ def test_the_backup_of_a_server_that_started_empty_does_not_count(start_daemon, 
         assert command(node, "backup", str(tmp_path / "backups")).returncode == 0
         report = json.loads(command(node, "status", "--json").stdout)
         assert (report["last_backup_at"] is not None) == (node is lost)
-
-
-def test_a_damaged_database_is_to_be_salvaged():
-    error = sqlite3.DatabaseError("database disk image is malformed")
-    error.sqlite_errorcode, error.sqlite_errorname = sqlite3.SQLITE_CORRUPT, "SQLITE_CORRUPT"
-    found = _component(
-        about(Kind.METADATA_STORE, "sqlite"),
-        {"ok": False, "type": "sqlite", "message": to_client_error(error).message},
-    )
-    assert (found.verdict, "--salvage" in found.next_step) == ("unavailable", True)

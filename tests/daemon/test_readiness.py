@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.daemon.health import _component
 from callfs.daemon.readiness import BUCKET_CACHE_SECONDS, ReadinessChecks
-from callfs.errors import MetadataDamaged, MetadataUnavailable, PeerUnavailable
+from callfs.errors import MetadataUnavailable, PeerUnavailable
 from callfs.storage.finding_codes import Code, Kind, about
 from callfs.telemetry.metrics import Metrics
 
@@ -54,9 +54,10 @@ class TestTogether(SynchronousTestCase):
         self.looks[1].errback(MetadataUnavailable("down"))
         assert self.successResultOf(later)["metadata"]["ok"] is False
 
-    def test_damage_is_recognized_by_the_type_of_the_error(self) -> None:
+    def test_damage_is_recognized_in_any_wording(self) -> None:
         """Only a standalone SQLite database can be salvaged."""
-        reworded = MetadataDamaged("other words")
+        reworded = MetadataUnavailable("other words")
+        reworded.is_damaged = True
         for store, error, expected in (
             ("sqlite", reworded, (Code.METADATA_DAMAGED, "unavailable", True)),
             ("sqlite", MetadataUnavailable("it is damaged"), (Code.COMPONENT_FAILED, "unknown", False)),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 
-from callfs.errors import CallFSError, InsufficientStorage, MetadataDamaged, MetadataUnavailable
+from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable
 
 _CONTENDED = frozenset([sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED])
 _DAMAGED = frozenset([sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB])
@@ -68,6 +68,13 @@ def failed_before_commit_frame(error: sqlite3.Error) -> bool:
     return is_full(error) or code == sqlite3.SQLITE_IOERR_WRITE
 
 
+def damage_error() -> MetadataUnavailable:
+    """Return the error for a request to a corrupt database."""
+    error = MetadataUnavailable("the metadata store is damaged; contact the operator", retry_after_seconds=60)
+    error.is_damaged = True
+    return error
+
+
 def to_client_error(error: sqlite3.Error) -> CallFSError:
     """
     Return the client-facing error for a failure that is known to have changed nothing.
@@ -80,5 +87,5 @@ def to_client_error(error: sqlite3.Error) -> CallFSError:
     if is_contended(error):
         return MetadataUnavailable("the metadata store is locked by another process; nothing was changed")
     if is_damaged(error):
-        return MetadataDamaged("the metadata store is damaged; contact the operator", retry_after_seconds=60)
+        return damage_error()
     return MetadataUnavailable("the metadata store currently can't access its disk; nothing was changed")

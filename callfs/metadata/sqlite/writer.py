@@ -36,10 +36,10 @@ from twisted.internet.interfaces import IDelayedCall, IReactorFromThreads, IReac
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from callfs.errors import CallFSError, MetadataDamaged, MetadataUnavailable, OutcomeUnknown
+from callfs.errors import CallFSError, MetadataUnavailable, OutcomeUnknown
 from callfs.metadata.commands import Command
 from callfs.metadata.sqlite.disk import DatabaseDisk
-from callfs.metadata.sqlite.errors import is_damaged
+from callfs.metadata.sqlite.errors import damage_error, is_damaged
 from callfs.metadata.sqlite.group_commit import GroupCommit, Outcome
 from callfs.runtime.batching import Batcher
 from callfs.runtime.failpoints import Failpoint
@@ -180,7 +180,7 @@ class CommandWriter:
 
     def stop_changes(self) -> None:
         """Reject all further changes because the database is corrupt. Safe to call from any thread."""
-        self._rejection = MetadataDamaged("the metadata store is damaged; contact the operator", 60)
+        self._rejection = damage_error()
 
     def check(self) -> None:
         """

@@ -13,7 +13,7 @@ import pytest
 from twisted.internet.defer import DeferredList
 from twisted.trial.unittest import TestCase
 
-from callfs.errors import MetadataDamaged
+from callfs.errors import MetadataUnavailable
 from callfs.metadata.commands import BeginImport, FinishImport
 from callfs.metadata.interfaces import StoreUnusable
 from tests.contract.metadata_base import failure
@@ -279,12 +279,13 @@ class DamageTests(SqliteBinding, TestCase):
         await filling.close()
         store = await self.opened(path, observer=observer)
         self.overwrite_pages(path)
-        refusal = await failure(store.walk("/", limit=1000), MetadataDamaged)
+        refusal = await failure(store.walk("/", limit=1000), MetadataUnavailable)
+        assert refusal.is_damaged
         assert "damaged" in refusal.message
         assert str(path) not in refusal.message
-        await failure(store.apply(make.create("/200/x")), MetadataDamaged)
-        await failure(store.apply(make.make_directory("/sound")), MetadataDamaged)
-        assert "damaged" in (await failure(store.check(), MetadataDamaged)).message
+        await failure(store.apply(make.create("/200/x")), MetadataUnavailable)
+        await failure(store.apply(make.make_directory("/sound")), MetadataUnavailable)
+        assert (await failure(store.check(), MetadataUnavailable)).is_damaged
         assert {component for component, _ in observer.errors} == {"metadata"}
         assert any("CORRUPT" in error_type for _, error_type in observer.errors)
         self.flushLoggedErrors()
