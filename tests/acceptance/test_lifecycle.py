@@ -260,13 +260,6 @@ def test_twistd_that_cannot_start(tmp_path: Path) -> None:
     assert not (tmp_path / "twistd.pid").exists()
 
 
-def test_plain_callfs(start_daemon: StartDaemon) -> None:
-    """Plain callfs runs the server (a fresh interpreter: the start itself is looked at)."""
-    daemon = start_daemon(launcher=(sys.executable, "-m", "callfs"), fresh=True)
-    assert daemon.health("/health") is not None
-    assert daemon.terminate() == 0
-
-
 class TestConfigCommands:
     @pytest.fixture
     def configured(self, start_daemon: StartDaemon) -> Daemon:
@@ -511,8 +504,8 @@ class TestLogs:
         assert event["bytes_out"] < 16 << 20
 
     def test_json_lines(self, start_daemon: StartDaemon) -> None:
-        """With log.format json every line is one JSON object, from the start of a fresh interpreter to its end."""
-        daemon = start_daemon({"log": {"level": "debug"}}, fresh=True)
+        """Plain ``callfs`` runs the server. Every line is one JSON object, from a fresh interpreter's start on."""
+        daemon = start_daemon({"log": {"level": "debug"}}, launcher=(sys.executable, "-m", "callfs"), fresh=True)
         daemon.client().stored("/f")
         daemon.signal(signal.SIGHUP)
         assert daemon.terminate() == 0

@@ -73,6 +73,8 @@ def test_no_undo_without_a_trash(page, alice, admin, home):
     button(dialog(page), "Delete").click()
     page.wait_for_selector("text=Deleted a.txt permanently.")
     assert button(page, "Undo").count() == 0
+    open_trash(page, home)
+    page.wait_for_selector("text=The server keeps no trash")
 
 
 def test_trash(page, alice, home):
@@ -97,12 +99,6 @@ def test_trash(page, alice, home):
     assert_accessible(page)
     contents = {name: alice.content(f"{home}/{name}") for name in alice.names(home)}
     assert contents == {"a.txt": b"a.txt", "taken.txt": b"new", "taken (2).txt": b"taken.txt"}
-
-
-def test_the_empty_state_says_that_there_is_no_trash(page, admin, home):
-    admin.set_policy(home, history={"keep": 0})
-    open_trash(page, home)
-    page.wait_for_selector("text=The server keeps no trash")
 
 
 def test_a_long_trash(page, alice, home):
