@@ -20,7 +20,7 @@ from tests.acceptance.conftest import (  # noqa: F401
     worker_share,
 )
 from tests.browser.samples import RECORD
-from tests.support.browser import chromium, sign_in, window
+from tests.support.browser import chromium, launch, sign_in, window
 
 
 @pytest.fixture
@@ -29,12 +29,21 @@ def transport():
     return "tls"
 
 
-@pytest.fixture(scope="module")
-def browser(needs_browser, request):
-    """The headless shell, or the complete Chromium in the full tier and in a module that sets ``SHOWS_PDF``."""
-    is_complete = tiers.selected == "full" or getattr(request.module, "SHOWS_PDF", False)
-    with chromium(is_complete) as running:
+@pytest.fixture(scope="package")
+def shared_browser(needs_browser):
+    """The headless shell, or the complete Chromium in the full tier."""
+    with chromium(is_complete=tiers.selected == "full") as running:
         yield running
+
+
+@pytest.fixture(scope="module")
+def browser(shared_browser, request):
+    """The shared browser, or the complete Chromium in a module that sets ``SHOWS_PDF``."""
+    if getattr(request.module, "SHOWS_PDF", False):
+        with launch(shared_browser.browser_type, is_complete=True) as complete:
+            yield complete
+    else:
+        yield shared_browser
 
 
 @pytest.fixture(scope="module")

@@ -15,10 +15,11 @@ from callfs.client import Client
 from callfs.ssh_keys import fingerprint
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.support.accessibility import assert_accessible
-from tests.support.browser import PHONE, button, dialog, enter_key, entry, sign_in, wait_for
+from tests.support.browser import PHONE, button, dialog, enter_key, entry, sign_in, visit, wait_for
 from tests.support.daemon import Daemon
 from tests.support.http import Client as HttpClient
 from tests.support.ports import free_port
+from tests.support.quick_hash_daemon import QUICK_HASHES
 from tests.support.sftp import sftp_settings
 from tests.support.ssh_keys import blob_of, private_text, public_line
 
@@ -32,7 +33,11 @@ def node(tmp_path_factory):
         patch.dict(os.environ, AUTHLIB_INSECURE_TRANSPORT="1"),
         run_server_in_thread(require_client_registration=True, require_nonce=True, user_claims=[erin]) as provider,
         closing(
-            Daemon(tmp_path_factory.mktemp("sign-in"), {"limits": ROOMY_LIMITS, "server": {"workers": 2}})
+            Daemon(
+                tmp_path_factory.mktemp("sign-in"),
+                {"limits": ROOMY_LIMITS, "server": {"workers": 2}},
+                launcher=QUICK_HASHES,
+            )
         ) as daemon,
         closing(HttpClient(("127.0.0.1", provider.server_port), None)) as registrar,
     ):
@@ -66,7 +71,7 @@ def page(blank):
 
 def test_key(page, node):
     """Scripts cannot read the cookie, and signing out removes it and the key."""
-    page.goto(node.origin)
+    visit(page, node.origin)
     for wrong in ("wrong", "schlüssel ✓"):
         enter_key(page, wrong)
         page.wait_for_selector("text=Invalid API key.")
@@ -84,7 +89,7 @@ def test_key(page, node):
 def test_tabs_share_the_session(page, node):
     sign_in(page, node.origin, node.keys["alice"])
     other = page.context.new_page()
-    other.goto(node.origin)
+    visit(other, node.origin)
     expect(other.locator("#account")).to_have_text("alice")
     assert node.keys["alice"] not in other.evaluate("JSON.stringify(localStorage)")
     other.click("#account")
@@ -97,7 +102,7 @@ def test_tabs_share_the_session(page, node):
 def test_sign_out_holds_for_a_tab_that_missed_it(page, node):
     sign_in(page, node.origin, node.keys["alice"])
     other = page.context.new_page()
-    other.goto(node.origin)
+    visit(other, node.origin)
     other.wait_for_selector("#menu")
     other.goto(f"{node.origin}/health")
     page.click("#sign-out")
@@ -107,20 +112,20 @@ def test_sign_out_holds_for_a_tab_that_missed_it(page, node):
 
 
 def test_stay_signed_in(page, node):
-    page.goto(node.origin)
+    visit(page, node.origin)
     page.check("#stay")
     enter_key(page, node.keys["alice"])
     page.wait_for_selector("#menu")
     page.goto("about:blank")
     other = page.context.new_page()
-    other.goto(node.origin)
+    visit(other, node.origin)
     expect(other.locator("#account")).to_have_text("alice")
 
 
 def test_password(page, node, admin):
     admin.add_user("dana", restricted=True)
     admin.set_password("dana", "the first one")
-    page.goto(node.origin)
+    visit(page, node.origin)
     page.click("#use-password")
     page.fill("#user", "Dana")
     page.fill("#password", "the first one")
@@ -324,7 +329,7 @@ def test_limited_key(page, node, admin):
     """A limited key starts in its folder, manages no keys, and returns to the sign-in page when it is revoked."""
     admin.write("/reports/a.txt", b"text")
     key = admin.create_key(level="read", path="/reports")
-    page.goto(node.origin)
+    visit(page, node.origin)
     enter_key(page, key.key)
     entry(page, "a.txt").wait_for()
     assert page.locator("#menu a").all_inner_texts() == ["Files", "Recent", "Shared", "Links", "carol"]

@@ -9,7 +9,17 @@ from playwright.sync_api import expect
 from tests.browser.samples import MARKUP_NAME, picture
 from tests.browser.screenshot import take_screenshots
 from tests.support.accessibility import assert_accessible
-from tests.support.browser import DESKTOP, PHONE, button, dialog, entry, select, sign_in, wait_for
+from tests.support.browser import (
+    DESKTOP,
+    PHONE,
+    button,
+    dialog,
+    entry,
+    select,
+    sign_in,
+    use_served_modules,
+    wait_for,
+)
 
 
 def shows(page, *names):
@@ -78,6 +88,7 @@ def test_path_prefix(blank, start_daemon):
     base, urls = f"{node.origin}/store", []
     blank.on("request", lambda request: urls.append(request.url))
     blank.route(f"{base}/**", lambda route: route.continue_(url=route.request.url.replace(base, node.origin)))
+    use_served_modules(blank)
     sign_in(blank, base, node.keys["carol"], "/box")
     entry(blank, "a.md").click()
     blank.wait_for_selector("article h1")

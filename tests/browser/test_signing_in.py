@@ -9,13 +9,20 @@ import pyotp
 import pytest
 from playwright.sync_api import expect
 
+from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.browser.test_admin_accounts import submit
 from tests.browser.test_admin_health import assert_accessible_at_both_widths, row
-from tests.support.browser import button, dialog, sign_in, window
+from tests.support.browser import button, dialog, sign_in, visit, window
+from tests.support.quick_hash_daemon import QUICK_HASHES
 
 pytestmark = pytest.mark.timeout(240)
 
 PASSWORD = "her own password"
+
+
+@pytest.fixture
+def daemon(start_daemon):
+    return start_daemon({"limits": ROOMY_LIMITS, "server": {"workers": 2}}, launcher=QUICK_HASHES, secure=True)
 
 
 def enter_password(page, user, password=PASSWORD):
@@ -50,7 +57,7 @@ def test_an_invitation(browser, blank, daemon, admin):
     assert_accessible_at_both_widths(blank)
 
     with window(browser) as page:
-        page.goto(f"{daemon.origin}/#{urlsplit(first).fragment}")
+        visit(page, f"{daemon.origin}/#{urlsplit(first).fragment}")
         expect(page.get_by_role("alert")).to_contain_text("ask an administrator for a new one")
         assert_accessible_at_both_widths(page)
         page.goto(f"{daemon.origin}/#{urlsplit(second).fragment}")
@@ -71,7 +78,7 @@ def test_a_user_with_a_password_and_a_step_that_fails(blank, daemon, admin):
     admin.add_to_group("jons")
     admin.add_user("joy", admin=True)
     admin.set_password("joy", PASSWORD)
-    blank.goto(f"{daemon.origin}/#admin/users")
+    visit(blank, f"{daemon.origin}/#admin/users")
     enter_password(blank, "joy")
     button(blank, "Add user").click()
     dialog(blank).get_by_label("User name").fill("jon")
@@ -91,7 +98,7 @@ def test_a_second_factor(browser, blank, daemon, admin):
     page = blank
     admin.add_user("kim")
     admin.set_password("kim", PASSWORD)
-    page.goto(f"{daemon.origin}/#account")
+    visit(page, f"{daemon.origin}/#account")
     expect(page.locator("#user")).to_be_focused()
     assert page.locator("form").count() == 1
     assert_accessible_at_both_widths(page)
@@ -188,7 +195,7 @@ def test_sessions(blank, daemon, admin):
     credentials = json.dumps({"user": "lou", "password": PASSWORD}).encode()
     for agent in ("Mozilla/5.0 (iPhone) Safari/604.1", "curl/8"):
         daemon.client(None).request("POST", "/v1/login", credentials, {"User-Agent": agent})
-    blank.goto(f"{daemon.origin}/#account")
+    visit(blank, f"{daemon.origin}/#account")
     blank.check("#stay")
     enter_password(blank, "lou")
     expect(row(blank, "This session")).to_contain_text("Chrome on Linux")

@@ -9,6 +9,9 @@ from urllib.parse import quote
 
 from playwright.sync_api import expect, sync_playwright
 
+from tests import tiers
+from tests.support.ui_bundle import bundle
+
 _DISABLED_FEATURES = (
     # This list replaces Playwright's, so it repeats the entries that prevent background traffic and input delays.
     "AimEnabled,HttpsFirstBalancedModeAutoEnable,HttpsUpgrades,LensOverlay,MediaRouter,NetworkTimeServiceQuerying",
@@ -25,6 +28,14 @@ QUIET = (
     "--disable-component-update",
     f"--disable-features={','.join(_DISABLED_FEATURES)}",
 )
+_LEAN = (
+    # Fewer processes, no hardened allocator, and no optimizing compiler for pages that live for seconds.
+    "--in-process-gpu",
+    "--enable-features=CDPScreenshotNewSurface,NetworkServiceInProcess2",
+    f"--disable-features={','.join(_DISABLED_FEATURES)},PartitionAllocBackupRefPtr,RenderDocument",
+    "--disable-site-isolation-trials",
+    "--js-flags=--no-opt --no-maglev --single-threaded",
+)
 WAIT_MS = 20_000
 DESKTOP = {"width": 1280, "height": 720}
 PHONE = {"width": 360, "height": 700}
@@ -34,15 +45,17 @@ expect.set_options(timeout=WAIT_MS)
 
 @contextmanager
 def chromium(is_complete=False):
+    """Start Playwright and a browser; see :func:`launch`."""
+    with sync_playwright() as playwright, launch(playwright.chromium, is_complete) as browser:
+        yield browser
+
+
+def launch(browser_type, is_complete):
     """Start a browser. The headless shell needs about half the CPU time of ``chromium``, but has no PDF viewer."""
     name = "chromium" if is_complete else "chromium-headless-shell"
     program = shutil.which(name)
     assert program, f"{name} is missing: install it with 'apt-get install {name}'"
-    with (
-        sync_playwright() as playwright,
-        playwright.chromium.launch(executable_path=program, args=QUIET) as browser,
-    ):
-        yield browser
+    return browser_type.launch(executable_path=program, args=QUIET if is_complete else (*QUIET, *_LEAN))
 
 
 @contextmanager
@@ -57,17 +70,32 @@ def window(browser, **options):
     assert not errors, errors
 
 
+def use_served_modules(page):
+    """Make :func:`visit` load each module from the daemon."""
+    page.uses_served_modules = True
+
+
+def visit(page, url):
+    """Load the web UI. Tests outside the full tier get its modules as one script; see ``ui_bundle.py``."""
+    if tiers.selected not in (None, "full") and not hasattr(page, "uses_served_modules"):
+        script = bundle()
+        page.route("**/page/app.js", lambda route: route.fulfill(body=script, content_type="text/javascript"))
+    page.goto(url)
+    page.unroute("**/page/app.js")
+
+
 def set_constant(page, module, name, value):
     """Change a constant of a script, such as ``files/trash.js``, from the next page load on."""
     script = (resources.files("callfs.web.ui") / "static" / module).read_text()
     script, count = re.subn(rf"\b{name} = .*;", f"{name} = {value};", script)
     assert count == 1
+    use_served_modules(page)
     page.route(f"**/{module}*", lambda route: route.fulfill(body=script, content_type="text/javascript"))
 
 
 def sign_in(page, origin, key, fragment=""):
     """Sign in with a key at a URL fragment, such as ``/photos`` or ``admin/users``."""
-    page.goto(f"{origin}/#{quote(fragment)}")
+    visit(page, f"{origin}/#{quote(fragment)}")
     enter_key(page, key)
     page.wait_for_selector("#menu")
 
