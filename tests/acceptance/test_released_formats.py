@@ -15,6 +15,7 @@ import threading
 from contextlib import closing
 from dataclasses import replace
 from datetime import datetime
+from functools import cache
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import msgspec
@@ -46,27 +47,30 @@ from tests.acceptance.conftest import shown_on_failure
 from tests.releases.installation import STORES, Installation, archives, run, sha256
 from tests.support import sftp, tus
 from tests.support.following import Following, local_snapshot, log_in, remote_snapshot, without_attributes
+from tests.support.pairwise import pairwise
 from tests.support.s3_api import refused, s3_client
 from tests.support.waiting import eventually
+
+NEWEST = max(archive.number for archive in archives(3))
+ORIGINS = ("store", "export", "backup")
 
 FALSE_ALARM = "survive 1 needs 2 zones and the cluster has 1; the target is 0 until you add nodes"
 """Release 0.3.0 gave this warning on every single node, although nobody had chosen the policy."""
 
 
-def formats(since, until=None, stores=STORES, later=(), in_ci=()):
+def formats(since, stores, later=(), in_ci=()):
     """
-    Parametrize a test or class with the archives of a range of formats. Only SQLite is in the core tier.
+    Parametrize a test with the archives of a format and all later ones. Only SQLite is in the core tier.
 
     :param later: the variants that run one tier later: SQLite in the system tier, and the others in the full tier.
     :param in_ci: the stores on which CI still checks a format that is not the newest, in the system tier and in one
         variant.
     """
-    newest = max(archive.number for archive in archives(3))
     cases = []
     for archive in archives(since):
-        if archive.store in stores and (until is None or archive.number <= until):
+        if archive.store in stores:
             marks = {"sqlite": [], "raft": ["slow"]}.get(archive.store, [archive.store])
-            if archive.number < newest:
+            if archive.number < NEWEST:
                 marks.append("slow" if archive.store in in_ci and archive.variant != "plain" else "full")
             elif archive.variant in later:
                 marks.append("full" if marks else "slow")
@@ -75,6 +79,41 @@ def formats(since, until=None, stores=STORES, later=(), in_ci=()):
             )
     assert cases, f"tests/data has no format {since}"
     return pytest.mark.parametrize("archive", cases, scope="class")
+
+
+@cache
+def origins_in_ci():
+    """
+    Return the combinations of format, store, encryption and origin that CI runs.
+
+    They are a pairwise selection. It always includes the upgrades in place, where each store has its own migration,
+    and the newest export and backups.
+    """
+    cases = [(it.number, it.store, it.is_encrypted, origin) for it in archives(3) for origin in ORIGINS]
+    required = [(3, "sqlite", False, "store"), (3, "raft", False, "store")]
+    required += [(number, store, True, "store") for number in range(4, NEWEST + 1) for store in STORES]
+    required += [(NEWEST, "sqlite", False, "store"), (NEWEST, "sqlite", True, "export")]
+    required += [(NEWEST, store, True, "backup") for store in ("sqlite", "raft")]
+    return pairwise(cases, required)
+
+
+def installations(since, until=NEWEST):
+    """Parametrize a class with the archives of a range of formats. The core tier has the newest on SQLite."""
+
+    def case(archive, origin):
+        marks = [archive.store] if archive.store in ("postgres", "redis") else []
+        if (archive.number, archive.store, archive.is_encrypted, origin) not in origins_in_ci():
+            marks.append("full")
+        elif (archive.number, archive.store, origin) != (NEWEST, "sqlite", "store"):
+            marks.append("slow")
+        return pytest.param(archive, id=str(archive), marks=[getattr(pytest.mark, each) for each in marks])
+
+    def parametrize(cls):
+        cases = [case(archive, cls.origin) for archive in archives(since) if archive.number <= until]
+        assert cases, f"tests/data has no format {since}"
+        return pytest.mark.parametrize("archive", cases, scope="class")(cls)
+
+    return parametrize
 
 
 def differences(before, now, where=""):
@@ -419,17 +458,17 @@ class SyncSourceRestored:
             Following("main:/sync/source", "main:/sync/target")
 
 
-@formats(since=3, until=3, in_ci=["sqlite", "raft"])
+@installations(since=3, until=3)
 class TestFormat3Store(PreservedInPlace):
     pass
 
 
-@formats(since=3, until=3)
+@installations(since=3, until=3)
 class TestFormat3Export(PreservedWithDisks):
     origin = "export"
 
 
-@formats(since=3, until=3, in_ci=["sqlite"])
+@installations(since=3, until=3)
 class TestFormat3Backup(Preserved):
     origin = "backup"
 
@@ -474,17 +513,17 @@ class PreservedInPlaceSinceFormat4(PreservedSinceFormat4, PreservedInPlace):
         assert local_snapshot(target) == without_attributes(remote_snapshot(old.admin, "/sync/source"))
 
 
-@formats(since=4, until=4, in_ci=STORES)
+@installations(since=4, until=4)
 class TestFormat4Store(PreservedInPlaceSinceFormat4):
     pass
 
 
-@formats(since=4, until=4)
+@installations(since=4, until=4)
 class TestFormat4Export(PreservedSinceFormat4, PreservedWithDisks, SyncSourceRestored):
     origin = "export"
 
 
-@formats(since=4, until=4, in_ci=["sqlite"])
+@installations(since=4, until=4)
 class TestFormat4Backup(PreservedSinceFormat4, SyncSourceRestored):
     origin = "backup"
 
@@ -564,7 +603,7 @@ def status_through_link(old, link, name):
     return old.http(None).request("GET", f"/download/{old.saved['links'][link]}/{name}").status
 
 
-@formats(since=5)
+@installations(since=5)
 class TestStore(PreservedSinceFormat5, PreservedInPlaceSinceFormat4):
     def test_unconfirmed_session(self, old):
         with pytest.raises(PermissionDenied, match="needs your password"):
@@ -576,13 +615,12 @@ class TestStore(PreservedSinceFormat5, PreservedInPlaceSinceFormat4):
         assert "quota_purge" not in status
 
 
-@formats(since=5, later=["plain", "encrypted"])  # A restore also imports an export.
+@installations(since=5)
 class TestExport(PreservedSinceFormat5, PreservedWithDisks, SyncSourceRestored):
     origin = "export"
 
 
-@pytest.mark.slow
-@formats(since=5, later=["plain"])
+@installations(since=5)
 class TestBackup(PreservedSinceFormat5, SyncSourceRestored):
     origin = "backup"
 

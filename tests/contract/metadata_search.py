@@ -46,6 +46,9 @@ _PATTERNS = {
 
 
 class SearchContract(StoreTests):
+    search_stride = 1
+    """Each reader tries every nth of the criteria. Up to 5, each of the criteria still has a reader."""
+
     async def pages(self, principal, directory="/", limit=1000, after="", **criteria):
         session, found = filesystem_over(self).session(principal), []
         while after is not None:
@@ -122,10 +125,10 @@ class SearchContract(StoreTests):
                 {"min_size": 1, "modified_before": middle.mtime},
                 {"max_size": 10**6, "modified_after": middle.mtime, "name": "a*"},
             )
-            for principal in readers:
+            for number, principal in enumerate(readers):
                 listing = await filesystem_over(self).session(principal).list_page(top, recursive=True, limit=1000)
                 visible = listing.entries
-                for criteria in choices:
+                for criteria in choices[number % self.search_stride :: self.search_stride]:
                     self.patch(search, "MAX_EXAMINED", rng.choice((3, 11, 10_000)))
                     after, limit = rng.choice(("", rng.choice(inodes).path)), rng.choice((2, 7, 1000))
                     pages = await self.pages(principal, top, limit, after, **criteria)

@@ -12,6 +12,7 @@ from tests.contract.metadata_links import LinkTermsContract
 from tests.contract.metadata_saves import SaveContract
 from tests.contract.metadata_shards import ShardRepairContract
 from tests.metadata.postgres.binding import PostgresBinding
+from tests.tiers import sized
 
 
 class PostgresTests(
@@ -27,6 +28,7 @@ class PostgresTests(
 
     provider = PostgresStore
     machine_examples = 12
+    search_stride = sized(3, 1)
 
     @pytest.mark.full
     async def test_a_file_far_below(self):

@@ -11,6 +11,7 @@ from tests.contract.metadata_links import LinkTermsContract
 from tests.contract.metadata_saves import SaveContract
 from tests.contract.metadata_shards import ShardRepairContract
 from tests.metadata.redis.binding import RedisBinding
+from tests.tiers import sized
 
 
 class RedisTests(
@@ -21,3 +22,4 @@ class RedisTests(
     provider = RedisStore
 
     machine_examples = 15
+    search_stride = sized(3, 1)
