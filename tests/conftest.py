@@ -6,7 +6,9 @@ import functools
 import gc
 import os
 import resource
+import ssl
 from collections.abc import Generator
+from pathlib import Path
 
 import _pytest.unittest
 import pytest
@@ -14,12 +16,14 @@ from twisted.logger import globalLogBeginner
 from twisted.trial import _synctest
 
 from callfs.runtime.imports import frozen_imports
+from tests.support.allocator import reuse_large_buffers
 from tests.support.examples import use_profile
 from tests.support.postgres import end_shared_servers
 
 pytest_plugins = ["tests.tiers", "tests.support.minio"]
 
 use_profile()
+reuse_large_buffers()
 
 # Commands that inherit this environment must buffer their output, as they do for users.
 os.environ.pop("PYTHONUNBUFFERED", None)
@@ -34,6 +38,17 @@ _pytest.unittest._get_twisted_version = functools.cache(_pytest.unittest._get_tw
 _synctest._setWarningRegistryToNone = lambda modules: None
 
 _collected_at_kib = 0
+
+
+def pytest_configure():
+    """
+    Make OpenSSL load the system's CAs on demand from their directory.
+
+    Every TLS client would otherwise spend a tenth of a second on parsing the bundle of the same certificates.
+    """
+    paths = ssl.get_default_verify_paths()
+    if paths.cafile and paths.capath and Path(paths.cafile).resolve().parent == Path(paths.capath).resolve():
+        os.environ["SSL_CERT_FILE"] = str(min(Path(paths.capath).glob("*.0"), default=paths.cafile))
 
 
 @pytest.hookimpl(wrapper=True)

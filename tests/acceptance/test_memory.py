@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import hashlib
+import zlib
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -30,17 +30,17 @@ def upload(daemon: Daemon, number: int) -> None:
         assert wire.read_answer().status == 201
 
 
-def download(daemon: Daemon, number: int) -> str:
-    client, digest, count = daemon.client(timeout_seconds=100), hashlib.sha256(), 0
+def download(daemon: Daemon, number: int) -> int:
+    client, digest, count = daemon.client(timeout_seconds=100), 0, 0
     with client.connect() as wire:
         wire.send_request("GET", f"/v1/files/f{number}", client.authorization())
         assert wire.read_head()["Content-Length"] == str(EACH_MIB * MIB)
         while count < EACH_MIB * MIB:
             some = wire.read_some(MIB)
             assert some
-            digest.update(some)
+            digest = zlib.crc32(some, digest)
             count += len(some)
-    return digest.hexdigest()
+    return digest
 
 
 @pytest.mark.full_if(kind="coded and encrypted")
@@ -63,4 +63,4 @@ def test_large_transfers_at_once(start_daemon: StartDaemon, kind: str, tmp_path)
         digests = set(pool.map(lambda number: download(daemon, number), range(TRANSFERS)))
     grown = daemon.resident_bytes(peak=True) - before
     assert grown < 100 * MIB, f"{grown / MIB:.0f} MiB"
-    assert digests == {hashlib.sha256(PIECE * EACH_MIB).hexdigest()}
+    assert digests == {zlib.crc32(PIECE * EACH_MIB)}

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from enum import Enum, auto
+from operator import attrgetter
 
 from twisted.internet.defer import AlreadyCalledError, Deferred
 from twisted.internet.task import Clock, LoopingCall
@@ -85,7 +86,7 @@ class Scheduler:
 
     async def step(self):
         """Execute a call or deliver a result, and return whether there was one."""
-        call = min((each for each in self._calls if each.is_ready()), key=lambda each: each.due, default=None)
+        call = next(filter(_Call.is_ready, sorted(self._calls, key=attrgetter("due"))), None)
         if call is None:
             return False
         self._calls.remove(call)

@@ -178,7 +178,7 @@ class Daemon:
     def write_config(self, changes: Mapping[str, Any] | None = None) -> None:
         """Write the configuration file, after ``changes`` have been taken into the settings."""
         self.settings = merged(self.settings, changes or {})
-        self.config_path.write_text(yaml.safe_dump(self.settings))
+        self.config_path.write_text(yaml.dump(self.settings, Dumper=yaml.CSafeDumper))
 
     # who speaks to it
 

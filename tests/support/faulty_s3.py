@@ -250,7 +250,7 @@ class _Near(Protocol):
         length = _LENGTH.search(self._data, 0, head_size)
         size = head_size + (int(length[1]) if length else 0)
         if len(self._data) >= size:
-            raw, self._data = bytes(self._data[:size]), self._data[size:]
+            raw, self._data = bytes(memoryview(self._data)[:size]), self._data[size:]
             self._server.take(self, _parsed(raw, head_size))
 
     def connectionLost(self, reason: object = None) -> None:
@@ -285,8 +285,9 @@ class _Far(Protocol):
     ) -> None:
         self._server = server
         self._cut: Deferred[None] | None = None
-        line, _, rest = request.partition(b"\r\n")
-        self._request = line + b"\r\nConnection: close\r\n" + rest.replace(b"Connection: keep-alive\r\n", b"", 1)
+        head_size = request.index(_HEAD_END) + len(_HEAD_END)
+        head = request[:head_size].replace(b"Connection: keep-alive\r\n", b"", 1)
+        self._request = head.replace(b"\r\n", b"\r\nConnection: close\r\n", 1) + memoryview(request)[head_size:]
         self._then = then
         self._lost = lost
         self._reply = bytearray()

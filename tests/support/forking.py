@@ -43,14 +43,23 @@ PRELOADED = (
     "callfs.daemon.workers.worker",
     "callfs.web.server.http3.endpoint",
     "callfs.backends.s3.backend",
+    "callfs.cli.importing.bucket",
+    "callfs.daemon.tls.acme_order",
+    "callfs.locks.raft.service",
+    "callfs.locks.redis.service",
     "callfs.metadata.postgres.store",
+    "callfs.metadata.raft.shared_store",
+    "callfs.metadata.redis.store",
+    "anycrc",
+    "argon2",
+    "treq.client",
+    "zfec",
     "encodings.idna",
     "encodings.utf_8_sig",
     "importlib.resources.readers",
     "twisted.internet.default",
     "twisted.plugins.twisted_core",
 )
-"""Not callfs.metadata.redis.store: txredisapi makes use of the reactor when it's imported."""
 
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None)
@@ -267,12 +276,12 @@ class ForkServer:
 
 def _for_the_interpreter(environment: Mapping[str, str]) -> dict[str, str]:
     """The variables that may be read before a program runs: all that aren't known to be read only later."""
-    read_later = ("CALLFS_", "PYTEST_", "AWS_", "XDG_", "NOTIFY_SOCKET")
+    read_later = ("CALLFS_", "PYTEST_", "AWS_", "XDG_", "NOTIFY_SOCKET", "TMPDIR", "BACKUP_")
     return {name: value for name, value in environment.items() if not name.startswith(read_later)}
 
 
 @functools.cache
-def shared_server(preloaded: tuple[str, ...] = PRELOADED) -> ForkServer:
+def shared_server(preloaded: tuple[str, ...]) -> ForkServer:
     """Return this process's server with these modules."""
     server = ForkServer(preloaded)
     atexit.register(server.close)
@@ -296,6 +305,7 @@ def begin(
     folder: Path | None = None,
     environment: Mapping[str, str] | None = None,
     fresh: bool = False,
+    preloaded: tuple[str, ...] = PRELOADED,
 ) -> Process:
     """
     Begin a process in a session of its own, that ends with the tests at the latest.
@@ -306,6 +316,7 @@ def begin(
     :param folder: its working directory, if not this process's.
     :param environment: all of it; by default :func:`child_environment`.
     :param fresh: an interpreter that imports all by itself.
+    :param preloaded: the modules of the fork server. Each set has its own server.
     """
     complete = child_environment() if environment is None else environment
     namespace, (python, *arguments) = _split_nsenter(command)
@@ -314,9 +325,9 @@ def begin(
         inward, outward, errors = (
             nothing.fileno() if descriptor is None else descriptor for descriptor in (stdin, stdout, stderr)
         )
-        if forkable and shared_server().understands(complete):
+        if forkable and shared_server(preloaded).understands(complete):
             streams = (inward, outward, errors)
-            return shared_server().begin(arguments, streams, folder or Path.cwd(), complete, namespace)
+            return shared_server(preloaded).begin(arguments, streams, folder or Path.cwd(), complete, namespace)
         return subprocess.Popen(
             command,
             stdin=inward,

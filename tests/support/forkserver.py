@@ -27,6 +27,7 @@ import select
 import signal
 import socket
 import sys
+import tempfile
 import threading
 import types
 from collections.abc import Sequence
@@ -55,6 +56,10 @@ class ReactorToCome:
         self._importing = False
         del sys.modules[_REACTOR]
         del vars(importlib.import_module("twisted.internet"))["reactor"]
+
+    def callLater(self, *args: Any, **kwargs: Any) -> Any:
+        """Delegate to the reactor. txredisapi binds this method when it is imported."""
+        return self.__getattr__("callLater")(*args, **kwargs)
 
     def __getattr__(self, name: str) -> Any:
         if self._importing:
@@ -211,6 +216,7 @@ def become(launch: Launch) -> None:
     os.chdir(launch.folder)
     os.environ.clear()
     os.environ.update(launch.environment)
+    tempfile.tempdir = None
     _default_signals()
     _open_streams()
     # As the interpreter does it: the working directory is searched first, named with -m and empty with -c.

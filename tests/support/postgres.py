@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import hashlib
+import hmac
 import os
 import pwd
 import shutil
 import signal
 import subprocess
 import tempfile
+from base64 import b64encode
 from collections.abc import Iterator, Mapping
 from functools import cache
 from itertools import count
@@ -97,7 +100,7 @@ class PostgresServer:
 
     def _initdb(self) -> None:
         password = self.folder / "password"
-        password.write_text(PASSWORD)
+        password.write_text(_scram_verifier(PASSWORD))
         password.chmod(0o644)
         # The locale sorts otherwise than bytes do: what relies on bytes has to say so itself.
         version = int(self._binaries.parent.name) if self._binaries.parent.name.isdigit() else 0
@@ -316,6 +319,15 @@ class BaseBackup(Standby):
 def base_backup_of(primary: PostgresServer) -> contextlib.closing[BaseBackup]:
     """Keep a base backup for the time of a block."""
     return contextlib.closing(BaseBackup(primary))
+
+
+def _scram_verifier(password: str) -> str:
+    """Return the stored form of a password with one iteration. The default costs each connection milliseconds."""
+    salt = os.urandom(16)
+    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, 1)
+    client, server = (hmac.digest(salted, name, "sha256") for name in (b"Client Key", b"Server Key"))
+    fields = (b64encode(each).decode() for each in (salt, hashlib.sha256(client).digest(), server))
+    return "SCRAM-SHA-256$1:{}${}:{}".format(*fields)
 
 
 def _text(value: object) -> str:

@@ -11,7 +11,6 @@ from __future__ import annotations
 import importlib.util
 import os
 import socket
-import subprocess
 import sys
 from functools import lru_cache
 from typing import Any
@@ -20,7 +19,7 @@ import boto3
 import botocore.config
 from botocore.exceptions import ClientError
 
-from tests.support.forking import die_with_parent
+from tests.support.forking import Process, begin
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
@@ -39,7 +38,7 @@ class S3Server:
     """
 
     def __init__(self, own: bool = False) -> None:
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Process | None = None
         self.endpoint = "" if own else os.environ.get(ENDPOINT_VARIABLE, "")
         self.is_given = bool(self.endpoint)
         self.bucket = os.environ.get("CALLFS_TEST_S3_BUCKET", BUCKET)
@@ -85,12 +84,10 @@ class S3Server:
             raise AssertionError("moto is missing: pip install 'moto[server]'")
         port = free_port()
         self.endpoint = f"http://127.0.0.1:{port}"
-        self._process = subprocess.Popen(
-            [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(port)],
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            preexec_fn=die_with_parent,
-            cwd="/",
+        program = "from tests.support.moto_server import main; main()"
+        self._process = begin(
+            [sys.executable, "-c", program, "-H", "127.0.0.1", "-p", str(port)],
+            preloaded=("tests.support.moto_server",),
         )
         process = self._process
         eventually(

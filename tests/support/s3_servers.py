@@ -45,7 +45,7 @@ def garage(proxy: FaultyS3) -> None:
     """It passes over encryption and conditions on writes, as versitygw does, and has few headers of its own."""
 
     def act(near: Any, seen: Seen) -> None:
-        raw = re.sub(rb"(?im)^(x-amz-server-side-encryption[^:]*|if-none-match):.*\r\n", b"", seen.raw)
+        raw = _without_headers(seen.raw, rb"(x-amz-server-side-encryption[^:]*|if-none-match)")
         near.pass_on(_with_raw(seen, raw), lambda data: near.send(_without_headers(data, rb"x-amz-[^:]*")))
 
     proxy.on(".", act, ALWAYS)

@@ -282,9 +282,9 @@ class TestEndOfAll:
         """When the process that asked for them is killed, the server and all that it forked end."""
         program = f"""
 import sys, time
-from tests.support.forking import begin, shared_server
+from tests.support.forking import PRELOADED, begin, shared_server
 processes = [begin([sys.executable, "-c", {SLEEP!r}]) for _ in range(2)]
-print(*(process.pid for process in processes), shared_server().pid, flush=True)
+print(*(process.pid for process in processes), shared_server(PRELOADED).pid, flush=True)
 time.sleep(1000)
 """
         owner = subprocess.Popen(python("-c", program), cwd=REPOSITORY, stdout=subprocess.PIPE)
@@ -302,7 +302,7 @@ class TestReactorToCome:
     def test_while_importing(self) -> None:
         """A module that makes use of the reactor when it's imported can't be imported in advance."""
         with pytest.raises(AttributeError, match="callLater of the reactor is used"):
-            _ = ReactorToCome().callLater
+            ReactorToCome().callLater(0, print)
 
     def test_afterwards(self) -> None:
         """Modules that were imported before there was a reactor use the one of their process."""
@@ -312,7 +312,7 @@ assert "twisted.internet.reactor" not in sys.modules
 early = klein._app.reactor
 early.callWhenRunning(early.stop)
 from twisted.internet import reactor
-assert early.callLater == reactor.callLater
+assert early.addReader == reactor.addReader
 reactor.run()
 print("ran")
 """
