@@ -13,7 +13,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run check test test-core test-system compile-tests test-full test-variant coverage select-core servers \
+.PHONY: help run check test test-core test-system compile-tests test-full test-variant coverage costs select-core servers \
   compile-system-tests lint bandit format types docs screenshot \
   hooks bench simulate simulate-mutants mutants fuzz soak deb test-deb test-image package-tools clean
 
@@ -26,7 +26,8 @@ run: $(VENV)/.run-installed ## install CallFS, start a development node and prin
 
 # The tests are limited by the CPU. The extra workers fill the gaps while others wait for an election or a timeout.
 WORKERS ?= $(shell expr 2 '*' $$(nproc))
-PYTEST  := $(BIN)/python -m pytest --dist loadfile
+# SHARD=2/4 runs the second of four parts of the test files.
+PYTEST  := $(BIN)/python -m pytest --dist loadfile $(if $(SHARD),--shard=$(SHARD))
 
 check: $(VENV)/.test-installed ## lint, bandit and types
 	@$(MAKE) --no-print-directory -j2 types lint bandit
@@ -38,7 +39,7 @@ test-core:
 	@$(MAKE) --no-print-directory -j2 types lint compile-tests
 	$(PYTEST) -q -n $(WORKERS)
 
-test-system: $(VENV)/.dev-installed ## the other tests of CI, which also need servers, clients, a browser and root
+test-system: $(VENV)/.dev-installed ## the other tests of CI, which also need servers, clients, a browser and root: [SHARD=1/4]
 	@$(MAKE) --no-print-directory -j2 compile-system-tests bandit
 ifeq ($(shell id -u),0)
 	$(PYTEST) -q -n $(WORKERS) --tier system --durations 10
@@ -77,6 +78,9 @@ test-full: programs $(VENV)/.dev-installed check ## all transports, stores and s
 # Other versions of the dependencies get all tests of CI. Another Python gets the core and the libraries' interfaces.
 test-variant: $(VENV)/.variant-installed servers
 	$(PYTEST) -n $(WORKERS) $(if $(LOWEST)$(NEWEST),-m 'not full',--tier libraries)
+
+costs: compile-system-tests ## record the CPU time of each system test file in tests/costs.json; needs root: [ONLY=path]
+	$(PYTEST) -q -n $(WORKERS) --tier system -p tests.costs $(ONLY)
 
 TIER ?= core
 
@@ -121,7 +125,7 @@ FONTS := 'fonts-liberation:/usr/share/fonts/truetype/liberation/LiberationSans-R
 # The servers, clients and libraries that the system tests use.
 servers:
 	@etc/dev/require postgresql:initdb pgbouncer redis-server $(NGINX) caddy chromium chromium-headless-shell npm \
-	  curl ngtcp2-client:gtlsclient litmus cadaver rclone restic s3cmd rsync sqlite3 jq openssl $(ISAL) $(FONTS) \
+	  curl git ngtcp2-client:gtlsclient litmus cadaver rclone restic s3cmd rsync sqlite3 jq openssl $(ISAL) $(FONTS) \
 	  exfatprogs:mkfs.exfat exfat-fuse:mount.exfat-fuse xfsprogs:mkfs.xfs btrfs-progs:mkfs.btrfs e2fsprogs:mkfs.ext4 iproute2:ip \
 	  openssh-client:sftp openssh-server:sshd lftp putty-tools:psftp procps:pgrep \
 	  sshfs davfs2:mount.davfs vim tini zsh fish man-db:man pebble systemd:systemd-analyze
@@ -175,8 +179,7 @@ soak: $(VENV)/.dev-installed ## check for resource leaks under mixed load on all
 deb: package-tools ## build the Debian package for this distribution and architecture in dist/
 	debian/build dist
 
-# The Git revision of the release that test-deb upgrades.
-PREVIOUS_RELEASE := f214281c
+PREVIOUS_RELEASE = $(lastword $(shell cat etc/dev/releases.txt))
 
 test-deb: release container-tools ## install, upgrade and purge the package in a minimal Debian 12; needs root, 15 minutes
 	@etc/dev/require git lintian qemu-user-static:qemu-x86_64-static

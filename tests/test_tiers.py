@@ -1,13 +1,17 @@
 """The selection of tests: CI runs each test once, and the core tier imports only its own files."""
 
+import argparse
+import json
 import shutil
 import subprocess
 import sys
+from itertools import combinations, product
 
 import pytest
 
 from tests import tiers
 from tests.coverage.selection import Measurement, select
+from tests.support.pairwise import pairwise
 
 SAMPLE = """
 import pytest
@@ -32,6 +36,8 @@ def test_the_listed_files_exist():
         ("--tier system", "core:server library:plain library:server other:plain other:server"),
         ("--tier libraries", "core:plain library:plain library:server"),
         (".", "core:plain library:plain other:plain"),
+        ("--tier system --shard 1/2", "other:plain other:server"),
+        ("--tier system --shard 2/2", "core:server library:plain library:server"),
         ("test_other.py", "other:plain other:server other:variant"),
     ],
 )
@@ -40,6 +46,7 @@ def test_tiers(tmp_path, arguments, expected):
     (tmp_path / "tiers.toml").write_text(
         'required = []\nlibraries = ["test_library.py"]\nselected = ["test_core.py"]'
     )
+    (tmp_path / "costs.json").write_text('{"test_other.py": 9, "test_core.py": 2, "test_removed.py": 99}')
     for name in ("core", "library", "other"):
         (tmp_path / f"test_{name}.py").write_text(SAMPLE)
     options = f"--disable-plugin-autoload -p tiers --collect-only -qs {arguments}".split()
@@ -49,6 +56,32 @@ def test_tiers(tmp_path, arguments, expected):
     assert [line.replace("test_", "").replace(".py:", "") for line in lines if "::" in line] == expected.split()
     imported = {line.removeprefix("imported test_") for line in lines if line.startswith("imported")}
     assert imported == {each.partition(":")[0] for each in expected.split()}
+
+
+@pytest.mark.parametrize("count", [1, 2, 4, 8])
+def test_every_file_is_in_one_shard_and_the_shards_cost_the_same(count):
+    names = sorted(map(tiers.name_of, tiers.LISTS_PATH.parent.rglob("test_*.py")))
+    costs = json.loads(tiers.COSTS_PATH.read_text())
+    shards = tiers.divide(names, costs, count)
+    assert sorted(name for shard in shards for name in shard) == names
+    assert tiers.divide(reversed(names), costs, count) == shards
+    totals = [sum(costs.get(name, 0) for name in shard) for shard in shards]
+    assert max(totals) < 1.1 * min(totals)
+
+
+@pytest.mark.parametrize("text", ["0/4", "5/4", "1/0", "2", "a/b", "1/2/3", "-1/2"])
+def test_a_wrong_shard_is_refused(text):
+    with pytest.raises(argparse.ArgumentTypeError, match="such as 2/4"):
+        tiers.parse_shard(text)
+
+
+def test_a_pairwise_selection_has_every_pair():
+    cases = [case for case in product("abcd", "abc", "ab", "abc") if case[:2] != ("a", "b")]
+    chosen = pairwise(cases, required=cases[-2:])
+    assert set(cases[-2:]) < chosen < set(cases)
+    assert len(chosen) <= 15
+    for one, other in combinations(range(4), 2):
+        assert {(each[one], each[other]) for each in chosen} == {(each[one], each[other]) for each in cases}
 
 
 def test_the_core_gets_the_most_new_branches_per_second():

@@ -15,15 +15,21 @@ full       ``make test-full``     Every test, with more transports, more seeds a
 Besides its own markers, a test gets the marker ``NAME`` if one of its fixtures requests ``needs_NAME``, and the
 marker ``postgres`` or ``redis`` if it has a parameter with that value. The markers in
 :data:`CONDITIONAL` mark a part of a test or class as ``full``.
+
+``--shard i/n`` divides the files of a tier into ``n`` parts of similar cost, and imports and runs only part ``i``.
 """
 
 from __future__ import annotations
 
+import argparse
+import json
 import os
+import re
 import subprocess
 import sys
 import tomllib
 from collections import Counter
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -48,6 +54,11 @@ LISTS_PATH = Path(__file__).with_suffix(".toml")
 LISTS = tomllib.loads(LISTS_PATH.read_text())
 CORE_FILES = frozenset(LISTS["required"] + LISTS["selected"])
 
+COSTS_PATH = LISTS_PATH.with_name("costs.json")
+"""The CPU seconds of each file in the system tier; see ``costs.py``."""
+_MIN_FILE_SECONDS = 1.0
+"""The least cost of a file for sharding, which also spreads the files that have no recorded cost."""
+
 _GROUPS = {"core": "are in the core tier", "unmarked": "need only Python", **SYSTEM, **MARKERS}
 """Every test is in exactly one of these groups."""
 _TIERS = {
@@ -69,6 +80,8 @@ _BASE_PROGRAMS = ("sh", "bash", "cat", "cp", "env", "mkdir", "rm", "tar")
 """Programs that every Debian system has."""
 
 _LEFT_OUT = pytest.StashKey[dict]()
+_OTHER_SHARDS = pytest.StashKey[set]()
+"""The names of the files that belong to other shards."""
 _IS_UNMARKED = pytest.StashKey[bool]()
 """Whether an unmarked test is being set up or is running."""
 
@@ -83,6 +96,7 @@ def slow_after(count, cases):
     return [*cases[:count], *(pytest.param(each, marks=pytest.mark.slow) for each in cases[count:])]
 
 
+@cache
 def name_of(path):
     """Return the name of a test file in ``tiers.toml``."""
     return os.path.relpath(path, LISTS_PATH.parent)
@@ -95,8 +109,32 @@ def _requirement(name):
 globals().update({f"needs_{name}": _requirement(name) for name in SYSTEM})
 
 
+def divide(names, costs, count):
+    """Return ``count`` sets of file names with similar total costs. Every machine computes the same sets."""
+    shards, totals = [set() for _ in range(count)], [0.0] * count
+    for name in sorted(names, key=lambda name: (-costs.get(name, 0), name)):
+        cheapest = totals.index(min(totals))
+        shards[cheapest].add(name)
+        totals[cheapest] += max(costs.get(name, 0), _MIN_FILE_SECONDS)
+    return shards
+
+
+def parse_shard(text):
+    """Return the number of a shard and the count of all shards."""
+    match = re.fullmatch(r"(\d+)/(\d{1,3})", text)
+    if not match or not 1 <= int(match[1]) <= int(match[2]):
+        raise argparse.ArgumentTypeError(f"expected i/n with 1 <= i <= n <= 999, such as 2/4, not {text!r}")
+    return int(match[1]), int(match[2])
+
+
+def _files_of_other_shards(number, count):
+    names = {name_of(path) for path in LISTS_PATH.parent.rglob("test_*.py") if not _is_ignored(path)}
+    return names - divide(names, json.loads(COSTS_PATH.read_text()), count)[number - 1]
+
+
 def pytest_addoption(parser):
     parser.addoption("--tier", choices=list(_TIERS), help="the tests to run; see tests/tiers.py")
+    parser.addoption("--shard", type=parse_shard, metavar="i/n", help="run only part i of n of the tier's files")
 
 
 def _default_tier(config):
@@ -110,6 +148,8 @@ def _default_tier(config):
 def pytest_configure(config):
     global selected
     selected = config.getoption("tier") or _default_tier(config)
+    shard = config.getoption("shard")
+    config.stash[_OTHER_SHARDS] = _files_of_other_shards(*shard) if shard else set()
     for line in (*(f"{name}: tests that {meaning}" for name, meaning in MARKERS.items()), *CONDITIONAL):
         config.addinivalue_line("markers", line)
 
@@ -124,8 +164,10 @@ def _is_ignored(path):
     return name_of(path) not in CORE_FILES and not _is_selected_for_its_library(path)
 
 
-def pytest_ignore_collect(collection_path):
-    """Do not import the files that the tier leaves out."""
+def pytest_ignore_collect(collection_path, config):
+    """Do not import the files that the tier or the shard leaves out."""
+    if name_of(collection_path) in config.stash[_OTHER_SHARDS]:
+        return True
     return _is_ignored(collection_path) or None  # False would overrule the other plugins
 
 
@@ -154,6 +196,7 @@ def _group(item):
 
 
 def pytest_collection_modifyitems(config, items):
+    items[:] = [item for item in items if name_of(item.path) not in config.stash[_OTHER_SHARDS]]  # named files
     left_out = {}
     for item in items:
         group = _group(item)
@@ -182,8 +225,11 @@ def pytest_testnodedown(node):
 def pytest_terminal_summary(terminalreporter, config):
     counts = config.stash.get(_LEFT_OUT, {})
     files = sum(map(_is_ignored, LISTS_PATH.parent.rglob("test_*.py")))
-    if counts or files:
+    elsewhere = len(config.stash[_OTHER_SHARDS])
+    if counts or files or elsewhere:
         terminalreporter.section("left out")
+    if elsewhere:
+        terminalreporter.line(f"{'other shards':<17}{elsewhere:>6} test files")
     if files:
         terminalreporter.line(f"{'make test-system':<17}{files:>6} test files, and from the other files:")
     for name, meaning in _GROUPS.items():

@@ -14,9 +14,13 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test, test-system, release]
+        target: [test-system]
+        shard: [1/4, 2/4, 3/4, 4/4]
+        include:
+          - target: test
+          - target: release
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 60
     container:
       image: buildpack-deps:bookworm
       # The system tests create namespaces, loop devices and overlays, whose upper layer cannot be on another overlay.
@@ -25,6 +29,8 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          fetch-depth: 0 # the tests run earlier releases
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: mamba-org/setup-micromamba@v2 # for etc/dev/require-rclone
         if: matrix.target == 'test-system'
-      - run: make ${{ matrix.target }}
+      - run: make ${{ matrix.target }} SHARD=${{ matrix.shard }}

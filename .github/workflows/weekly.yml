@@ -9,7 +9,38 @@ permissions:
   contents: read
 
 jobs:
+  full:
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1/8, 2/8, 3/8, 4/8, 5/8, 6/8, 7/8, 8/8]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container:
+      image: buildpack-deps:bookworm
+      # See ci.yml.
+      options: --init --privileged --volume /dev:/dev --volume /tmp
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+          fetch-depth: 0 # the tests run earlier releases
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2 # for rclone, MinIO, Kubernetes and the other Pythons
+      - name: Install the other Python versions
+        run: |
+          for version in 3.12 3.13 3.14; do
+            micromamba create --yes --quiet --prefix "/opt/python$version" --override-channels --channel conda-forge \
+              "python=$version"
+            ln -s "/opt/python$version/bin/python$version" /usr/local/bin/
+          done
+      - run: make test-full SHARD=${{ matrix.shard }}
+
   newest:
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1/2, 2/2]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
@@ -20,8 +51,10 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          fetch-depth: 0 # the tests run earlier releases
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: mamba-org/setup-micromamba@v2 # for etc/dev/require-rclone
-      - run: make test-newest
+      - run: make test-newest SHARD=${{ matrix.shard }}
 
   audit:
     runs-on: ubuntu-24.04
