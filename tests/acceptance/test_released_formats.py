@@ -90,7 +90,7 @@ def origins_in_ci():
     and the newest export and backups.
     """
     cases = [(it.number, it.store, it.is_encrypted, origin) for it in archives(3) for origin in ORIGINS]
-    required = [(3, "sqlite", False, "store"), (3, "raft", False, "store")]
+    required = [(3, "sqlite", False, "store"), (3, "raft", False, "store"), (4, "sqlite", True, "backup")]
     required += [(number, store, True, "store") for number in range(4, NEWEST + 1) for store in STORES]
     required += [(NEWEST, "sqlite", False, "store"), (NEWEST, "sqlite", True, "export")]
     required += [(NEWEST, store, True, "backup") for store in ("sqlite", "raft")]

@@ -1,5 +1,6 @@
 """The code of earlier releases, which ``etc/dev/releases.txt`` lists. It comes from the Git history."""
 
+import compileall
 import subprocess
 from pathlib import Path
 
@@ -12,7 +13,7 @@ PREVIOUS_RELEASE = list(REVISIONS)[-1]
 
 def extract_release(directory, version=PREVIOUS_RELEASE):
     """Extract the package of a release into a new subdirectory, and return that for use as ``PYTHONPATH``."""
-    command = ["git", "archive", REVISIONS[version], "callfs", "twisted"]
+    command = ["git", "archive", REVISIONS[version], "callfs", "twisted", "setup.cfg"]
     archive = subprocess.run(command, cwd=_REPOSITORY, capture_output=True, check=False)
     if archive.returncode:
         raise RuntimeError(
@@ -22,4 +23,5 @@ def extract_release(directory, version=PREVIOUS_RELEASE):
     code = directory / f"callfs-{version}"
     code.mkdir()
     subprocess.run(["tar", "-x", "-C", code], input=archive.stdout, check=True)
+    compileall.compile_dir(code, quiet=1)  # otherwise all nodes of a cluster would do so at once
     return code
