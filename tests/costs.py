@@ -75,13 +75,16 @@ class Recorder:
     def pytest_testnodedown(self, node):
         self._costs.update(getattr(node, "workeroutput", {}).get("costs", {}))
 
-    def pytest_terminal_summary(self, terminalreporter, config):
+    def pytest_terminal_summary(self, terminalreporter, exitstatus, config):
         if hasattr(config, "workeroutput"):
             return
         recorded = json.loads(COSTS_PATH.read_text())
         terminalreporter.section(f"{self._costs.total():.0f} s of CPU time")
         for name, seconds in self._costs.most_common(_SHOWN_FILES):
             terminalreporter.line(f"{seconds:7.1f} s (recorded: {recorded.get(name, '-'):>5})  {name}")
+        if exitstatus or config.getoption("keyword") or any("::" in each for each in config.args):
+            terminalreporter.line("Nothing was recorded, because the run failed or covered only parts of files.")
+            return
         recorded |= {name: round(seconds, 1) for name, seconds in self._costs.items()}
         existing = {name: seconds for name, seconds in recorded.items() if (COSTS_PATH.parent / name).exists()}
         COSTS_PATH.write_text(json.dumps(existing, indent=1, sort_keys=True) + "\n")
