@@ -51,6 +51,11 @@ def pytest_configure():
         os.environ["SSL_CERT_FILE"] = str(min(Path(paths.capath).glob("*.0"), default=paths.cafile))
 
 
+def pytest_sessionstart(session):
+    """Enable ``support/quick_crypto.py``, except in the full tier."""
+    os.environ["TEST_QUICK_CRYPTO"] = "" if session.config.getoption("tier") == "full" else "yes"
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Hide the collected tests from the garbage collector. They stay alive, so scanning them only wastes time."""

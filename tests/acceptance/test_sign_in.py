@@ -20,7 +20,6 @@ from tests.support.daemon import Daemon, callfs, child_environment
 from tests.support.forking import run
 from tests.support.http import Client
 from tests.support.oidc import CLIENT_ID, CLIENT_SECRET, MockProvider
-from tests.support.quick_hash_daemon import QUICK_HASHES
 from tests.support.waiting import eventually
 
 ADDRESSES = (f"192.0.2.{number}" for number in itertools.count(1))
@@ -56,9 +55,7 @@ def settings(provider, **oidc):
 def node(provider, tmp_path_factory):
     audit = {"log": {"audit_path": str(tmp_path_factory.getbasetemp() / AUDIT_LOG)}}
     with closing(
-        Daemon(
-            tmp_path_factory.mktemp("sign-in"), settings(provider, create_users=True) | audit, launcher=QUICK_HASHES
-        )
+        Daemon(tmp_path_factory.mktemp("sign-in"), settings(provider, create_users=True) | audit)
     ) as daemon:
         yield daemon.start()
 

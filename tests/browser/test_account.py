@@ -19,7 +19,6 @@ from tests.support.browser import PHONE, button, dialog, enter_key, entry, sign_
 from tests.support.daemon import Daemon
 from tests.support.http import Client as HttpClient
 from tests.support.ports import free_port
-from tests.support.quick_hash_daemon import QUICK_HASHES
 from tests.support.sftp import sftp_settings
 from tests.support.ssh_keys import blob_of, private_text, public_line
 
@@ -33,11 +32,7 @@ def node(tmp_path_factory):
         patch.dict(os.environ, AUTHLIB_INSECURE_TRANSPORT="1"),
         run_server_in_thread(require_client_registration=True, require_nonce=True, user_claims=[erin]) as provider,
         closing(
-            Daemon(
-                tmp_path_factory.mktemp("sign-in"),
-                {"limits": ROOMY_LIMITS, "server": {"workers": 2}},
-                launcher=QUICK_HASHES,
-            )
+            Daemon(tmp_path_factory.mktemp("sign-in"), {"limits": ROOMY_LIMITS, "server": {"workers": 2}})
         ) as daemon,
         closing(HttpClient(("127.0.0.1", provider.server_port), None)) as registrar,
     ):
@@ -87,7 +82,9 @@ def test_key(page, node):
 
 
 def test_tabs_share_the_session(page, node):
-    sign_in(page, node.origin, node.keys["alice"])
+    visit(page, node.origin)
+    enter_key(page, node.keys["alice"])
+    page.wait_for_selector("#menu")
     other = page.context.new_page()
     visit(other, node.origin)
     expect(other.locator("#account")).to_have_text("alice")
@@ -100,7 +97,9 @@ def test_tabs_share_the_session(page, node):
 
 
 def test_sign_out_holds_for_a_tab_that_missed_it(page, node):
-    sign_in(page, node.origin, node.keys["alice"])
+    visit(page, node.origin)
+    enter_key(page, node.keys["alice"])
+    page.wait_for_selector("#menu")
     other = page.context.new_page()
     visit(other, node.origin)
     other.wait_for_selector("#menu")

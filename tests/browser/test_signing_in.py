@@ -9,20 +9,13 @@ import pyotp
 import pytest
 from playwright.sync_api import expect
 
-from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.browser.test_admin_accounts import submit
 from tests.browser.test_admin_health import assert_accessible_at_both_widths, row
 from tests.support.browser import button, dialog, sign_in, visit, window
-from tests.support.quick_hash_daemon import QUICK_HASHES
 
 pytestmark = pytest.mark.timeout(240)
 
 PASSWORD = "her own password"
-
-
-@pytest.fixture
-def daemon(start_daemon):
-    return start_daemon({"limits": ROOMY_LIMITS, "server": {"workers": 2}}, launcher=QUICK_HASHES, secure=True)
 
 
 def enter_password(page, user, password=PASSWORD):

@@ -91,7 +91,8 @@ def test_three_commands(new_machine):
     first.run(f"callfs login --ca-file /etc/callfs/cluster-ca.crt https://10.0.0.1:8443 <<< {first.key}")
     first.run("yes private-content | head -c 300000 > file || true; callfs put file /private-name")
     third.run("callfs doctor; callfs backup --cluster /backup")
-    first.run("kill -9 $(cat /run/callfs.pid); echo control > /dev/udp/10.0.0.2/9")
+    first.run("kill -9 $(systemctl show --property=MainPID callfs | sed -n s/^MainPID=//p)")
+    first.run("echo control > /dev/udp/10.0.0.2/9")
     third.run("callfs get /private-name file")
     assert third.read("file") == first.read("file")
 

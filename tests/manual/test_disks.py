@@ -33,7 +33,7 @@ def disks(tmp_path):
 
 @pytest.fixture
 def daemon(disks):
-    with closing(Daemon(disks.folder, {"server": {"workers": 1}}, wrapper=disks.wrapper)) as made:
+    with closing(Daemon(disks.folder, {"server": {"workers": 1}}, wrapper=disks.forking_wrapper)) as made:
         yield made
 
 
@@ -77,7 +77,7 @@ def test_one_device_and_its_conversion_to_a_mirror(disks, daemon):
     (disks.inside / "source/video").write_bytes(content := os.urandom(20_000_000))
     disks.run(f"sync -f {disks.point}")
     free = shutil.disk_usage(data).free
-    importing(daemon, disks.point / "source", "/d", before=disks.wrapper)
+    importing(daemon, disks.point / "source", "/d", before=disks.forking_wrapper)
     disks.run(f"sync -f {disks.point}")
     assert free - shutil.disk_usage(data).free < len(content) / 4
     assert [has_no_cow(each) for each in (data / "callfs.sqlite3", *data.glob("blobs/*/*"))] == [True, False]

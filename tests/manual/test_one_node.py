@@ -147,7 +147,8 @@ def test_backup(server):
     def files():
         return {path: server.client().content(path) for path in contents}
 
-    server.run("kill -KILL $(cat /run/callfs.pid); cd /var/lib/callfs; rm -r callfs.sqlite3 */; chown root: .")
+    server.run("cd /var/lib/callfs; kill -KILL $(cat lock); systemctl stop callfs")
+    server.run("rm -r callfs.sqlite3 */; chown root: .")
     server.run(block("recovery", "install -d"))
     assert list(server.path("/var/lib/callfs").glob("*-wal.*")), "the log of the lost database was not set aside"
     assert files() == contents

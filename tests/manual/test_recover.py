@@ -5,13 +5,18 @@ from itertools import pairwise
 
 import pytest
 
+from callfs.fs.history.rollback import _PAGE_SIZE
 from tests.support.manual import block, blocks, parse
+from tests.tiers import sized
 
 pytestmark = pytest.mark.timeout(300)
 
-RECORDS = """
+FILES = sized(_PAGE_SIZE + 10, 1000)
+"""The page's example has 1,000 files. A rollback of these still takes several requests."""
+
+RECORDS = f"""
 mkdir projects/data
-for n in $(seq 1000); do echo "record $n" > projects/data/$n.txt; done
+for n in $(seq {FILES}); do echo "record $n" > projects/data/$n.txt; done
 callfs sync projects :/projects
 """
 
@@ -34,7 +39,7 @@ def follow(node, examples):
     for each in examples:
         node.run(each)
         if each in outputs:
-            assert general(node.output) == general(outputs[each])
+            assert general(node.output) == general(outputs[each].replace("1000 files", f"{FILES} files"))
 
 
 @pytest.fixture
@@ -48,18 +53,18 @@ def node(server):
 
 
 def test_recover_from_a_mistake(node):
-    """A deleted directory, an overwritten file and 1,000 encrypted files come back."""
+    """A deleted directory, an overwritten file and many encrypted files come back."""
     follow(node, blocks("history", section="Restore a deleted file or directory"))
     node.run("callfs policy set /projects --keep 30d --overwrites")
     follow(node, blocks("history", section="Restore an earlier version"))
     node.run(RECORDS + RANSOMWARE)
-    assert "would be: 1000 files restored" in node.run("callfs rollback /projects --to $BEFORE --dry-run 2>&1")
+    assert f"would be: {FILES} files restored" in node.run("callfs rollback /projects --to $BEFORE --dry-run 2>&1")
     follow(node, blocks("history", section="Roll a directory back"))
     assert not node.path("projects/data/RANSOM.txt").exists()
-    node.run("callfs mv /projects/data/1000.txt /projects/data/1000.txt.locked")
+    node.run("callfs mv /projects/data/100.txt /projects/data/100.txt.locked")
     assert "1 rename undone" in node.run("callfs rollback /projects --to $BEFORE --renames 2>&1")
-    assert [node.read(f"projects/data/{n}.txt") for n in range(1, 1001)] == [
-        f"record {n}\n" for n in range(1, 1001)
+    assert [node.read(f"projects/data/{n}.txt") for n in range(1, FILES + 1)] == [
+        f"record {n}\n" for n in range(1, FILES + 1)
     ]
     assert node.run("callfs cat /projects/report/summary.txt /projects/plan.txt") == "Summary\nThe real plan\n"
 

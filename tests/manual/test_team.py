@@ -5,7 +5,7 @@ import yaml
 from playwright.sync_api import expect
 
 from tests.manual.test_cluster_setup import start_on_one_machine
-from tests.support.browser import button, chromium, entry, sign_in, window
+from tests.support.browser import button, chromium, entry, sign_in, use_served_modules, window
 from tests.support.daemon import merged
 from tests.support.home_server import URL
 from tests.support.machine import CONFIG
@@ -86,6 +86,7 @@ def test_a_working_day(server):
     noon = plan()
     assert noon == morning + "Tuesday: mow the lawn\nWednesday: rest\n"
     with server.network.entered(), chromium() as browser, window(browser) as page:
+        use_served_modules(page)  # this network cannot reach npm
         sign_in(page, "https://127.0.0.1", keys["bob"], "/family")
         entry(page, "plan.txt").click()
         button(page, "Edit").click()

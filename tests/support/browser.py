@@ -1,5 +1,6 @@
 """Starts Debian's Chromium, and operates the web UI."""
 
+import json
 import re
 import shutil
 import time
@@ -36,6 +37,11 @@ _LEAN = (
     "--disable-site-isolation-trials",
     "--js-flags=--no-opt --no-maglev --single-threaded",
 )
+# The state that the sign-in page leaves in a tab.
+_SIGNED_IN = """
+sessionStorage["callfs-key"] = {key};
+sessionStorage["callfs-sign-in-id"] = localStorage["callfs-sign-in-id"] = Math.random();
+"""
 WAIT_MS = 20_000
 DESKTOP = {"width": 1280, "height": 720}
 PHONE = {"width": 360, "height": 700}
@@ -75,10 +81,14 @@ def use_served_modules(page):
     page.uses_served_modules = True
 
 
-def visit(page, url):
-    """Load the web UI. Tests outside the full tier get its modules as one script; see ``ui_bundle.py``."""
-    if tiers.selected not in (None, "full") and not hasattr(page, "uses_served_modules"):
-        script = bundle()
+def _gets_bundle(page):
+    return tiers.selected not in (None, "full") and not hasattr(page, "uses_served_modules")
+
+
+def visit(page, url, prelude=""):
+    """Load the web UI. Outside the full tier, its modules come as one script, which starts with ``prelude``."""
+    if _gets_bundle(page):
+        script = prelude.encode() + bundle()
         page.route("**/page/app.js", lambda route: route.fulfill(body=script, content_type="text/javascript"))
     page.goto(url)
     page.unroute("**/page/app.js")
@@ -95,8 +105,12 @@ def set_constant(page, module, name, value):
 
 def sign_in(page, origin, key, fragment=""):
     """Sign in with a key at a URL fragment, such as ``/photos`` or ``admin/users``."""
-    visit(page, f"{origin}/#{quote(fragment)}")
-    enter_key(page, key)
+    url = f"{origin}/#{quote(fragment)}"
+    if page.url == "about:blank" and _gets_bundle(page):
+        visit(page, url, _SIGNED_IN.format(key=json.dumps(key)))
+    else:
+        visit(page, url)
+        enter_key(page, key)
     page.wait_for_selector("#menu")
 
 

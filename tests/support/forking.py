@@ -50,8 +50,8 @@ PRELOADED = (
     "callfs.metadata.postgres.store",
     "callfs.metadata.raft.shared_store",
     "callfs.metadata.redis.store",
+    "tests.support.quick_crypto",
     "anycrc",
-    "argon2",
     "treq.client",
     "zfec",
     "encodings.idna",
@@ -60,6 +60,9 @@ PRELOADED = (
     "twisted.internet.default",
     "twisted.plugins.twisted_core",
 )
+
+DIE_WITH_PARENT = ("env", "--default-signal", "setpriv", "--pdeathsig", "KILL")
+"""A command prefix that acts as :func:`die_with_parent`, without the cost of forking the large test process."""
 
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None)

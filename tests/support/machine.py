@@ -22,7 +22,7 @@ import yaml
 
 from tests import tiers
 from tests.support.daemon import merged
-from tests.support.forking import PRELOADED, die_with_parent, shared_server
+from tests.support.forking import DIE_WITH_PARENT, PRELOADED, shared_server
 from tests.support.manual import ROOT
 from tests.support.namespaces import Namespace, RoutedClient
 from tests.support.procfs import children
@@ -88,7 +88,7 @@ class Machine:
         path = [ROOT / "tests/support/machine_bin", "/usr/local/bin", os.environ["PATH"], "/usr/sbin", "/sbin"]
         self._shell = subprocess.Popen(
             [
-                *(*self.network.wrapper, "unshare", "--mount", "--pid", "--ipc", "--kill-child"),
+                *(*DIE_WITH_PARENT, *self.network.wrapper, "unshare", "--mount", "--pid", "--ipc", "--kill-child"),
                 *("bash", "-ec", _BOOT, "boot", *sorted({str(ROOT), sys.prefix, sys.base_prefix})),
             ],
             cwd=folder,
@@ -103,7 +103,6 @@ class Machine:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             bufsize=0,
-            preexec_fn=die_with_parent,
         )
         self._root = Path(f"/proc/{self._shell.pid}/root{folder}/root")
         assert self._send(_SETUP) == b"ready\n", "this test needs root and overlayfs"

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.daemon import Daemon
-from tests.support.forking import die_with_parent
+from tests.support.forking import DIE_WITH_PARENT
 from tests.support.http import Client, Wire
 from tests.support.ports import free_port
 from tests.support.raftcluster import RaftCluster
@@ -29,10 +29,9 @@ class Namespace:
     def __init__(self) -> None:
         script = "ip link set lo up && echo 1 > /proc/sys/net/ipv4/ip_forward && echo ready && exec sleep 100000"
         self._holder = subprocess.Popen(
-            ["unshare", "--net", "sh", "-c", script],
+            [*DIE_WITH_PARENT, "unshare", "--net", "sh", "-c", script],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
-            preexec_fn=die_with_parent,
         )
         assert self._holder.stdout is not None
         assert self._holder.stdout.readline() == b"ready\n", "this test makes network namespaces: run it as root"

@@ -30,11 +30,13 @@ class Source:
     """
 
     def __init__(self, package: Path) -> None:
-        trees = (ast.parse(path.read_bytes()) for path in sorted(package.rglob("*.py")))
-        self._all_nodes = [node for tree in trees for node in ast.walk(tree)]
+        self._texts = [path.read_text() for path in sorted(package.rglob("*.py"))]
+        self._walk = cache(lambda text: list(ast.walk(ast.parse(text))))
 
-    def _nodes(self, kind: type[Any]) -> Iterator[Any]:
-        return (node for node in self._all_nodes if isinstance(node, kind))
+    def _nodes(self, kind: type[Any], word: str = "") -> Iterator[Any]:
+        """Yield the nodes of one kind, from the modules that contain a word."""
+        texts = (text for text in self._texts if word in text)
+        return (node for text in texts for node in self._walk(text) if isinstance(node, kind))
 
     def metrics(self) -> dict[str, list[str]]:
         """Every metric, with its labels."""
@@ -44,7 +46,7 @@ class Source:
         """Every metric, with its text for people and its labels."""
         return {
             words[0]: (words[1], sorted(words[2:]))
-            for call in self._nodes(ast.Call)
+            for call in self._nodes(ast.Call, _METRIC)
             if any(maker in _called(call).lower() for maker in _MAKERS)
             and (words := [word for argument in call.args for word in _words(argument)])
             and words[0].startswith(_METRIC)

@@ -282,9 +282,9 @@ class TestEndOfAll:
         """When the process that asked for them is killed, the server and all that it forked end."""
         program = f"""
 import sys, time
-from tests.support.forking import PRELOADED, begin, shared_server
-processes = [begin([sys.executable, "-c", {SLEEP!r}]) for _ in range(2)]
-print(*(process.pid for process in processes), shared_server(PRELOADED).pid, flush=True)
+from tests.support.forking import begin, shared_server
+processes = [begin([sys.executable, "-c", {SLEEP!r}], preloaded=()) for _ in range(2)]
+print(*(process.pid for process in processes), shared_server(()).pid, flush=True)
 time.sleep(1000)
 """
         owner = subprocess.Popen(python("-c", program), cwd=REPOSITORY, stdout=subprocess.PIPE)

@@ -13,7 +13,9 @@ from callfs.telemetry.redaction import is_secret_field
 def _events() -> Iterator[tuple[str, list[str]]]:
     """Every event that the program logs, with the names of its fields."""
     for path in Path(callfs.__file__).parent.rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
+        if "event=" not in (source := path.read_text()):
+            continue
+        for node in ast.walk(ast.parse(source)):
             if not isinstance(node, ast.Call):
                 continue
             fields = {keyword.arg: keyword.value for keyword in node.keywords if keyword.arg}

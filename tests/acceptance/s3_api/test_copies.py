@@ -77,7 +77,7 @@ def test_xfs_shares_the_extents_of_parts_but_not_of_copies(tmp_path):
     with loop_disks(tmp_path) as disks:
         disks.create("mkfs.xfs", "a")
         settings = s3_settings(disks.settings() | {"server": {"min_free_bytes": 0}})
-        with closing(Daemon(tmp_path, settings, wrapper=disks.wrapper)) as daemon:
+        with closing(Daemon(tmp_path, settings, wrapper=disks.forking_wrapper)) as daemon:
             s3 = s3_client(daemon.start())
             s3.put_object(Bucket=(bucket := new_bucket(s3)), Key="key", Body=DATA)
             assert copy(s3, bucket)["Body"].read() == DATA
