@@ -348,6 +348,7 @@ def test_grid(page, alice, home):
     for key in ("ArrowRight", "Space"):
         page.keyboard.press(key)
     expect(entry(page, "damaged.jpg")).to_have_attribute("aria-selected", "true")
+    button(page, "Delete").hover()
     assert_accessible(page)
 
 
