@@ -22,6 +22,8 @@ ALPHABET = "aAbsSßẞiIİ\u0131éÉeΣ\u03c3ςάøæﬁǅかが\u3099ｶﾞ한�
 
 
 def test_examples(page, alice):
+    page.reload()  # the script imports the served modules, which must be signed in
+    page.wait_for_selector("#menu")
     home = "/_"  # a random name could contain one of the words
     for name in words.NAMES:
         assert alice.request("PUT", f"/v1/files{home}/{quote(name)}", b"").status == 201

@@ -33,7 +33,7 @@ _LEAN = (
     # Fewer processes, no hardened allocator, and no optimizing compiler for pages that live for seconds.
     "--in-process-gpu",
     "--enable-features=CDPScreenshotNewSurface,NetworkServiceInProcess2",
-    f"--disable-features={','.join(_DISABLED_FEATURES)},PartitionAllocBackupRefPtr,RenderDocument",
+    f"--disable-features={','.join(_DISABLED_FEATURES)},PartitionAllocBackupRefPtr",
     "--disable-site-isolation-trials",
     "--js-flags=--no-opt --no-maglev --single-threaded",
 )

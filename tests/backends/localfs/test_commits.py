@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred, DeferredList, gatherResults
 from twisted.trial.unittest import SynchronousTestCase, TestCase
 
 from callfs.backends.localfs.commits import GroupCommitter
-from callfs.backends.localfs.disk import FreeSpace, no_space_error
+from callfs.backends.localfs.disk import NO_RECLAIMER, FreeSpace, no_space_error
 from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.staged_file import Disk, StagedFile
@@ -58,7 +58,7 @@ class Room(FreeSpace):
     """
 
     def __init__(self) -> None:
-        super().__init__("/", 0)
+        super().__init__("/", 0, NO_RECLAIMER)
         self.room_bytes = 1 << 30
         self.reserved: list[int] = []
 
