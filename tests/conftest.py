@@ -18,6 +18,7 @@ from twisted.trial import _synctest
 from callfs.runtime.imports import frozen_imports
 from tests.support.allocator import reuse_large_buffers
 from tests.support.examples import use_profile
+from tests.support.forking import initial_environment
 from tests.support.postgres import end_shared_servers
 
 pytest_plugins = ["tests.tiers", "tests.support.minio"]
@@ -61,6 +62,12 @@ def pytest_collection() -> Generator[None, object, object]:
     """Hide the collected tests from the garbage collector. They stay alive, so scanning them only wastes time."""
     with frozen_imports():
         return (yield)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_finish():
+    """Fix the fork servers' environment. With that of one test, they could fork nothing for the later ones."""
+    initial_environment()
 
 
 @pytest.hookimpl(wrapper=True)

@@ -105,6 +105,12 @@ def child_environment(changes: Mapping[str, str] | None = None) -> dict[str, str
     return {**inherited, "PYTHONPATH": str(REPOSITORY), "PYTHONUNBUFFERED": "1", **(changes or {})}
 
 
+@functools.cache
+def initial_environment() -> dict[str, str]:
+    """Return the environment of the fork servers. The first call fixes it, and must precede any test's changes."""
+    return child_environment()
+
+
 class Forked:
     """
     A process that was forked from the server.
@@ -248,7 +254,7 @@ class ForkServer:
     def _start(self) -> _Started:
         control, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         errors = tempfile.TemporaryFile()  # noqa: SIM115
-        environment = child_environment()
+        environment = initial_environment()
         # Coverage is measured only after the fork. Otherwise each process would save that of all imports again.
         unmeasured = {name: value for name, value in environment.items() if name != "COVERAGE_PROCESS_START"}
         preloaded = self._preloaded if unmeasured == environment else (*self._preloaded, "coverage")
