@@ -89,9 +89,9 @@ coverage: $(VENV)/.test-installed ## measure branch coverage, daemons included, 
 	$(PYTEST) -q -n $(WORKERS) --tier $(TIER) -p tests.coverage.plugin
 	@$(BIN)/python -m tests.coverage report
 
-PERCENT ?= 18
+PERCENT ?= 20
 
-select-core: ## after "make coverage TIER=unmarked", choose the files of make test: PERCENT=18 of that CPU time
+select-core: ## after "make coverage TIER=unmarked", choose the files of make test: PERCENT=20 of that CPU time
 	$(BIN)/python -m tests.coverage select $(PERCENT)
 
 lint: $(VENV)/.test-installed ## ruff
