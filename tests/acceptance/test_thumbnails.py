@@ -6,12 +6,14 @@ import signal
 import struct
 import zlib
 from contextlib import suppress
+from itertools import product
 from pathlib import Path
 
 import pytest
 from PIL import ExifTags, Image, ImageCms, ImageOps
 
 from callfs.fs.thumbnails.cache import FILE_NAME
+from callfs.fs.thumbnails.types import SIZES
 from tests.support.cluster import running_cluster
 from tests.support.images import HEIC, decoded, encoded, heic, photo, plain
 from tests.support.pdfs import pdf
@@ -139,6 +141,23 @@ class TestImages:
         assert all(is_near(image.getpixel(corner), (255, 0, 0)) for corner in ((9, 9), (-9, -9)))
         assert thumbnail(alice, alice.stored(f"{home}/strip", plain((50, 900))), "square").size == (50, 320)
 
+    def test_every_size_can_be_square_and_webp(self, alice, home):
+        path, tags = alice.stored(f"{home}/picture", plain((1000, 500))), set()
+        for size, fit, kind in product(SIZES, ("", "&fit=square"), ("", "&format=webp")):
+            image, width = thumbnail(alice, path, f"{size}{fit}{kind}"), min(size, 1000)
+            assert image.size == ((min(size, 500),) * 2 if fit else (width, width // 2))
+            assert image.format == ("WEBP" if kind else "JPEG")
+            assert is_near(image.getpixel((9, 9)), (255, 0, 0))
+            tags.add(alice.head(path, f"thumbnail={size}{fit}{kind}")["ETag"])
+        assert len(tags) == 24
+        page = thumbnail(alice, alice.stored(f"{home}/document", pdf()), "640&fit=square&format=webp")
+        assert (page.format, page.size) == ("WEBP", (640, 640))
+
+    def test_released_entity_tags(self, alice, home):
+        path = alice.stored(f"{home}/picture", plain())
+        tags = [alice.head(path, f"thumbnail={size}")["ETag"].partition("-")[2] for size in (320, "square")]
+        assert tags == ['320-3"', '320c-3"']
+
     def test_a_truncated_jpeg_is_shown_as_far_as_it_goes(self, alice, home):
         whole = photo(size=(800, 600))
         expected = thumbnail(alice, alice.stored(f"{home}/whole", whole)).getpixel((9, 9))
@@ -201,6 +220,9 @@ class TestImages:
         path = alice.stored(f"{home}/picture", plain())
         for query in ("thumbnail=321", "thumbnail=", "thumbnail=320&archive=zip"):
             assert alice.get(path, query).refused(400, "BAD_REQUEST")
+        for query in ("thumbnail=320&fit=cover", "thumbnail=320&format=", "fit=square", "format=webp"):
+            assert alice.get(path, query).refused(400, "BAD_REQUEST")
+        assert alice.get(path, "format=raw").body == plain()
         assert alice.get(home, "thumbnail=320").refused(400, "NOT_A_FILE")
         assert alice.get(f"{home}/missing", "thumbnail=320").refused(404, "FILE_NOT_FOUND")
 

@@ -16,6 +16,7 @@ from callfs.errors import ServiceUnavailable, UnsupportedMediaType
 from callfs.fs.thumbnails import decoder, generator
 from callfs.fs.thumbnails.cache import FILE_NAME, MAX_MEMORY_BYTES, Cache
 from callfs.fs.thumbnails.service import Thumbnails, order_for
+from callfs.fs.thumbnails.types import Variant
 from callfs.fs.types import OpenFile
 from callfs.model import Principal
 from callfs.runtime.deferreds import shielded
@@ -64,8 +65,8 @@ class TestGenerator(EngineCase):
         upload = as_write(content or plain(), max_size=1 << 30)
         return (await self.filesystem.session(USER).write(path, *upload)).inode
 
-    def request(self, inode, size=320, client="alice"):
-        return Deferred.fromCoroutine(self.thumbnails.get(order_for(inode, size, client)))
+    def request(self, inode, size=320, client="alice", sub=""):
+        return Deferred.fromCoroutine(self.thumbnails.get(order_for(inode, Variant(size), client, sub=sub)))
 
     def release(self):
         gate, self.gate = self.gate, None
@@ -86,7 +87,7 @@ class TestGenerator(EngineCase):
         assert self.opened == ["/a", "/d", "/b"]
 
     async def test_clients_are_served_in_turn(self):
-        self.patch(generator, "MAX_QUEUED_PER_CLIENT", 3)
+        self.patch(generator, "MAX_QUEUED_PER_SUB", 3)
         *many, one_more, other = [await self.image(f"/{name}") for name in "abcdez"]
         self.gate = Deferred()
         requests = [self.request(each, 1600, "visitor") for each in many]
@@ -95,6 +96,20 @@ class TestGenerator(EngineCase):
         self.release()
         await gatherResults(requests)
         assert self.opened == ["/a", "/b", "/z", "/c", "/d"]
+
+    async def test_the_users_of_an_application_share_its_turns_and_its_limit(self):
+        self.patch(generator, "MAX_QUEUED_PER_SUB", 3)
+        self.patch(generator, "MAX_QUEUED_PER_CLIENT", 4)
+        images = {name: await self.image(f"/{name}") for name in "abcdemyz"}
+        self.gate = Deferred()
+        requests = [self.request(images[name], client="app", sub="eve") for name in "abcd"]
+        self.failureResultOf(self.request(images["e"], client="app", sub="eve"), ServiceUnavailable)
+        requests.append(self.request(images["m"], client="app", sub="bob"))
+        self.failureResultOf(self.request(images["e"], client="app", sub="joe"), ServiceUnavailable)
+        requests += [self.request(images[name]) for name in "yz"]
+        self.release()
+        await gatherResults(requests)
+        assert self.opened == ["/a", "/b", "/y", "/m", "/z", "/c", "/d"]
 
     async def test_unavailable_content_does_not_hold_up_the_queue(self):
         remote, local = await self.image("/remote"), await self.image("/local")
@@ -150,7 +165,7 @@ class TestGenerator(EngineCase):
     async def test_an_idle_decoder_ends(self):
         self.patch(decoder, "IDLE_SECONDS", 0)
         inode = await self.image("/a")
-        await self.decoder.render(ContentReader(plain()), 320)
+        await self.decoder.render(ContentReader(plain()), Variant(320))
         child = self.decoder._process.child
         while child.returncode is None:
             await deferLater(reactor, 0.01)

@@ -18,13 +18,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from msgspec.structs import astuple
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
 from callfs.backends.interfaces import IBlobReader
 from callfs.errors import PeerUnavailable
-from callfs.fs.thumbnails.types import NoThumbnail, Result, Thumbnail
+from callfs.fs.thumbnails.types import NoThumbnail, Result, Thumbnail, Variant
 from callfs.runtime.threads import JobRunner
 
 IDLE_SECONDS = 30.0
@@ -34,7 +35,7 @@ TIMEOUT_SECONDS = 120.0
 """The time to wait for that one. It limits its own CPU time, so this expires only on an overloaded machine."""
 
 _LOADER = "import sys; sys.path[:] = sys.argv[1:]; from callfs.fs.thumbnails import decoder_main; decoder_main.{}"
-_REQUEST, _REPLY = struct.Struct("<IIII"), struct.Struct("<II")
+_REQUEST, _REPLY = struct.Struct("<IIIIII"), struct.Struct("<II")
 _REFUSED, _UNCONFINED = 0, 4
 _NICENESS = 10
 _CONTENT_TYPES = {1: "image/jpeg", 2: "image/webp"}
@@ -118,11 +119,10 @@ class Decoder:
         self._process: _Process | None = None
         self._idle_timer: IDelayedCall | None = None
 
-    async def render(self, source: IBlobReader, size: int, is_cropped: bool = False, yields: bool = True) -> Result:
+    async def render(self, source: IBlobReader, variant: Variant, yields: bool = True) -> Result:
         """
         Return a thumbnail of a file's content. Raises the errors of the reader.
 
-        :param is_cropped: see :class:`callfs.fs.thumbnails.types.Order`.
         :param yields: see :class:`_Process`. It applies if a process has to be started.
         """
         chunk = await _read_chunk(source, 0)
@@ -140,20 +140,19 @@ class Decoder:
             if self._process is None:
                 self._process = await self._threads.run(_Process, yields, is_pdf)
             process = self._process
-            await self._threads.run(
-                process.socket.sendall, _REQUEST.pack(size, is_cropped, is_pdf, source.size) + chunk
-            )
+            header = _REQUEST.pack(*astuple(variant), is_pdf, source.size)
+            await self._threads.run(process.socket.sendall, header + chunk)
             for offset in range(_CHUNK_BYTES, source.size, _CHUNK_BYTES):
                 await self._threads.run(process.socket.sendall, await _read_chunk(source, offset))
             result = await self._threads.run(process.receive)
         except OSError as error:
             if isinstance(error, TimeoutError) and self._process is not None and self._process.yields:
                 self.stop()
-                return await self.render(source, size, is_cropped, yields=False)
+                return await self.render(source, variant, yields=False)
             status = await self.stop()
             if is_reused and isinstance(error, ConnectionError) and status != -signal.SIGPROF:
                 # The process may have been killed while it was idle, or corrupted by an earlier image.
-                return await self.render(source, size, is_cropped)
+                return await self.render(source, variant)
             return _failure(status, error)
         except BaseException:
             self.stop()  # the process is waiting for the rest of the image

@@ -2,7 +2,7 @@
 The program of a decoder process, which converts untrusted images to thumbnails. The server never imports it.
 
 Standard input is a socket. Each message starts with little-endian 32-bit integers, the last of which is the length
-of the data that follows. A request has the thumbnail's size, 1 to crop it or 0, 1 for a PDF or 0, and the file.
+of the data that follows. A request has the fields of the thumbnail's variant, 1 for a PDF or 0, and the file.
 A reply has 1 and a JPEG image, 2 and a WebP image, 0 and the reason why the file is refused, or 3 and an error that
 is not the file's fault. A process that cannot be confined first sends 4 and the reason.
 """
@@ -19,7 +19,7 @@ import struct
 import warnings
 from contextlib import suppress
 from functools import cache
-from typing import cast
+from typing import NamedTuple, cast
 
 import pillow_heif
 from PIL import AvifImagePlugin, ExifTags, Image, ImageCms, ImageFilter, ImageOps
@@ -32,9 +32,11 @@ MAX_PIXELS = 150_000_000
 MAX_MEMORY_BYTES = 1 << 30
 MAX_CPU_SECONDS = 10
 
-_REQUEST, _REPLY = struct.Struct("<IIII"), struct.Struct("<II")
+_REQUEST, _REPLY = struct.Struct("<IIIIII"), struct.Struct("<II")
 _REFUSED, _JPEG, _WEBP, _FAILED, _UNCONFINED = range(5)
 _QUALITY = 82
+_FAST_WEBP, _DEFAULT_WEBP = 2, 4
+"""Effort levels of the encoder. The default could use up the CPU limit on a photo of the largest size."""
 _MAX_TILE_SIZE = 320
 _MIN_PREVIEW_SIZE = (180, 180)
 """The smallest embedded preview that a square is enlarged from. Those of many phones have a longer side of 320."""
@@ -71,6 +73,15 @@ _KNEE = 0.6
 """The fraction of white above which the highlights of an HDR image are compressed."""
 
 
+class _Variant(NamedTuple):
+    """The fields of :class:`callfs.fs.thumbnails.types.Variant`, without that module's dependencies."""
+
+    size: int
+    is_cropped: bool
+    is_square: bool
+    is_webp: bool
+
+
 def restrict_process(reads_pdfs: bool = True) -> None:
     """
     Lower the resource limits and filter the system calls. Afterwards, no module can be imported.
@@ -97,8 +108,9 @@ def restrict_process(reads_pdfs: bool = True) -> None:
     confine()
 
 
-def render(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
+def render(data: bytes, variant: _Variant) -> tuple[int, bytes]:
     """Return the kind and content of the thumbnail of an image's first frame."""
+    size, is_cropped = variant.size, variant.is_cropped
     if data.startswith(_JPEG_START):
         data += _JPEG_END  # like a browser, show as much of a truncated file as there is
     image: Image.Image = Image.open(io.BytesIO(data), formats=[each for each in FORMATS if each in Image.OPEN])
@@ -125,6 +137,8 @@ def render(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
     if is_transparent or image.mode not in ("RGB", "L", "CMYK"):
         image = _converted(image, "L" if image.mode == "1" and not is_transparent else mode)
     width, height = min(size, full_width), min(size, full_height)
+    if variant.is_square:
+        width = height = min(width, height)
     left, top = image.width * (1 - width / full_width) / 2, image.height * (1 - height / full_height) / 2
     shift = top if is_scan else 0  # a document has its heading at the top
     part = (left, top - shift, image.width - left, image.height - top - shift)
@@ -137,24 +151,26 @@ def render(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
     image = _converted(image, mode)
     if colors is not None:
         image = image.filter(colors)
-    return _encoded(image)
+    return _encoded(image, variant)
 
 
-def _render_pdf(data: bytes, size: int, is_cropped: bool) -> tuple[int, bytes]:
+def _render_pdf(data: bytes, variant: _Variant) -> tuple[int, bytes]:
     from callfs.fs.thumbnails import pdf_page  # restrict_process has loaded it
 
     try:
-        return _encoded(pdf_page.draw(data, size, is_cropped))
+        return _encoded(pdf_page.draw(data, variant.size, variant.is_cropped), variant)
     except pdf_page.UnreadablePdf as error:
         return _REFUSED, str(error).encode()
 
 
-def _encoded(image: Image.Image) -> tuple[int, bytes]:
-    is_transparent = image.mode == "RGBA"
+def _encoded(image: Image.Image, variant: _Variant) -> tuple[int, bytes]:
     image.info = {}
     output = io.BytesIO()
-    image.save(output, "WEBP" if is_transparent else "JPEG", quality=_QUALITY)
-    return _WEBP if is_transparent else _JPEG, output.getvalue()
+    if image.mode != "RGBA" and not variant.is_webp:
+        image.save(output, "JPEG", quality=_QUALITY)
+        return _JPEG, output.getvalue()
+    image.save(output, "WEBP", quality=_QUALITY, method=_FAST_WEBP if variant.is_webp else _DEFAULT_WEBP)
+    return _WEBP, output.getvalue()
 
 
 def _size_in_square_pixels(scan: Image.Image) -> tuple[float, float]:
@@ -240,12 +256,12 @@ def _converted(image: Image.Image, mode: str) -> Image.Image:
     return image if image.mode == mode else image.convert(mode)
 
 
-def reply_to(data: bytes, size: int, is_cropped: bool, is_pdf: bool) -> tuple[int, bytes]:
+def reply_to(data: bytes, variant: _Variant, is_pdf: bool) -> tuple[int, bytes]:
     """Return the kind and content of the reply to a request."""
     try:
         if is_pdf:
-            return _render_pdf(data, size, is_cropped)
-        return render(data, size, is_cropped)
+            return _render_pdf(data, variant)
+        return render(data, variant)
     except (MemoryError, Image.DecompressionBombError):
         return _REFUSED, b"the image has too many pixels"
     except Exception as error:
@@ -266,9 +282,9 @@ def main(reads_pdfs: bool) -> None:
             reason = str(error).encode()
             replies.write(_REPLY.pack(_UNCONFINED, len(reason)) + reason)
         while len(header := requests.read(_REQUEST.size)) == _REQUEST.size:
-            size, is_cropped, is_pdf, length = _REQUEST.unpack(header)
+            size, *options, is_pdf, length = _REQUEST.unpack(header)
             signal.setitimer(signal.ITIMER_PROF, MAX_CPU_SECONDS)  # the signal ends the process, even in C code
-            kind, content = reply_to(requests.read(length), size, bool(is_cropped), bool(is_pdf))
+            kind, content = reply_to(requests.read(length), _Variant(size, *map(bool, options)), bool(is_pdf))
             replies.write(_REPLY.pack(kind, len(content)) + content)
             replies.flush()
 

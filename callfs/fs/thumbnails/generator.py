@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from typing import TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, DeferredQueue
 from twisted.internet.interfaces import IReactorTime
@@ -21,14 +22,17 @@ from callfs.fs.types import OpenFile
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.threads import JobRunner
 
-MAX_QUEUED = 1000
-MAX_QUEUED_PER_CLIENT = 250
+MAX_QUEUED = 4000
+MAX_QUEUED_PER_CLIENT = 2000
+MAX_QUEUED_PER_SUB = 250
+"""The limit for one person. It also applies to all orders of a client that have no ``sub``."""
 FAILURE_SECONDS = 3600
 """How long a refused image is not tried again. The cause can be the decoder's environment instead of the image."""
 _STALLED_SECONDS = 0.2
 """The time after which a job that still waits for its content lets the next one start."""
 _MAX_STARTED = 64
 
+T = TypeVar("T")
 _log = Logger()
 
 
@@ -75,8 +79,8 @@ class Generator:
         self._threads = threads
         self._clock = clock
         self._queued: dict[str, _Job] = {}
-        self._turns: dict[str, dict[str, _Job]] = {}
-        """The queued jobs by client and key. The first client is next, and every client has at least one job."""
+        self._turns: dict[str, dict[str, dict[str, _Job]]] = {}
+        """The queued jobs by client, sub and key. The first client's first sub is next. No inner dict is empty."""
         self._started: dict[str, _Job] = {}
         self._is_dispatching = False
 
@@ -92,9 +96,10 @@ class Generator:
                 return cached
         job = self._started.get(key) or self._queued.get(key)
         if job is None:
-            if len(self._queued) >= MAX_QUEUED or len(self._turns.get(order.client, ())) >= MAX_QUEUED_PER_CLIENT:
+            if not self._has_room(order):
                 return encode(NoThumbnail("unavailable", "too many thumbnails are queued; retry later"))
-            job = self._queued[key] = self._turns.setdefault(order.client, {})[key] = _Job(order)
+            job = self._queued[key] = _Job(order)
+            self._turns.setdefault(order.client, {}).setdefault(order.sub, {})[key] = job
         waiter: Deferred[bytes] = Deferred(lambda canceled: self._leave(job, canceled))
         job.waiters.append(waiter)
         self._dispatch()
@@ -123,14 +128,25 @@ class Generator:
             return None
         return await self._threads.run(method, *args)
 
+    def _has_room(self, order: Order) -> bool:
+        subs = self._turns.get(order.client, {})
+        return (
+            len(self._queued) < MAX_QUEUED
+            and sum(map(len, subs.values())) < MAX_QUEUED_PER_CLIENT
+            and len(subs.get(order.sub, ())) < MAX_QUEUED_PER_SUB
+        )
+
     def _leave(self, job: _Job, waiter: Deferred[bytes]) -> None:
         job.waiters.remove(waiter)
         if not job.waiters and self._queued.get(job.order.key) is job:
             self._dequeue(job.order)
 
     def _dequeue(self, order: Order) -> None:
-        del self._queued[order.key], self._turns[order.client][order.key]
-        if not self._turns[order.client]:
+        subs = self._turns[order.client]
+        del self._queued[order.key], subs[order.sub][order.key]
+        if not subs[order.sub]:
+            del subs[order.sub]
+        if not subs:
             del self._turns[order.client]
 
     def _dispatch(self) -> None:
@@ -141,10 +157,10 @@ class Generator:
         while self._turns and len(self._started) < _MAX_STARTED:
             if sum(not job.is_stalled for job in self._started.values()) >= len(self._decoders):
                 break
-            client = next(iter(self._turns))
-            jobs = self._turns[client] = self._turns.pop(client)
+            subs = _take_turn(self._turns)
+            jobs = _take_turn(subs)
             # The oldest of the largest: a picture in a viewer must not wait for the tiles of a grid.
-            job = max(jobs.values(), key=lambda each: each.order.size)
+            job = max(jobs.values(), key=lambda each: each.order.variant.size)
             self._dequeue(job.order)
             self._started[job.order.key] = job
             job.task = self._run(job)
@@ -196,4 +212,11 @@ class Generator:
             decoder = await self._idle.get()
             cleanup.callback(self._idle.put, decoder)
             job.has_decoder = True
-            return await decoder.render(opened.reader, job.order.size, job.order.is_cropped)
+            return await decoder.render(opened.reader, job.order.variant)
+
+
+def _take_turn(turns: dict[str, T]) -> T:
+    """Move the first item to the end, and return its value."""
+    name = next(iter(turns))
+    turns[name] = turns.pop(name)
+    return turns[name]

@@ -11,7 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from callfs.errors import ContentLost, NotAFile, ServiceUnavailable, UnsupportedMediaType
 from callfs.fs.thumbnails.generator import Generator
-from callfs.fs.thumbnails.types import MAX_SOURCE_BYTES, Order, Thumbnail, decode_result, encode
+from callfs.fs.thumbnails.types import MAX_SOURCE_BYTES, Order, Thumbnail, Variant, decode_result, encode
 from callfs.model import Inode
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import Procedure
@@ -19,7 +19,7 @@ from callfs.runtime.ipc import Procedure
 _ERRORS = {"unsupported": UnsupportedMediaType, "unavailable": ServiceUnavailable, "lost": ContentLost}
 
 
-def order_for(inode: Inode, size: int, client: str, is_cropped: bool = False) -> Order:
+def order_for(inode: Inode, variant: Variant, client: str, *, sub: str = "") -> Order:
     """
     Return the order for a thumbnail of a file.
 
@@ -30,7 +30,7 @@ def order_for(inode: Inode, size: int, client: str, is_cropped: bool = False) ->
         raise NotAFile("a directory has no thumbnail")
     if inode.size > MAX_SOURCE_BYTES:
         raise UnsupportedMediaType(f"no thumbnail: the file is larger than {MAX_SOURCE_BYTES >> 20} MiB")
-    return Order(inode.id, inode.content_id, size, client, is_cropped)
+    return Order(inode.id, inode.content_id, variant, client, sub)
 
 
 class Thumbnails:

@@ -38,24 +38,41 @@ class NoThumbnail(msgspec.Struct, frozen=True, tag=True):
     expires_seconds: float = 0
 
 
+class Variant(msgspec.Struct, frozen=True):
+    """
+    The shape and encoding of a thumbnail.
+
+    :param is_cropped: whether ``size`` applies to the shorter side, and the longer side is cropped to it.
+    :param is_square: whether a cropped image is square even if its shorter side is less than ``size``.
+    :param is_webp: whether to use WebP even without transparency.
+    """
+
+    size: int
+    is_cropped: bool = False
+    is_square: bool = False
+    is_webp: bool = False
+
+
 class Order(msgspec.Struct, frozen=True):
     """
     A request for a thumbnail of the content that a file had when the caller's permission was checked.
 
     :param client: the user, or the address of an anonymous visitor. Clients are served in turn.
-    :param is_cropped: whether ``size`` applies to the shorter side, and the longer side is cropped to it.
+    :param sub: the user of the client's application, if any. These share the client's turns.
     """
 
     inode_id: str
     content_id: str
-    size: int
+    variant: Variant
     client: str
-    is_cropped: bool = False
+    sub: str = ""
 
     @property
     def key(self) -> str:
         """The name of the thumbnail in the cache, and its entity tag."""
-        return f"{self.content_id}-{self.size}{'c' * self.is_cropped}-{_REVISION}"
+        variant = self.variant
+        options = "c" * variant.is_cropped + "s" * variant.is_square + "w" * variant.is_webp
+        return f"{self.content_id}-{variant.size}{options}-{_REVISION}"
 
 
 Result = Thumbnail | NoThumbnail

@@ -28,7 +28,7 @@ from callfs.web.links.guard import LinkLimits, masked_errors
 from callfs.web.messages import Policy, Request, Response
 from callfs.web.parameters import parse_boolean
 from callfs.web.query import Parameter
-from callfs.web.rest.files.thumbnail import THUMBNAIL, is_thumbnail_request
+from callfs.web.rest.files.thumbnail import THUMBNAIL_PARAMETERS, is_thumbnail_request
 from callfs.web.semantics import representation
 from callfs.web.ui import link_page
 from callfs.web.ui.ordering import Ordering
@@ -41,7 +41,7 @@ _SORT = Parameter(
 _ORDER = Parameter("order", "The direction of that order.", Literal["asc", "desc"], False, "asc")
 READ_PARAMETERS = (
     Parameter("download", "Return the file instead of the landing page, even to a browser."),
-    THUMBNAIL,
+    *THUMBNAIL_PARAMETERS,
     Parameter("embedded", "Return the file for a player or an image on a page.", bool, is_reserved=False),
     Parameter("preview", "Show pictures and players on the page.", bool, is_reserved=False),
     _SORT,

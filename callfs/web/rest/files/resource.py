@@ -40,7 +40,7 @@ from callfs.web.rest.files.directories import json_array
 from callfs.web.rest.files.directory_archive import archive_response, selected_paths
 from callfs.web.rest.files.directory_archive import is_requested as is_archive_requested
 from callfs.web.rest.files.shards import build_manifest
-from callfs.web.rest.files.thumbnail import THUMBNAIL, is_thumbnail_request, thumbnail_response
+from callfs.web.rest.files.thumbnail import THUMBNAIL_PARAMETERS, is_thumbnail_request, thumbnail_response
 from callfs.web.routing import Operation, route
 from callfs.web.schemas import BYTES
 from callfs.web.semantics import conditional
@@ -68,7 +68,7 @@ READ_PARAMETERS = (
         list[str],
         is_reserved=False,
     ),
-    THUMBNAIL,
+    *THUMBNAIL_PARAMETERS,
     Parameter("manifest", "Return the shard manifest of an erasure-coded file; 400 for any other file.", bool),
 )
 SHARE = Parameter(

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.thumbnails.service import order_for
-from callfs.fs.thumbnails.types import SIZES, SMALL, SQUARE
+from callfs.fs.thumbnails.types import SIZES, SMALL, SQUARE, Variant
 from callfs.model import Inode
 from callfs.web.messages import Policy, Request, Response
 from callfs.web.query import Parameter
@@ -20,12 +20,28 @@ THUMBNAIL = Parameter(
     Annotated[int, documented(enum=list(SIZES))] | Literal["square"],
     is_reserved=False,
 )
+_FIT = Parameter("fit", "With thumbnail: crop it to a square.", Literal["square"], is_reserved=False)
+_FORMAT = Parameter("format", "With thumbnail: encode it as WebP.", Literal["webp"], is_reserved=False)
+THUMBNAIL_PARAMETERS = (THUMBNAIL, _FIT, _FORMAT)
 _SIZES = {str(size): size for size in SIZES} | {SQUARE: SMALL}
 
 
 def is_thumbnail_request(request: Request) -> bool:
     """Return whether a request asks for a thumbnail."""
-    return THUMBNAIL.name in request.parameters
+    given = request.parameters
+    # Without a size, other values of these common names are ignored, like any parameter of another program.
+    return THUMBNAIL.name in given or given.get(_FIT.name) == SQUARE or given.get(_FORMAT.name) == "webp"
+
+
+def _variant_of(request: Request) -> Variant:
+    name = request.query(THUMBNAIL.name)
+    if name is None:
+        raise BadRequest(f"fit and format apply to thumbnails; add a size, such as thumbnail={SMALL}")
+    if name not in _SIZES:
+        raise BadRequest(f"thumbnail must be one of {', '.join(_SIZES)}")
+    is_square = _FIT.of(request) is not None
+    is_webp = _FORMAT.of(request) is not None
+    return Variant(_SIZES[name], is_cropped=is_square or name == SQUARE, is_square=is_square, is_webp=is_webp)
 
 
 async def thumbnail_response(filesystem: Filesystem, request: Request, inode: Inode) -> Response:
@@ -36,16 +52,13 @@ async def thumbnail_response(filesystem: Filesystem, request: Request, inode: In
 
     :param inode: the file, for which the caller has checked the permission to download.
     """
-    name = request.parameters[THUMBNAIL.name]
-    size = _SIZES.get(name)
-    if size is None:
-        raise BadRequest(f"thumbnail must be one of {', '.join(_SIZES)}")
+    variant = _variant_of(request)
     if "archive" in request.parameters or "manifest" in request.parameters:
         raise BadRequest("thumbnail can't be combined with archive or manifest")
     if (thumbnails := filesystem.thumbnails) is None:
         raise BadRequest("thumbnails are disabled on this node; see thumbnails.enabled")
     user = request.principal.user
-    order = order_for(inode, size, f"user {user}" if user else request.client_address, name == SQUARE)
+    order = order_for(inode, variant, f"user {user}" if user else request.client_address)
     # Browsers must revalidate, so that a revoked permission takes effect.
     headers = {"ETag": f'"{order.key}"', "Cache-Control": "private, no-cache"}
     if conditional.evaluate_read(request.headers, headers["ETag"], None) is conditional.ReadOutcome.NOT_MODIFIED:
