@@ -20,6 +20,7 @@ class Feature(enum.IntEnum):
     FORMAT_3 = 6
     FORMAT_4 = 7
     FORMAT_5 = 8
+    FORMAT_6 = 9
 
 
 COMMAND_VERSION = int(max(Feature))

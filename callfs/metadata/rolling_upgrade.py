@@ -125,7 +125,7 @@ async def apply_compatibly(
         return await apply(lowered)
 
     if store.supports(Feature.FORMAT_5):
-        return await apply(command)
+        return await apply(lower(store, command))
     return cast(R, await apply_by_older_rules(store, command, apply_lowered))
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from callfs.metadata.features import COMMAND_VERSION
+from callfs.metadata.features import COMMAND_VERSION, Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.topology import NODE_REPORTS, supported_level
 from callfs.storage.finding_codes import Code, Kind, about
@@ -19,6 +19,8 @@ async def check_levels(store: IMetadataStore) -> list[Finding]:
             text = f"{each.name} runs an older version than the store requires, and ignores the newer access rules"
             found.append(warning(Code.NODE_TOO_OLD, about(Kind.VERSIONS, each.name), text, step))
         elif level < COMMAND_VERSION:
-            text = f"{each.name} runs an older version, which holds back new features and the witness of rewinds"
+            text = f"{each.name} runs an older version, which holds back new features"
+            if level < Feature.FORMAT_5:
+                text += " and the witness of rewinds"
             found.append(Finding(Code.NODE_OUTDATED, about(Kind.VERSIONS, each.name), text, step, is_advisory=True))
     return found

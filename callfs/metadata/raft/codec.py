@@ -16,6 +16,7 @@ Each entry has a version, and its command follows that version's rules wherever 
   Links have a salt. Entries follow rules version 4.
 - Version 8: format 5. Directories have a sharing policy, and commands carry intents.
   Entries follow rules version 5.
+- Version 9: format 6. Keys can sign tokens, and a principal can have the limits of one.
 
 Newer command types and fields are omitted unless they are used, because a node that does not know them would halt.
 
