@@ -82,6 +82,12 @@ class AuthenticationFailed(CallFSError):
     """The ``WWW-Authenticate`` challenge of the response (RFC 9110, section 11.6.1)."""
 
 
+class TokenExpired(AuthenticationFailed):
+    """The token is authentic, but has expired."""
+
+    code = "TOKEN_EXPIRED"
+
+
 class NotSignedIn(AuthenticationFailed):
     """An authentication failure whose challenge makes the client prompt for a user name and password."""
 

@@ -18,6 +18,7 @@ import msgspec
 
 from callfs.crc_digests import is_crc_digest
 from callfs.ids import key_number
+from callfs.tokens import TokenLimits
 
 ROOT_USER = "root"
 INTERNAL_USER = "internal-proxy"
@@ -299,6 +300,7 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     :param key_id: the stored key or session that was used, or ``None`` for a key in the configuration.
     :param level: the highest level that the key allows.
     :param scope: the path to which the key is limited.
+    :param token: the further limits of a token that the key has signed. Decisions do not check them.
     """
 
     user: str
@@ -310,6 +312,7 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     key_id: str | None = None
     level: Level = Level.MANAGE
     scope: str = "/"
+    token: TokenLimits | None = None
 
     @property
     def is_limited(self) -> bool:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from contextvars import ContextVar
 from urllib.parse import unquote_to_bytes
 
 from callfs.errors import InvalidPath
@@ -26,6 +27,9 @@ HIDDEN_PREFIX = "/\x01"
 """Starts the paths of the root's hidden directories. No request can contain it."""
 AFTER_HIDDEN = "\x02"
 """A name that sorts after the hidden directories and before all others."""
+
+IS_STRICT = ContextVar("callfs_strict_paths", default=False)
+"""Whether the current request may have no ``..`` segment in any of its paths, wherever it sends them."""
 
 _FORBIDDEN = frozenset(
     [chr(code) for code in range(0x20)]
@@ -51,7 +55,8 @@ def canonical(raw: str, max_bytes: int = MAX_PATH_BYTES) -> str:
 
     :param raw: the client's path, already percent-decoded. The leading slash is optional.
     :param max_bytes: the maximum length of the path.
-    :raises InvalidPath: the path escapes the root, contains a forbidden character, or is too long.
+    :raises InvalidPath: the path escapes the root, contains a forbidden character, is too long, or violates
+        :data:`IS_STRICT`.
     """
     if not _FORBIDDEN.isdisjoint(raw):
         raise InvalidPath(
@@ -61,6 +66,8 @@ def canonical(raw: str, max_bytes: int = MAX_PATH_BYTES) -> str:
     segments: list[str] = []
     for segment in raw.split("/"):
         if segment == "..":
+            if IS_STRICT.get():
+                raise parent_segment_error()
             if not segments:
                 raise InvalidPath("the path escapes the root directory")
             segments.pop()
@@ -76,6 +83,11 @@ def canonical(raw: str, max_bytes: int = MAX_PATH_BYTES) -> str:
     if segments and len(encoded) > max_bytes:
         raise InvalidPath(f"the path is longer than {max_bytes} bytes")
     return path
+
+
+def parent_segment_error() -> InvalidPath:
+    """Return the error for a ``..`` segment where none is allowed."""
+    return InvalidPath("the path has a '..' segment, which is refused with server.strict_paths and with tokens")
 
 
 def from_url(encoded: bytes) -> tuple[str, bool]:

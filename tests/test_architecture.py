@@ -32,6 +32,8 @@ VALUES = (
     "callfs.ids",
     "callfs.crc_digests",
     "callfs.ssh_keys",
+    "callfs.passive_types",
+    "callfs.tokens",
 )
 ADAPTERS = ("metadata", "backends", "locks", "cluster")
 """The packages behind an interface; another part of the program knows one by its interface and its values."""

@@ -1,5 +1,5 @@
 """
-Authentication: mapping keys, session cookies, S3 access keys and SSH public keys to principals.
+Authentication: mapping keys, tokens, session cookies, S3 access keys and SSH public keys to principals.
 
 The keys in the configuration are held in one dictionary as BLAKE2b digests, keyed with a random per-process pepper.
 A lookup takes constant time regardless of the number of keys, and its timing leaks nothing. The timing depends only
@@ -15,8 +15,11 @@ import hashlib
 import hmac
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
+from msgspec.structs import replace
+
+from callfs.auth import token_format
 from callfs.auth.browser_session import BrowserSessions, stored_key_cookie
 from callfs.auth.rate_limit import RateLimiter, client_key
 from callfs.auth.root_password import RootPassword
@@ -24,7 +27,7 @@ from callfs.auth.signing_secrets import SigningSecrets
 from callfs.errors import AuthenticationFailed, RateLimited
 from callfs.fs.accounts.lookups import KeyLookups
 from callfs.fs.accounts.s3_keys import stored_key_id
-from callfs.fs.users import Users
+from callfs.fs.users import Credential, Users
 from callfs.metadata.accounts import digest_of, key_id_of
 from callfs.model import INTERNAL_USER, ROOT_USER, Principal
 from callfs.ssh_keys import fingerprint
@@ -33,6 +36,7 @@ ANONYMOUS = Principal("")
 INTERNAL = Principal(INTERNAL_USER, is_admin=True)
 
 PEPPER_BYTES = 32
+_MAX_CACHED_TOKENS = 2000
 
 
 class ApiKeys:
@@ -46,7 +50,7 @@ class ApiKeys:
     :param internal_secrets: the secrets that peers send. Each authenticates as the user ``internal-proxy``.
     :ivar counts: the number of keys of each user.
     :ivar sessions: the browser sessions derived from these keys.
-    :ivar signing: the secrets for S3 signatures.
+    :ivar signing: the secrets for S3 signatures and tokens.
     """
 
     def __init__(
@@ -111,6 +115,19 @@ class FailureMetrics(Protocol):
         """Count a request with an invalid key."""
 
 
+class _VerifiedToken(NamedTuple):
+    """
+    The result of verifying a token.
+
+    :param credential: the cached signing key. The result holds only while this very object is in the cache of
+        accounts, which every revocation and every configuration reload empties.
+    """
+
+    key_id: str
+    credential: Credential
+    principal: Principal
+
+
 class Authenticator:
     """
     The verifier of credentials, for all protocols.
@@ -151,6 +168,7 @@ class Authenticator:
         self._limit = limit
         self._seconds = seconds
         self._metrics = metrics
+        self._tokens: dict[str, _VerifiedToken] = {}
 
     async def authenticate(
         self, key: str, client_address: str | None, internal: bool = False, needs_account: bool = True
@@ -175,6 +193,46 @@ class Authenticator:
                 self.count_failure(client_address, internal)
             raise AuthenticationFailed("the credentials aren't valid")
         return principal
+
+    def is_token(self, credential: str) -> bool:
+        """Return whether a bearer credential is meant as a token. It need not be valid."""
+        if credential in self._tokens:
+            return True
+        return token_format.looks_like_token(credential) and self._keys.principal(credential) is None
+
+    async def verify_token(self, text: str, client_address: str) -> Principal:
+        """
+        Return the principal of a token's signing key, with the token's limits. The caller checks its period.
+
+        :raises AuthenticationFailed: the token is not authentic, or has invalid claims.
+        """
+        known = self._tokens.get(text)
+        if known is not None and known.credential is self._users.cached_credential(known.key_id):
+            return known.principal
+        try:
+            token = token_format.parse(text)
+            credential = await self._signer_of(token, client_address)
+        except AuthenticationFailed:
+            self.count_failure(client_address)
+            raise
+        principal = replace(credential.principal, token=token.limits())
+        if len(self._tokens) >= _MAX_CACHED_TOKENS:
+            self._tokens.clear()
+        self._tokens[text] = _VerifiedToken(token.key_id, credential, principal)
+        return principal
+
+    async def _signer_of(self, token: token_format.UnverifiedToken, client_address: str) -> Credential:
+        credential = self._users.cached_credential(token.key_id) or await self._lookups.find(
+            token.key_id, client_key(client_address)
+        )
+        if credential is not None:
+            key = self._keys.signing.signing_key(token.key_id, credential.key)
+            if key is not None and token.is_signed_by(key):
+                return credential
+        raise AuthenticationFailed(
+            "the token's signature isn't that of a valid signing key; the secret is the whole key from "
+            "'callfs key create --signing'"
+        )
 
     async def verify_session(self, cookies: Sequence[str], client_address: str) -> Principal | None:
         """Return the principal of a valid session cookie among these values, or ``None``."""

@@ -104,11 +104,12 @@ from callfs.client.errors import (
     ResourceLocked,
     ServiceUnavailable,
     ShardNotFound,
+    TokenExpired,
     Unavailable,
     UnsupportedMediaType,
     UriTooLong,
 )
-from callfs.client.grants import Access, AccessLink, Grant, Owner, PrivateEntry, SharedDirectory
+from callfs.client.grants import Access, AccessKey, AccessLink, Grant, Owner, PrivateEntry, SharedDirectory
 from callfs.client.history import HistoryItem, Loss, Purged, Restored, Retention, Rollback, RollbackStep, WayIn
 from callfs.client.moves import Moved, Reader
 from callfs.client.policies import Policy, PolicyPreview
@@ -121,6 +122,7 @@ from callfs.client.webhooks import SkippedMessage, Webhook, WebhookTest
 
 __all__ = [
     "Access",
+    "AccessKey",
     "AccessLink",
     "Account",
     "ApiError",
@@ -198,6 +200,7 @@ __all__ = [
     "SkippedMessage",
     "Stored",
     "SyncState",
+    "TokenExpired",
     "Unavailable",
     "UnfinishedUpload",
     "UnsupportedMediaType",

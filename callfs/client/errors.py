@@ -175,6 +175,12 @@ class AuthenticationFailed(ApiError, PermissionError):
     errno = EACCES
 
 
+class TokenExpired(AuthenticationFailed):
+    """The token has expired."""
+
+    code = "TOKEN_EXPIRED"
+
+
 class PermissionDenied(ApiError, PermissionError):
     """The API key's user does not have permission for this operation."""
 

@@ -84,6 +84,15 @@ class AccessLink:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class AccessKey:
+    """A signing key whose tokens can reach a path, and the highest level that they can have there."""
+
+    id: str
+    user: str
+    level: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
     """
     The access to a path. A level is ``none``, ``read``, ``append``, ``write`` or ``manage``.
@@ -97,6 +106,7 @@ class Access:
     :ivar copy_intent: the same for ``readers="source"``: ``keep``, ``private``, or ``source`` if the copy is
         private unless its destination has explicit sharing.
     :ivar public_below: the descendants that have their own grant to ``anyone``. They are looked up with the links.
+    :ivar signing_keys: the keys whose tokens can reach the path. They are looked up with the links too.
     """
 
     path: str
@@ -114,6 +124,7 @@ class Access:
     copy_is_private: bool | None = None
     copy_intent: str | None = None
     public_below: tuple[str, ...] = ()
+    signing_keys: tuple[AccessKey, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -203,4 +214,8 @@ def _parse(response: Mapping[str, Any]) -> Access:
         copy_is_private=response.get("copy_is_private"),
         copy_intent=response.get("copy_intent"),
         public_below=tuple(response.get("public_below", ())),
+        signing_keys=tuple(
+            AccessKey(id=each["id"], user=each["user"], level=each["level"])
+            for each in response.get("signing_keys", ())
+        ),
     )

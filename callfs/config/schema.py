@@ -102,6 +102,7 @@ class ServerConfig:
     acme_listen_addr: Annotated[str, ListenAddress()] = ":80"
     hsts: Annotated[str, TRANSPORT_SECURITY] = "max-age=31536000"
     cors_origins: Annotated[tuple[str, ...], ListOf(ORIGIN)] = ()
+    strict_paths: Flag = False
     enable_quic: Flag = False
     quic_listen_addr: Annotated[str, Address(host_needed=False)] = ":8443"
     read_timeout: Seconds = 30.0

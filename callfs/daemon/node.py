@@ -157,9 +157,11 @@ from callfs.web.routing import route_table
 from callfs.web.semantics.dates import rfc3339
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.http.forwarded import TrustedProxies
-from callfs.web.server.http.front_end import FrontEnd
+from callfs.web.server.http.front_end import FrontEnd, FrontEnds
 from callfs.web.server.http.request_head import RequestHead
 from callfs.web.server.site import CallFSSite
+from callfs.web.tokens.front_end import TokenFrontEnd
+from callfs.web.tokens.routes import TokenResource
 from callfs.web.tus.front_end import TusFrontEnd
 from callfs.web.tus.local import COLLECTION, LocalUploads
 from callfs.web.tus.remote import RemoteUploads
@@ -647,13 +649,23 @@ def build(
             tls=tls,
         )
 
-    front_ends: list[FrontEnd] = [
+    without_tokens = (
         WebSocketFrontEnd(transfers.upgrade),
-        TusFrontEnd(config.server.max_upload_bytes),
         WebdavFrontEnd(authenticator, config.server.basic_over_http),
+    )
+    front_ends: list[FrontEnd] = [
+        *without_tokens,
+        TusFrontEnd(config.server.max_upload_bytes),
         PasswordFrontEnd(config.server.basic_over_http),
     ]
-    api = site(resources, front_ends, certificates.server)
+    tokens = TokenFrontEnd(
+        authenticator,
+        FrontEnds(front_ends, RestFrontEnd()),
+        without_tokens,
+        CLOCK.for_credentials,
+        urlsplit(config.external_url).path,
+    )
+    api = site(resources, [tokens, *front_ends], certificates.server)
     s3_api = None
     if config.s3.listen_addr:
         from callfs.daemon.s3_api import S3Api, in_main_process
@@ -754,6 +766,7 @@ def _resources(
         UserResource(filesystem, lambda user: keys.counts[user]),
         GroupResource(filesystem),
         KeyResource(filesystem, keys.signing),
+        TokenResource(filesystem, keys.signing, CLOCK.for_credentials, config.external_url),
         ChangeResource(filesystem, credentials.reauthenticate),
         *sign_in.resources,
         WebhookResource(filesystem),
@@ -805,6 +818,7 @@ def site_settings(config: Config, certificates: Certificates) -> SiteSettings:
         write_timeout_seconds=server.write_timeout,
         max_connections=config.limits.max_connections,
         cross_origin=CorsPolicy(server.cors_origins),
+        strict_paths=server.strict_paths,
         transport_security=certificates.transport_security(config),
         alternative_service=alternative_service(config),
         slow_request_seconds=config.log.slow_request,

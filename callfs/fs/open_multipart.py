@@ -56,8 +56,8 @@ class OpenUpload(NamedTuple):
         return retained_of(self.item).expires_at
 
     def is_open_to(self, principal: Principal) -> bool:
-        """Return whether it is the principal's own."""
-        return is_own(principal, self.item, self.path or retained_of(self.item).path)
+        """Return whether it is the principal's own. A token has no S3 uploads."""
+        return principal.token is None and is_own(principal, self.item, self.path or retained_of(self.item).path)
 
 
 class UnfinishedMultipart:

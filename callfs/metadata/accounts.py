@@ -157,6 +157,8 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         itself is not stored, because the client sends it. It needs format 4.
     :param client_address: for a session, the address that signed in. ``label`` then describes the device.
     :param confirmation: set for a session that asked for it, as those of the web UI do. Older nodes ignore it.
+    :param is_signing: whether the key also signs tokens; see :mod:`callfs.fs.accounts.signing_keys`. It needs
+        format 6.
     """
 
     user: str
@@ -174,6 +176,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     ssh_fingerprint: str | None = None
     client_address: str = ""
     confirmation: Confirmation | None = None
+    is_signing: bool = False
 
     def is_expired(self, now: int) -> bool:
         """Return whether the key has expired."""

@@ -130,6 +130,7 @@ GROUPS: tuple[type[Any], ...] = (
 
 _FIELDS_OF_FORMAT_4 = {"key": {"ssh_fingerprint"}, "user": {"second_factor", "invitation"}}
 _FIELDS_OF_FORMAT_5 = {"user": {"display_name"}}
+_FIELDS_OF_FORMAT_6 = {"key": {"is_signing"}}
 
 
 def feature_of(record: Record) -> Feature:
@@ -137,6 +138,8 @@ def feature_of(record: Record) -> Feature:
     if isinstance(record, InodeRecord):
         return _feature_of_inode(record.inode)
     match record:
+        case TableRecord() if _has_field(record, _FIELDS_OF_FORMAT_6):
+            return Feature.FORMAT_6
         case TableRecord() if _has_field(record, _FIELDS_OF_FORMAT_5):
             return Feature.FORMAT_5
         case TableRecord() if _has_field(record, _FIELDS_OF_FORMAT_4):

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import stat
 import tempfile
+from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 
@@ -22,6 +23,7 @@ from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
 from callfs.fs.accounts.codes import unseal
 from callfs.fs.accounts.s3_keys import derive_secret
+from callfs.fs.accounts.signing_keys import derive_signing_key
 from callfs.fs.webhooks.signing import fingerprint
 from callfs.metadata.accounts import KEYS, USERS, digest_of
 from callfs.metadata.export_format import LinkRecord
@@ -139,12 +141,14 @@ async def secret_problems(
             f"{count_text(links, 'link')} may not work until you add the original auth.single_use_link_secret"
             + (f", which {place}" if saved.single_use_link_secret else "")
         )
-    masters, broken = [each.reveal().encode() for each in config.auth.key_secret], 0
+    masters, broken = [each.reveal().encode() for each in config.auth.key_secret], Counter[str]()
     async for key in KEYS.read_all(store):
-        digests = {digest_of(derive_secret(master, key.name)) for master in masters}
-        broken += key.value.is_s3 and digests.isdisjoint(key.value.digests)
-    if broken:
-        problems.append(f"{count_text(broken, 'S3 key')} will not work until you add the original auth.key_secret")
+        kind, derive = ("signing key", derive_signing_key) if key.value.is_signing else ("S3 key", derive_secret)
+        digests = {digest_of(derive(master, key.name)) for master in masters}
+        if (key.value.is_s3 or key.value.is_signing) and digests.isdisjoint(key.value.digests):
+            broken[kind] += 1
+    for kind, count in sorted(broken.items()):
+        problems.append(f"{count_text(count, kind)} will not work until you add the original auth.key_secret")
     masters += [each.reveal().encode() for each in config.auth.single_use_link_secret]
     unreadable = 0
     async for user in USERS.read_all(store):

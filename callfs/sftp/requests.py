@@ -167,7 +167,7 @@ class Requests:
         return packets.packet(packets.VERSION, (Type.VERSION, b"".join(offered)))
 
     def _path(self, request: Reader) -> str:
-        return packets.resolve(request.string(), self._home or paths.ROOT)
+        return packets.resolve(request.string(), self._home or paths.ROOT, self._server.strict_paths)
 
     # Handles.
 
@@ -313,7 +313,8 @@ class Requests:
         return await self._rename(request, overwrite=True)
 
     async def _real_path(self, request: Reader) -> Reply:
-        return packets.one_name(self._path(request))
+        # This is never strict, because clients implement "cd .." with it.
+        return packets.one_name(packets.resolve(request.string(), self._home or paths.ROOT))
 
     async def _read_link(self, request: Reader) -> Reply:
         raise BadRequest(f"{(await self._table.stat(self._path(request))).path} is not a symbolic link")

@@ -33,6 +33,7 @@ _FIELDS = (
     "request_id",
     "link_of",
     "key_id",
+    "sub",
     "subject",
     "origin_user",
     "origin_request_id",
@@ -53,7 +54,8 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     :param source: the origin of a copy to ``path``.
     :param destination: the target of a move or copy of ``path``.
     :param link_of: the user whose link authorized the request.
-    :param key_id: the stored key or session that authenticated the request.
+    :param key_id: the stored key or session that authenticated the request, or that signed its token.
+    :param sub: the application's user in that token. It is empty if the token names none.
     :param subject: the account that the request changes: ``user:NAME``, ``group:NAME`` or ``key:ID``.
     :param version_id: the version of an S3 object that the request changes or deletes.
     :param objects: the number of objects in an S3 batch delete, or of operations in a batch of an import.
@@ -67,6 +69,7 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     destination: str | None = None
     link_of: str | None = None
     key_id: str | None = None
+    sub: str | None = None
     subject: str | None = None
     version_id: str | None = None
     objects: int | None = None

@@ -19,6 +19,7 @@ The protocols and resources:
 
 - ``rest/``: the REST API and its OpenAPI description
 - ``links/``: share links and public directories
+- ``tokens/``: the requests that browsers make with a token
 - ``login/``: signing in with a password or OpenID Connect
 - ``internal/``: the routes for other nodes and for administration commands
 - ``tus/``, ``webdav/``, ``websocket/``: resumable uploads, WebDAV and WebSocket transfers

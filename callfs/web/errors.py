@@ -27,6 +27,7 @@ STATUS: Mapping[str, int] = MappingProxyType(
         "NOT_A_FILE": 400,
         "NOT_A_DIRECTORY": 400,
         "AUTHENTICATION_FAILED": 401,
+        "TOKEN_EXPIRED": 401,
         "PERMISSION_DENIED": 403,
         "NOT_FOUND": 404,
         "FILE_NOT_FOUND": 404,

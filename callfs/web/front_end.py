@@ -6,7 +6,7 @@ Protocols that differ from it in only a few respects subclass it.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
 from msgspec.structs import replace
@@ -16,7 +16,7 @@ from callfs.errors import BadRequest, CallFSError, MethodNotAllowed, NotFound
 from callfs.fs.accounts.writer import CALLER
 from callfs.model import Principal
 from callfs.web import write_options
-from callfs.web.application import Match, is_served_before_ready
+from callfs.web.application import Match, Target, is_served_before_ready
 from callfs.web.cors import Vocabulary
 from callfs.web.errors import error_response
 from callfs.web.messages import Response, Sender
@@ -109,12 +109,19 @@ class RestFrontEnd(FrontEnd):
         if head.method == "OPTIONS":
             preflight = site.cross_origin.preflight_headers(head.headers, site.vocabulary)
             return Response(status=204, headers={**self.options, **preflight})
+        return await self.match(incoming, head.path, partial(self._serve, incoming))
+
+    async def match(
+        self, incoming: Incoming, raw_path: str, serve: Callable[[Match], Awaitable[Response]]
+    ) -> Response:
+        """Run ``serve`` for the route of a path."""
+        site = incoming.site
         try:
-            return await site.application.dispatch(head.method, head.path, partial(self._serve, incoming))
+            return await site.application.dispatch(incoming.head.method, raw_path, serve)
         except (NotFound, MethodNotAllowed):
             if incoming.route == NO_ROUTE:
                 # Do not reveal to unauthenticated clients which URLs exist.
-                access = site.application.required_access(head.path)
+                access = site.application.required_access(raw_path)
                 if access is Access.INTERNAL:
                     incoming.route = NO_INTERNAL_ROUTE
                 if access is not Access.PUBLIC:
@@ -127,14 +134,7 @@ class RestFrontEnd(FrontEnd):
         entry = route.entry
         incoming.route = entry.pattern
         is_public = entry.access is Access.PUBLIC
-        target = None
-        # In a request made through a link, the path is relative to the link's directory.
-        if head.method in MUTATING_METHODS and PATH in entry.captures and not is_public:
-            try:
-                target = route.target()
-                incoming.audit.path = target.path
-            except BadRequest:
-                pass  # raised again after authentication
+        target = self.audited_target(incoming, route) if head.method in MUTATING_METHODS else None
         principal = ANONYMOUS if is_public else await self.authenticate(incoming, entry.access)
         incoming.user = principal.user
         CALLER.set(principal)
@@ -146,6 +146,19 @@ class RestFrontEnd(FrontEnd):
         if entry.long_poll:
             incoming.begin_long_poll()
         return await route.call(request)
+
+    def audited_target(self, incoming: Incoming, route: Match) -> Target | None:
+        """Record the path that a request tries to change, if any, and return its target."""
+        entry = route.entry
+        # In a request made through a link, the path is relative to the link's directory.
+        if PATH not in entry.captures or entry.access is Access.PUBLIC:
+            return None
+        try:
+            target = route.target()
+        except BadRequest:
+            return None  # raised again after authentication
+        incoming.audit.path = target.path
+        return target
 
     def authenticate(self, incoming: Incoming, access: Access) -> Awaitable[Principal]:
         """Return the sender of a request for a route that is not public."""

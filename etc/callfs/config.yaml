@@ -34,6 +34,8 @@ server:
   #hsts: max-age=31536000
   # Origins allowed to call the API from a browser (CORS)
   #cors_origins: []
+  # Refuse paths with a ".." segment instead of resolving them. Turn it on if an application builds paths from names.
+  #strict_paths: false
   # Serve HTTP/3 over UDP in addition to HTTPS
   #enable_quic: false
   #quic_listen_addr: ":8443"

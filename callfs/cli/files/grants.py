@@ -229,7 +229,7 @@ def access(path: str | None, user: str | None, as_json: bool) -> None:
 
     The grants and links of deleted entries follow. For a removed user, it shows what the name would inherit.
 
-    Keys and presigned URLs are not listed, because they never exceed their user's access.
+    Signing keys are listed. Other keys and presigned URLs are not, because they never exceed their user's access.
     """
     with report_failures("access"):
         remote = parse(path or "/")
@@ -257,8 +257,9 @@ def access(path: str | None, user: str | None, as_json: bool) -> None:
                 if each["source"] == "grant" and not each["is_suspended"]:
                     del each["source"], each["allows"], each["description"], each["is_suspended"]
             del fields["copy_is_private"], fields["copy_intent"]
-            if not fields["public_below"]:
-                del fields["public_below"]
+            for name in ("public_below", "signing_keys"):
+                if not fields[name]:
+                    del fields[name]
             print_json(**fields)
         else:
             _print_access(found)
@@ -316,6 +317,7 @@ def _print_access(found: Access) -> None:
         rows.append(("link holders", level, why + (", with a password" if link.has_password else "")))
     if found.links is None:
         rows.append(("link holders", "unknown", "the server is too old to report links"))
+    rows += [("token holders", key.level, f"signing key {key.id} of {key.user}") for key in found.signing_keys]
     rows.append(("other users", found.others_level, private or "not private; excludes restricted users"))
     click.echo("\n".join(table(("WHO", "LEVEL", "WHY"), rows)))
     click.echo("\n" + printable(f"{found.user} has {found.level}: {'; '.join(found.reasons)}"))

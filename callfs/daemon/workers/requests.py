@@ -30,6 +30,7 @@ from callfs.errors import (
 )
 from callfs.fs.accounts.writer import CALLER
 from callfs.model import INTERNAL_USER, Principal
+from callfs.paths import IS_STRICT
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import IpcHandlers
 from callfs.telemetry import tracing
@@ -69,6 +70,7 @@ class _ForwardedRequest(msgspec.Struct, frozen=True):
     declared_length: int | None
     body: bytes | None
     audit: AuditDetails
+    strict_paths: bool
 
 
 class _ForwardedResponse(msgspec.Struct, frozen=True):
@@ -162,6 +164,7 @@ class RequestForwarder:
             declared_length=request.body.declared_length,
             body=request.body.read_if_buffered(_MAX_BUFFERED_BODY_BYTES),
             audit=request.audit,
+            strict_paths=IS_STRICT.get(),
         )
         self._bodies[number] = request.body
         try:
@@ -339,6 +342,7 @@ class ForwardedRequestHandler:
         )
         tracing.enter(origin or local_origin)
         CALLER.set(forwarded.principal)
+        IS_STRICT.set(forwarded.strict_paths)
         route = getattr(self._resources[forwarded.resource], forwarded.route)
         running = self._running[forwarded.number] = Deferred.fromCoroutine(route(self._request(forwarded)))
         try:

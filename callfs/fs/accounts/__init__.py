@@ -11,4 +11,5 @@ Users, groups and keys in the metadata store.
 - ``namesakes``: warns about what stays with a name
 - ``lookups``: limits the load from unknown keys
 - ``s3_keys``: derives S3 credentials
+- ``signing_keys``: derives and finds the keys that sign tokens
 """

@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 import re
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
 
 from callfs.errors import AuthenticationFailed, Conflict, NotFound, PermissionDenied
 from callfs.fs.accounts.s3_keys import derive_secret
+from callfs.fs.accounts.signing_keys import (
+    ReachingKey,
+    derive_signing_key,
+    new_signing_key_id,
+    signing_keys_reaching,
+)
 from callfs.fs.accounts.writer import Account, Change, Write, commit, drop, read_account, require_support
 from callfs.fs.context import FileContext
 from callfs.metadata.accounts import (
@@ -24,7 +31,7 @@ from callfs.metadata.accounts import (
 )
 from callfs.metadata.features import Feature, require
 from callfs.metadata.records import DropRecords, Stored
-from callfs.model import Level, Principal
+from callfs.model import Inode, Level, Principal
 from callfs.ssh_keys import SshPublicKey, fingerprint
 from callfs.storage.context import MICROSECONDS
 
@@ -109,6 +116,7 @@ class Keys:
         label: str = "",
         s3_master: bytes | None = None,
         ssh: SshPublicKey | None = None,
+        signing_master: bytes | None = None,
     ) -> NewKey:
         """
         Create a key.
@@ -116,11 +124,14 @@ class Keys:
         :param seconds: the key's lifetime, or ``None`` if it does not expire.
         :param s3_master: for an S3 key, the entry of ``auth.key_secret`` from which its secret is derived.
         :param ssh: for an SSH key, the public key. Its comment is the default label.
+        :param signing_master: like ``s3_master``, for a signing key.
         :raises Conflict: the user has too many keys, or already has this public key.
         """
         if ssh is not None:
             require(self._context.metadata, Feature.FORMAT_4, "registering an SSH key")
             label = label or ssh.comment[:MAX_LABEL_LENGTH]
+        if signing_master is not None:
+            require(self._context.metadata, Feature.FORMAT_6, "creating a signing key")
 
         async def plan() -> Change[NewKey]:
             account = await read_account(self._context, name)
@@ -128,6 +139,10 @@ class Keys:
             if s3_master is not None:
                 secret = derive_secret(s3_master, new.id)
                 new = NewKey(new.id, replace(new.key, digests=(digest_of(secret),), is_s3=True), secret)
+            if signing_master is not None:
+                key_id = new_signing_key_id(self._context.token_bytes)
+                secret = derive_signing_key(signing_master, key_id)
+                new = NewKey(key_id, replace(new.key, digests=(digest_of(secret),), is_signing=True), secret)
             expires_at = None if seconds is None else new.key.created_at + seconds * MICROSECONDS
             key = replace(new.key, level=level, path=path, expires_at=expires_at, label=label)
             user = replace(account.user, keys=(*await self._with_room(account), new.id))
@@ -164,6 +179,10 @@ class Keys:
     async def of_user(self, name: str) -> list[Stored[Key]]:
         """Return a user's keys, oldest first, including expired ones."""
         return await self._read((await read_account(self._context, name)).user)
+
+    def signing_for(self, chain: Sequence[Inode]) -> AsyncIterator[ReachingKey]:
+        """Yield the signing keys of all users whose tokens can reach the last inode of a chain."""
+        return signing_keys_reaching(self._context, chain)
 
     async def rotate(self, name: str, now: bool) -> NewKey:
         """

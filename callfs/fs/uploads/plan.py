@@ -6,11 +6,14 @@ import msgspec
 
 from callfs.errors import BadRequest, PayloadTooLarge
 from callfs.fs.write.spec import WriteSpec
+from callfs.fs.write.token_writes import is_within_token
 from callfs.model import Level, Principal
 from callfs.paths import ROOT, is_within
 from callfs.runtime.quantities import size_text
 
 PARTIAL = "partial"
+
+_TOKEN_EXPIRY_SECONDS = 86_400.0
 
 
 class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
@@ -20,6 +23,7 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
     :param user: the user who created the upload. No other user can append to it.
     :param account: the :meth:`~callfs.fs.users.Users.account_id` of that user, if it is a stored user.
     :param key_id: the stored key that created the upload.
+    :param sub: the ``sub`` of the token that created the upload, or ``None`` if the key was used directly.
     :param length: the total size in bytes, or the maximum size if ``deferred`` is true.
     :param deferred: whether the client has yet to declare the length.
     :param path: the path of the new file, or empty for a part that will be concatenated with others.
@@ -38,6 +42,7 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
     content_id: str
     account: str | None = None
     key_id: str | None = None
+    sub: str | None = None
     deferred: bool = False
     said: str = ""
     concat: str = ""
@@ -53,16 +58,24 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
         """Whether this is a concatenation of parts."""
         return bool(self.concat) and not self.is_part
 
+    def expiry_seconds(self, configured: float) -> float:
+        """Return the idle time after which the upload expires, given ``server.upload_expiry``."""
+        return configured if self.sub is None else min(configured, _TOKEN_EXPIRY_SECONDS)
+
     def is_open_to(self, principal: Principal, account: str | None) -> bool:
         """
         Return whether a principal may see, continue and delete the upload.
 
-        A limited key may use its own uploads, and those of its user's other keys only where it may write.
+        A limited key may use its own uploads, and those of its user's other keys only where it may write. A token
+        may use those that it could have created, if they are from the same key and ``sub``.
 
         :param account: the principal's :attr:`account`.
         """
         if (self.user, self.account) != (principal.user, account):
             return False
+        if (token := principal.token) is not None:
+            is_own = (self.key_id, self.sub) == (principal.key_id, token.sub)
+            return is_own and is_within_token(token, self.path, self, self.length)
         may_write = principal.level >= Level.WRITE and is_within(self.path or ROOT, principal.scope)
         return may_write or (principal.key_id is not None and self.key_id == principal.key_id)
 

@@ -38,6 +38,8 @@ async def admit_upload(context: FileContext, principal: Principal, plan: UploadP
     if plan.is_part and principal.level < Level.APPEND:
         raise PermissionDenied("this key can only read")
     plan = replace(plan, account=await account_of(context, principal), key_id=principal.key_id)
+    if principal.token is not None:
+        plan = replace(plan, sub=principal.token.sub)
     if plan.is_part:
         return plan
     publisher = Publisher(context, principal, plan.path, replace(plan, size=None if plan.deferred else plan.length))

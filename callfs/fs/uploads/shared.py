@@ -249,8 +249,9 @@ class SharedUploads:
 
     async def _begin(self, principal: Principal, plan: UploadPlan) -> MultipartUpload:
         state = UploadState(plan=msgspec.json.encode(plan).decode(), length=None if plan.deferred else plan.length)
+        expiry_seconds = plan.expiry_seconds(self._expiry_seconds)
         try:
-            return await self._multipart.begin(principal, plan.path or paths.ROOT, state, self._expiry_seconds)
+            return await self._multipart.begin(principal, plan.path or paths.ROOT, state, expiry_seconds)
         except Conflict as error:
             raise to_precondition_failed(error) from error
 
@@ -267,7 +268,8 @@ class SharedUploads:
             if length is not None and (declared := with_length(plan, length, offset)) != plan:
                 command = DeclareLength(at=context.now(), upload_id=upload.id, offset=offset, length=length)
                 upload, plan = _upload_of(await context.metadata.apply(command)), declared
-            append = Append(context, principal, upload, plan.length, body, checksum, self._expiry_seconds)
+            expiry_seconds = plan.expiry_seconds(self._expiry_seconds)
+            append = Append(context, principal, upload, plan.length, body, checksum, expiry_seconds)
             self._appends.add(append)
             try:
                 await append.run()

@@ -102,6 +102,7 @@ class UnfinishedUploads:
     def __init__(self, context: FileContext, contents: IPartialUploadStore | None, expiry_seconds: float) -> None:
         self.context = context
         self._contents = contents
+        self._expiry_seconds = expiry_seconds
         self._expiry = microseconds(expiry_seconds)
         self._open: dict[str, _Upload] = {}
         self._unreadable: dict[str, IPartialUpload] = {}
@@ -222,6 +223,11 @@ class UnfinishedUploads:
             if plan.length or plan.is_part
             else await self._publish_and_wait(principal, created)
         )
+
+    async def peek(self, principal: Principal, upload_id: str) -> Progress:
+        """Return the state of an upload or its result, without interrupting or publishing it."""
+        upload = await self._find(principal, upload_id)
+        return await self._finished_progress(principal, upload_id) if upload is None else self._progress(upload)
 
     async def progress(self, principal: Principal, upload_id: str) -> Progress:
         """
@@ -440,13 +446,16 @@ class UnfinishedUploads:
         self._open.pop(upload.content.id, None)
         self.context.metrics.unfinished_uploads(len(self._open))
 
+    def _expires_at(self, upload: _Upload) -> int:
+        return upload.content.changed_at + microseconds(upload.plan.expiry_seconds(self._expiry_seconds))
+
     def _progress(self, upload: _Upload) -> Progress:
         content, stored = upload.content, upload.stored
         return Progress(
             id=content.id,
             plan=upload.plan,
             offset=upload.plan.length if stored else content.size,
-            expires_at=content.changed_at + self._expiry,
+            expires_at=self._expires_at(upload),
             etag=stored.etag if stored else None,
             readers=stored.readers if stored else None,
         )
@@ -555,9 +564,7 @@ class UnfinishedUploads:
                         path=upload.plan.path,
                         user=upload.plan.user,
                     )
-            elif (
-                upload.content.changed_at + self._expiry < now and upload.lock.is_free and not upload.is_publishing
-            ):
+            elif self._expires_at(upload) < now and upload.lock.is_free and not upload.is_publishing:
                 _log.info("an upload of {path} has expired", event="upload_expired", path=upload.plan.path)
                 await self._delete(upload)
         for content in list(self._unreadable.values()):

@@ -90,6 +90,14 @@ class _Link(Struct):
     has_password: bool
 
 
+class _SigningKey(Struct):
+    """:param level: the highest level that the key's tokens can have on the path."""
+
+    id: str
+    user: str
+    level: _AnyLevel
+
+
 class Access(Struct, omit_defaults=True):
     """
     The access to a path.
@@ -104,6 +112,7 @@ class Access(Struct, omit_defaults=True):
         leaves a home or a share, so that the sharing policy at its destination decides.
     :param public_below: the descendants that have their own grant to anyone, if any. Absent with links=false.
     :param may_share: present if you lack manage, but own this private directory and may grant members up to write.
+    :param signing_keys: the keys of all users whose tokens can reach the path, if any. Absent with links=false.
     """
 
     path: str
@@ -122,6 +131,7 @@ class Access(Struct, omit_defaults=True):
     public_below: Sequence[str] = ()
     may_share: bool = False
     copy_intent: str | None = None
+    signing_keys: Sequence[_SigningKey] = ()
 
 
 class _SharedDirectory(Struct):
@@ -184,6 +194,10 @@ class GrantResource:
     async def _completed(self, caller: Principal, found: Explanation, access: Access) -> Access:
         """Add the ways in that take further queries."""
         access.links = [_link(caller, each) async for each in self._links.reaching(found.chain)]
+        signing = self._accounts.keys.signing_for(found.chain)
+        access.signing_keys = [
+            _SigningKey(each.id, each.key.user, each.level.label) async for each in signing
+        ] or ()
         if found.inode.is_directory:
             access.public_below = await self._grants.public_below(found.inode.path) or ()
         return access

@@ -24,7 +24,7 @@ Schema = dict[str, Any]
 
 ERRORS: dict[int, str] = {
     400: "BAD_REQUEST, INVALID_PATH, CHECKSUM_MISMATCH, NOT_A_FILE, NOT_A_DIRECTORY: the message has details.",
-    401: "AUTHENTICATION_FAILED: the credentials are missing or invalid.",
+    401: "AUTHENTICATION_FAILED: the credentials are missing or invalid. TOKEN_EXPIRED: renew the token.",
     403: "PERMISSION_DENIED: the resource belongs to another user.",
     404: "FILE_NOT_FOUND, LINK_NOT_FOUND or SHARD_NOT_FOUND: the resource does not exist.",
     409: "FILE_ALREADY_EXISTS, DIRECTORY_NOT_EMPTY, PARENT_NOT_A_DIRECTORY, CONFLICT: the request conflicts with "

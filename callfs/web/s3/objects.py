@@ -14,6 +14,7 @@ from callfs.metadata.buckets.parts import part_sizes
 from callfs.metadata.system_attributes import RETENTION
 from callfs.metadata.user_attributes import encode_tags, tags_in
 from callfs.model import ByteRange, Inode
+from callfs.passive_types import is_passive
 from callfs.web import write_options
 from callfs.web.messages import BlobBody, Policy, Response
 from callfs.web.s3 import attributes, content, encryption, keys, lifecycle, versioning
@@ -25,7 +26,6 @@ from callfs.web.s3.request import S3Request
 from callfs.web.s3.xml import Xml, element, xml_response
 from callfs.web.semantics import conditional, ranges, representation
 from callfs.web.semantics.dates import http_date
-from callfs.web.semantics.passive_types import is_passive
 
 OPERATIONS = Operations()
 

@@ -9,7 +9,6 @@ Werkzeug would replace only the parsing of ranges, conditions and CORS, and chan
 ``digests.py``             ``Content-Digest``, ``Repr-Digest`` and ``Content-MD5``
 ``dates.py``               RFC 3339 and HTTP dates
 ``representation.py``      The headers and listing entry of a file or directory
-``passive_types.py``       The media types that need no sandbox
 ``user_headers.py``        The headers for tags and user metadata
 ``tus.py``                 The headers of the tus resumable upload protocol
 ``zip_stream.py``          A streaming ZIP archive writer

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from callfs.errors import CallFSError, InternalError, OutcomeUnknown, ResourceLocked, RetryableError
+from callfs.errors import CallFSError, InternalError, OutcomeUnknown, ResourceLocked, RetryableError, TokenExpired
 from callfs.web.cors import Vocabulary
 from callfs.web.errors import error_response
 from callfs.web.front_end import RestFrontEnd
@@ -60,6 +60,8 @@ class TusFrontEnd(RestFrontEnd):
         """Return a response with the tus version, even if the request never reached its route."""
         is_upload = head.path not in (COLLECTION, _PREFIX)
         response = error_response(to_tus_error(head.method, error) if is_upload else error)
+        if is_upload and isinstance(error, TokenExpired):
+            response = replace(response, status=423)  # see to_tus_error
         return replace(response, headers={**response.headers, "Tus-Resumable": tus.VERSION})
 
 

@@ -21,6 +21,7 @@ from callfs.errors import (
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.uploads.plan import PARTIAL, Part, Progress, UploadPlan
 from callfs.fs.write.spec import ExpectedDigest
+from callfs.fs.write.token_writes import restrict_to_token
 from callfs.ids import TokenBytes, new_content_id
 from callfs.metadata.history.items import is_version
 from callfs.model import Preconditions, Principal
@@ -68,6 +69,9 @@ class RemoteParts(Protocol):
 
 class _Service(Protocol):
     """The operations that uploads on this node's disk and shared uploads have in common."""
+
+    async def peek(self, principal: Principal, upload_id: str) -> Progress:
+        """Return an upload's state without interrupting it."""
 
     async def progress(self, principal: Principal, upload_id: str) -> Progress:
         """Return an upload's progress."""
@@ -265,8 +269,12 @@ class LocalUploads:
         metadata = tus.parse_metadata(raw_metadata)
         path = "" if concat == PARTIAL else tus.destination_path(metadata)
         request.audit.path = path or None
-        if length is not None and length > self._max_upload_bytes:
-            raise PayloadTooLarge(f"the upload exceeds the limit of {size_text(self._max_upload_bytes)}")
+        token, max_bytes = request.principal.token, self._max_upload_bytes
+        if token is not None:
+            token.check_permitted(path, "create", "replace")
+            max_bytes = min(max_bytes, token.max_size)
+        if length is not None and length > max_bytes:
+            raise PayloadTooLarge(f"the upload exceeds the limit of {size_text(max_bytes)}")
         if path:
             spec = await write_options.TUS.read(request, self._filesystem.session(request.principal), path)
         else:
@@ -279,10 +287,12 @@ class LocalUploads:
             mtime=tus.parse_mtime(metadata.get("mtime")) if spec.mtime is None else spec.mtime,
             content_id=new_content_id(self._token_bytes),
         )
+        if token is not None:
+            spec = restrict_to_token(token, path, spec)
         return UploadPlan(
             **asdict(spec),
             user=request.principal.user,
-            length=self._max_upload_bytes if length is None else length,
+            length=max_bytes if length is None else length,
             deferred=length is None,
             path=path,
             said=raw_metadata,
@@ -304,12 +314,7 @@ class LocalUploads:
 
     async def _is_final(self, request: Request, upload_id: str) -> bool:
         """Return whether an upload is a concatenation, without interrupting a request that appends to it."""
-        if _is_shared(upload_id):
-            return (await self._shared.peek(request.principal, upload_id)).plan.is_final
-        unfinished = await self._uploads.unfinished(request.principal)
-        found = next((each for each in unfinished if each.id == upload_id), None)
-        progress = found or await self._uploads.progress(request.principal, upload_id)
-        return progress.plan.is_final
+        return (await self._service_of(upload_id).peek(request.principal, upload_id)).plan.is_final
 
 
 def _is_shared(upload: str) -> bool:

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import AsyncIterator, Mapping
 from urllib.parse import unquote
+
+import msgspec
 
 from callfs.backends.interfaces import ForwardedResponse, IRequestForwarder
 from callfs.errors import BadRequest, FileNotFound, InsufficientStorage, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.uploads.plan import Part
 from callfs.ids import is_blob_id
+from callfs.model import Principal
 from callfs.web.messages import Request, Response
 from callfs.web.tus.local import BLOB_HEADER
 
 ADMIN_HEADER = "X-CallFS-Admin"
 KEY_HEADER = "X-CallFS-Key-ID"
+TOKEN_HEADER = "X-CallFS-Token-Limits"  # noqa: S105 (the name of a header)
 
 _FORWARDED_REQUEST_HEADERS = ("Content-Type", "Tus-Resumable", "Upload-Checksum", "Upload-Length", "Upload-Offset")
 _FORWARDED_RESPONSE_HEADERS = (
@@ -91,8 +96,6 @@ class RemoteUploads:
         # A malformed ID would produce an invalid URL, and the failure would be attributed to the other node.
         if not is_blob_id(upload_id) or not await self._filesystem.api_endpoint(instance_id):
             raise FileNotFound("the upload does not exist or has expired; start a new one")
-        admin_header = {ADMIN_HEADER: "true"} if request.principal.is_admin else {}
-        key_header = {} if request.principal.key_id is None else {KEY_HEADER: request.principal.key_id}
         chunks: AsyncIterator[bytes] | None = None
         length = None
         if method == "PATCH":
@@ -103,13 +106,25 @@ class RemoteUploads:
             instance_id,
             method,
             f"/v1/internal/uploads/{upload}",
-            {**headers, **admin_header, **key_header},
+            {**headers, **_principal_headers(request.principal)},
             chunks,
             length,
         )
         if reply.status in _TRANSIENT_STATUSES or (method == "HEAD" and reply.status >= 500):
             raise ServiceUnavailable(f"node {instance_id} cannot continue this upload right now")
         return reply
+
+
+def _principal_headers(principal: Principal) -> dict[str, str]:
+    """Return the headers from which the other node rebuilds the limits of a principal."""
+    if principal.token is not None:
+        # A node that does not know tokens finds no such key, instead of applying the key's full permissions.
+        limits = msgspec.json.encode((principal.key_id, principal.token))
+        return {KEY_HEADER: "token", TOKEN_HEADER: b64encode(limits).decode()}
+    headers = {ADMIN_HEADER: "true"} if principal.is_admin else {}
+    if principal.key_id is not None:
+        headers[KEY_HEADER] = principal.key_id
+    return headers
 
 
 async def _empty_body() -> AsyncIterator[bytes]:

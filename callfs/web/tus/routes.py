@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from base64 import b64decode
 from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Literal
 
+import msgspec
 from klein import Klein
 from msgspec import Struct
 from msgspec.structs import replace
@@ -21,6 +23,7 @@ from callfs.errors import (
 from callfs.fs.filesystem import Filesystem
 from callfs.model import Principal
 from callfs.telemetry import tracing
+from callfs.tokens import TokenLimits
 from callfs.web import write_options
 from callfs.web.errors import error_response
 from callfs.web.internal.blobs import INSTANCE_HEADER
@@ -32,7 +35,7 @@ from callfs.web.schemas import BYTES, Count
 from callfs.web.semantics import tus
 from callfs.web.tus.front_end import to_tus_error
 from callfs.web.tus.local import COLLECTION, LocalUploads, Upload
-from callfs.web.tus.remote import ADMIN_HEADER, KEY_HEADER, RemoteUploads
+from callfs.web.tus.remote import ADMIN_HEADER, KEY_HEADER, TOKEN_HEADER, RemoteUploads
 from callfs.web.write_options import PLACEMENT_PARAMETERS
 
 CHECKSUM_MISMATCH = 460
@@ -188,9 +191,13 @@ class InternalUploadResource:
     async def _handle(self, request: Request) -> Response:
         origin = tracing.from_headers(request.headers)
         user: Principal | None = Principal(origin.user if origin else "", request.header(ADMIN_HEADER) == "true")
-        if (key_id := request.header(KEY_HEADER)) is not None:
+        key_id, token = request.header(KEY_HEADER), None
+        if (limits := request.header(TOKEN_HEADER)) is not None:
+            key_id, token = msgspec.json.decode(b64decode(limits), type=tuple[str, TokenLimits])
+        if key_id is not None:
             user = await self._users.resolve(origin.user if origin else "", key_id)
         if user is not None:
+            user = replace(user, token=token)
             with suppress(AuthenticationFailed):
                 return await self._local.handle(
                     replace(request, principal=user), request.method, request.captured["id"]

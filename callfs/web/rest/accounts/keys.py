@@ -42,6 +42,8 @@ class KeyOrder(JsonBody, frozen=True):
     :param s3: whether to create a key for the S3 API instead. The node needs auth.key_secret.
     :param ssh_public_key: an SSH public key to register for SFTP instead, in the OpenSSH or RFC 4716 form. Its
         comment is the default label.
+    :param signing: whether the key can also sign tokens. Its level is at most write, and the node needs
+        auth.key_secret.
     """
 
     level: LevelName = "write"
@@ -51,6 +53,7 @@ class KeyOrder(JsonBody, frozen=True):
     user: str | None = None
     s3: bool = False
     ssh_public_key: str | None = None
+    signing: bool = False
 
 
 class _DeviceOrder(JsonBody, frozen=True):
@@ -70,6 +73,7 @@ class _Key(Struct):
     """
     :param access_key_id: the access key ID of an S3 key, or null for any other key.
     :param ssh_fingerprint: the SHA256 fingerprint of an SSH key, or null for any other key.
+    :param signing: whether the key can sign tokens.
     """
 
     id: str
@@ -81,6 +85,7 @@ class _Key(Struct):
     expires_at: DateTime | None
     access_key_id: str | None
     ssh_fingerprint: str | None
+    signing: bool
 
 
 class NewKey(_Key):
@@ -153,20 +158,25 @@ class KeyResource:
             raise BadRequest("a label must not contain NUL")
         if body.s3 and body.ssh_public_key is not None:
             raise BadRequest("a key is either an S3 key or an SSH key; omit s3 or ssh_public_key")
+        if body.signing and (body.s3 or body.ssh_public_key is not None):
+            raise BadRequest("a signing key cannot be an S3 key or an SSH key; create separate keys")
+        if body.signing and body.level == "manage":
+            raise BadRequest("the level of a signing key must be read, append or write")
         ssh = None if body.ssh_public_key is None else parse_public_key(body.ssh_public_key)
         level, path = parse_level(body.level), canonical(body.path)
         await self._keys.check_lifetime(request.principal, body.expiry_seconds)
-        owner, master = _owner(request, body.user), self._s3_master() if body.s3 else None
+        owner, master = _owner(request, body.user), self._master("S3") if body.s3 else None
+        signing = self._master("signing") if body.signing else None
         await self._sessions.check_confirmed(request.principal)
-        new = await self._keys.create(owner, level, path, body.expiry_seconds, body.label, master, ssh)
+        new = await self._keys.create(owner, level, path, body.expiry_seconds, body.label, master, ssh, signing)
         record_subject(request, "key", new.id)
         return new
 
-    def _s3_master(self) -> bytes:
+    def _master(self, kind: str) -> bytes:
         if not self._signing.masters:
             raise Conflict(
-                "S3 keys need auth.key_secret: set it to the same random secret of at least 16 characters on all "
-                "nodes, and reload them"
+                f"{kind} keys need auth.key_secret: set it to the same random secret of at least 16 characters on "
+                "all nodes, and reload them"
             )
         return self._signing.masters[0]
 
@@ -213,4 +223,5 @@ def _describe(key_id: str, key: Key) -> _Key:
         expires_at=None if key.expires_at is None else rfc3339(key.expires_at),
         access_key_id=access_key_id(key_id) if key.is_s3 else None,
         ssh_fingerprint=key.ssh_fingerprint,
+        signing=key.is_signing,
     )

@@ -10,11 +10,11 @@ from callfs import paths
 from callfs.backends.interfaces import ContentReader, IBlobReader
 from callfs.fs.types import OpenFile
 from callfs.model import ByteRange, Inode
+from callfs.passive_types import is_passive
 from callfs.web import write_options
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.query import Parameter
 from callfs.web.semantics import conditional, ranges, representation, user_headers
-from callfs.web.semantics.passive_types import is_passive
 
 RANGE_HEADERS = (
     Parameter("Range", "bytes=first-last. Multiple ranges are returned as multipart/byteranges."),

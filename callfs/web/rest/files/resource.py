@@ -8,7 +8,7 @@ from typing import Any, Literal
 from urllib.parse import urlsplit
 
 from klein import Klein
-from msgspec import UNSET
+from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from callfs import paths
@@ -24,6 +24,7 @@ from callfs.errors import (
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.readers.previews import Preview
 from callfs.fs.write.spec import WriteSpec
+from callfs.fs.write.token_writes import restrict_to_token
 from callfs.metadata.commands import Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.model import Inode, Preconditions
@@ -88,6 +89,12 @@ PUT_PARAMETERS = (
 )
 
 
+class WrittenFile(Struct):
+    """The file that was written with a token. With an API key, the response has no body."""
+
+    path: str
+
+
 class FileResource:
     """
     Routes that read, write, move and delete files and directories by path.
@@ -150,6 +157,9 @@ class FileResource:
             if inode.is_directory:
                 return self._directory_head(request, inode)
             return download.head_response(request, inode, self._instance_id, as_attachment=as_attachment)
+        if (token := request.principal.token) is not None and not token.allows("read", request.path):
+            await self._stat(request)  # refuses a file
+            return await self._list(request)
         if conditional.is_conditional(request.headers):
             # Evaluate the preconditions before opening the content. If it is on another node, opening it would
             # start a needless transfer, or fail if that node is unreachable.
@@ -181,6 +191,8 @@ class FileResource:
                 return await self._create_directory(request)
             return await self._write(request, create_only=True)
         except FileAlreadyExists as error:
+            if request.principal.token is not None:
+                raise FileAlreadyExists(error.message) from error  # without the addresses of nodes
             raise await self._conflict(error) from error
 
     async def _create_directory(self, request: Request) -> Response:
@@ -220,6 +232,11 @@ class FileResource:
             spec = replace(spec, create_only=True)
         elif request.parameters and not parse_boolean("overwrite", request.query("overwrite"), default=True):
             spec = replace(spec, preconditions=replace(spec.preconditions, if_none_match=conditional.ANY))
+        if (token := request.principal.token) is not None:
+            spec = restrict_to_token(token, path, spec)
+            content = write_options.source_of(request, min(self._max_upload_bytes, token.max_size))
+            response = self._write_response(await session.write(path, spec, content), spec)
+            return json_response(request, WrittenFile(path), response.status, response.headers)
         if source is None:
             written = await session.write(path, spec, write_options.source_of(request, self._max_upload_bytes))
             return self._write_response(written, spec)
@@ -361,7 +378,10 @@ class FileResource:
         return FileAlreadyExists(error.message, **details)
 
     async def _stat(self, request: Request) -> Inode:
-        return await self._filesystem.session(request.principal).stat(request.path, request.directory_expected)
+        inode = await self._filesystem.session(request.principal).stat(request.path, request.directory_expected)
+        if (token := request.principal.token) is not None:
+            token.check_permitted(request.path, "list" if inode.is_directory else "read")
+        return inode
 
     async def _manifest(self, request: Request) -> Response:
         inode = await self._stat(request)
@@ -376,6 +396,8 @@ class FileResource:
         return Response(headers={"Content-Type": JSON} | common_headers(inode))
 
     async def _list(self, request: Request) -> Response:
+        if (token := request.principal.token) is not None:
+            token.check_permitted(request.path, "list")
         listing = await self._filesystem.session(request.principal).listing(request.path)
         conditional.evaluate_read(request.headers, None, None)
         headers = (

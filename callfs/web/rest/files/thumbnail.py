@@ -57,16 +57,23 @@ async def thumbnail_response(filesystem: Filesystem, request: Request, inode: In
         raise BadRequest("thumbnail can't be combined with archive or manifest")
     if (thumbnails := filesystem.thumbnails) is None:
         raise BadRequest("thumbnails are disabled on this node; see thumbnails.enabled")
-    user = request.principal.user
-    order = order_for(inode, variant, f"user {user}" if user else request.client_address)
+    user, token = request.principal.user, request.principal.token
+    order = order_for(
+        inode, variant, f"user {user}" if user else request.client_address, sub=token.sub if token else ""
+    )
     # Browsers must revalidate, so that a revoked permission takes effect.
     headers = {"ETag": f'"{order.key}"', "Cache-Control": "private, no-cache"}
+    policy = Policy.STORED
+    if token is not None:
+        # The front end for tokens then caches and embeds the thumbnail like a picture with the file's headers.
+        headers["Cache-Control"] = (inode.headers or {}).get("cache-control", "")
+        policy = Policy.PASSIVE
     if conditional.evaluate_read(request.headers, headers["ETag"], None) is conditional.ReadOutcome.NOT_MODIFIED:
-        return Response(status=304, headers=headers, policy=Policy.STORED)
+        return Response(status=304, headers=headers, policy=policy)
     thumbnail = await thumbnails.get(order)
     return Response(
         headers=headers | {"Content-Type": thumbnail.content_type},
         body=b"" if request.method == "HEAD" else thumbnail.data,
         content_length=len(thumbnail.data),
-        policy=Policy.STORED,
+        policy=policy,
     )

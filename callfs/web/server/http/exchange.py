@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 
 from callfs.errors import BadRequest, CallFSError
 from callfs.model import INTERNAL_USER, Principal
+from callfs.paths import IS_STRICT
 from callfs.runtime.deferreds import Task
 from callfs.telemetry import tracing
 from callfs.telemetry.audit import AuditDetails, RequestSummary
@@ -138,6 +139,7 @@ class Exchange:
             self._transport.abort()
 
     async def _run(self) -> None:
+        IS_STRICT.set(self.site.settings.strict_paths)
         body_was_complete = self.body.complete
         response: Response | Upgraded | None
         try:

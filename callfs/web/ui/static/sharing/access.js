@@ -66,6 +66,7 @@ export function AccessList({ access, mayManage, mayShare, mayWrite, onChanged })
       ${access.grants.filter((each) => !repeatsOwner(each) && !isSuperseded(each)).map(grant)}
       ${access.public_below?.map((path) => line(subjectText("anyone"), "read", `only ${path}`))}
       ${access.links.map(link)}
+      ${access.signing_keys?.map(({ id, user, level }) => line("Token holders", level, `signing key ${id} of ${user}`))}
       ${line("Administrators", "manage")}
       ${line("Other users", access.others_level, hidden ? (hidden.path === access.path ? "private" : `${hidden.path} is private`) : "unless they are restricted")}
     </ul>

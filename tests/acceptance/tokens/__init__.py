@@ -1,0 +1,1 @@
+"""Tokens for browsers, against real daemons."""
