@@ -166,7 +166,7 @@ async def check_restore(context: FileContext, principal: Principal, entry: Inode
     account = user_account(principal.user)
     reading = await context.usage.read(context.metadata, context.clock, context.now(), [account, entry.id])
     if principal.quota.files is not None:
-        reading = await count_uploads_once(context.metadata, reading)
+        reading = await count_uploads_once(context.metadata, context.usage.uploads, reading)
     totals, grace = reading.users[account], await read_grace(context, principal.user)
     size = reading.totals[entry.id] if entry.is_directory else Totals(1, entry.size)
     for unit, limit in limits_of(principal.quota).items() if reading.accuracy is Accuracy.CURRENT else ():

@@ -1,8 +1,8 @@
 """
 The multipart uploads as the rest of CallFS sees them: listed, limited and removed like resumable uploads.
 
-Uploads are indexed by bucket, so a query for a user reads the records of all uploads. They are few, because each
-user has a limit and an idle upload expires.
+Uploads are indexed by bucket, so listing a user's uploads reads all records. Creating and continuing an upload use
+:mod:`callfs.fs.usage.open_uploads` instead.
 """
 
 from __future__ import annotations
@@ -25,7 +25,6 @@ from callfs.metadata.buckets.multipart import (
 )
 from callfs.metadata.history.items import UPLOADS, Kind, retained_of
 from callfs.metadata.quotas import quotas_along
-from callfs.metadata.records import truncated
 from callfs.model import ROOT_INODE_ID, Inode, Principal
 
 
@@ -66,35 +65,28 @@ class UnfinishedMultipart:
     def __init__(self, context: FileContext) -> None:
         self._context = context
 
-    async def scan(
-        self, bucket_id: str = "", user: str | None = None, below: str = paths.ROOT
-    ) -> AsyncIterator[OpenUpload]:
-        """
-        Yield all uploads, or a user's, or those that may be for a bucket. No permissions are checked.
-
-        :param below: a directory of that bucket. Resumable uploads outside it may be omitted.
-        """
+    async def scan(self, bucket_id: str = "", user: str | None = None) -> AsyncIterator[OpenUpload]:
+        """Yield all uploads, or a user's, or those that may be for a bucket. No permissions are checked."""
         buckets: dict[str, str | None] = {}
-        for prefix in (bucket_id, f"{ROOT_INODE_ID}/{truncated(below[1:])}") if bucket_id else ("",):
+        for prefix in (bucket_id, f"{ROOT_INODE_ID}/") if bucket_id else ("",):
             async for record in UPLOADS.read_all(self._context.metadata, prefix):
                 if user in (None, record.value.owner):
                     yield await self._locate(record.value, buckets)
 
     async def _locate(self, item: Inode, buckets: dict[str, str | None]) -> OpenUpload:
-        """:param buckets: a cache of the path of each bucket by its ID."""
         retained = retained_of(item)
-        if is_resumable(item):
-            return OpenUpload(retained.path, item)
-        if (bucket_id := retained.ancestor_ids[0]) not in buckets:
+        return OpenUpload(await self._present_path(retained.ancestor_ids[0], retained.path, buckets), item)
+
+    async def _present_path(self, bucket_id: str, path: str, buckets: dict[str, str | None]) -> str | None:
+        """:param buckets: a cache of the path of each bucket by its ID."""
+        if bucket_id == ROOT_INODE_ID:
+            return path
+        if bucket_id not in buckets:
             found = await self._context.metadata.get_by_id(bucket_id)
             is_bucket = found is not None and paths.is_reachable(found.path) and paths.depth(found.path) == 1
             buckets[bucket_id] = found.path if found is not None and is_bucket else None
         bucket = buckets[bucket_id]
-        return OpenUpload(bucket and f"{bucket}/{key_of(retained.path)}", item)
-
-    async def count(self, user: str) -> int:
-        """Return the number of a user's uploads."""
-        return sum([record.value.owner == user async for record in UPLOADS.read_all(self._context.metadata)])
+        return bucket and f"{bucket}/{key_of(path)}"
 
     async def list(self, principal: Principal, of_everyone: bool = False) -> Sequence[OpenUpload]:
         """Return the principal's S3 uploads, oldest first. For an administrator, ``of_everyone`` adds the rest."""
@@ -108,11 +100,15 @@ class UnfinishedMultipart:
         limited = [part[-1] for part, _ in quotas_along(chain)]
         if not limited:
             return ()
-        top = min((each.path for each in limited), key=len)
-        uploads = self.scan("" if top == paths.ROOT else chain[1].id, below=top)
-        return [
-            (each.path, each.size) async for each in uploads if each.path and each.size and each.id != upload_id
-        ]
+        is_global = any(each.path == paths.ROOT for each in limited)
+        found, buckets = [], dict[str, str | None]()
+        for each in await self._context.usage.uploads.all(self._context.metadata):
+            may_count = is_global or each.is_shared or each.bucket_id == chain[1].id
+            if may_count and each.parts.bytes and each.id != upload_id:
+                path = await self._present_path(each.bucket_id, each.path, buckets)
+                if path is not None and any(paths.is_within(path, directory.path) for directory in limited):
+                    found.append((path, each.parts.bytes))
+        return found
 
     async def remove(self, principal: Principal, upload_id: str) -> None:
         """

@@ -236,7 +236,9 @@ async def _read(
     if principal.quota.bytes is not None and used.bytes + size > principal.quota.bytes:
         arriving = {appended_to: size} if appended_to else {}
         for _ in range(_MAX_ATTEMPTS):
-            credit = await overwritten_bytes(context.metadata, principal, context.now(), completed_id, arriving)
+            credit = await overwritten_bytes(
+                context.metadata, context.usage.uploads, principal, context.now(), completed_id, arriving
+            )
             # An upload that completes during the scan gives no credit, so the total must reflect its completion.
             reading = await context.usage.read(context.metadata, context.clock, context.now(), accounts)
             earlier, used = used, reading.totals[account]
@@ -247,7 +249,7 @@ async def _read(
         return reading
     if all(2 * each.total.files < principal.quota.files for each in reading.users.values()):
         return reading  # far from the limit, the correction is not worth its scan
-    return await count_uploads_once(context.metadata, reading, completed_id)
+    return await count_uploads_once(context.metadata, context.usage.uploads, reading, completed_id)
 
 
 def _usage(reading: Reading) -> Usage:
@@ -284,17 +286,17 @@ async def check_size(
     quotas = {each.account: each.quota for each in demands}
     if will_recheck and not reserved and await _ample_bounds(context, quotas, size):
         return _UNLOCKED_WRITES * size
-    others = sum((Totals(1 if other else 0, length) for other, length in reserved), NOTHING)
+    others = _totals_of(reserved)
     reading = await _read(context, principal, list(quotas), size + others.bytes, completed_id)
     usage, limits = _usage(reading), []
     for demand in demands:
         if (used := usage[demand.account]) is None:
             continue
-        if not demand.chain:
-            used += -charged
-        for other, length in reserved:
-            if not demand.chain or (other and paths.is_within(other, demand.chain[-1].path)):
-                used += Totals(1 if other else 0, length)
+        if demand.chain:
+            start = paths.subtree_start(demand.chain[-1].path)
+            used += _totals_of([each for each in reserved if each[0].startswith(start)])
+        else:
+            used += others + -charged
         usage[demand.account] = used
         if demand.quota.bytes is not None:
             limits.append(size - demand.growth.bytes + max(0, demand.quota.bytes - used.bytes))
@@ -303,6 +305,11 @@ async def check_size(
     if path is None:
         return limit
     return await _check_history(context, principal, reading, path, size, limit=limit, reserved=others + -charged)
+
+
+def _totals_of(reserved: Sequence[tuple[str, int]]) -> Totals:
+    """Return the totals of reserved paths and sizes. An entry without a path does not become a file."""
+    return Totals(sum(1 for path, _ in reserved if path), sum(size for _, size in reserved))
 
 
 async def check_part(

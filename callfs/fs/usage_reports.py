@@ -204,7 +204,7 @@ class UsageReports:
     async def _read(self, accounts: Collection[str]) -> Reading:
         context = self._context
         reading = await context.usage.read(context.metadata, context.clock, context.now(), accounts)
-        return await count_uploads_once(context.metadata, reading)
+        return await count_uploads_once(context.metadata, context.usage.uploads, reading)
 
     def _require(self) -> None:
         require(self._context.metadata, Feature.FORMAT_3, "reporting usage")

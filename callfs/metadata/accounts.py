@@ -92,6 +92,8 @@ class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param session_epoch: incremented to end all sessions.
     :param second_factor: required with the password or an invitation. It needs format 4, like ``invitation``.
     :param display_name: empty if the user has none. It needs format 5.
+    :param key_expiries: a copy of each key's ``expires_at``, so that finding the expired keys takes no reads. It
+        can lack any key, because older nodes drop it.
     """
 
     id: str
@@ -111,6 +113,7 @@ class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     second_factor: SecondFactor | None = None
     invitation: Invitation | None = None
     display_name: str = ""
+    key_expiries: dict[str, int | None] = {}
 
     def without_sessions(self) -> User:
         """Return the record that ends all of the user's sessions, and the invitation that could start one."""

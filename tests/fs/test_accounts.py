@@ -28,8 +28,8 @@ from callfs.fs.accounts import groups, keys
 from callfs.fs.accounts.lookups import MAX_WAITING, MISS_SECONDS, SUSPECT_SECONDS, KeyLookups
 from callfs.fs.accounts.s3_keys import access_key_id
 from callfs.fs.uploads.plan import UploadPlan
-from callfs.metadata.accounts import KEYS, SESSIONS, Identity, User
-from callfs.metadata.commands import LockPath
+from callfs.metadata.accounts import KEYS, SESSIONS, USERS, Identity, User
+from callfs.metadata.commands import LockPath, WriteRecords
 from callfs.metadata.decisions.tree.lock_records import read_locks_of_user
 from callfs.metadata.export_format import TableRecord, feature_of
 from callfs.metadata.features import Feature
@@ -227,6 +227,20 @@ class TestKeys(AccountCase):
         new = await self.accounts.keys.create("alice")
         assert [each.name for each in await self.accounts.keys.of_user("alice")] == [kept.id, new.id]
         assert len(await KEYS.read_page(self.store)) == 2
+
+    async def test_the_limit_reads_only_the_keys_whose_expiry_is_unknown(self):
+        self.patch(keys, "MAX_KEYS", 4)
+        first = await self.accounts.keys.create("alice", seconds=1)
+        user = await USERS.read(self.store, "alice")
+        by_older_node = user.replace(replace(user.value, key_expiries={}))
+        await self.store.apply(WriteRecords(at=self.now(), lock="accounts", writes=(by_older_node,)))
+        for _ in range(3):
+            await self.accounts.keys.create("alice")
+        await self.advance(1)
+        with mock.patch.object(KEYS, "read", wraps=KEYS.read) as read:
+            await self.accounts.keys.create("alice")
+            await self.refused(Conflict, self.accounts.keys.create("alice"))
+        assert [call.args[1] for call in read.call_args_list] == [first.id]
 
     async def test_only_its_user_revokes_a_key(self):
         new = await self.accounts.keys.create("alice")

@@ -145,7 +145,8 @@ class Keys:
                 new = NewKey(key_id, replace(new.key, digests=(digest_of(secret),), is_signing=True), secret)
             expires_at = None if seconds is None else new.key.created_at + seconds * MICROSECONDS
             key = replace(new.key, level=level, path=path, expires_at=expires_at, label=label)
-            user = replace(account.user, keys=(*await self._with_room(account), new.id))
+            user = await self._with_room(account)
+            user = replace(user, keys=(*user.keys, new.id), key_expiries=user.key_expiries | {new.id: expires_at})
             token = new.token
             if ssh is not None:
                 ssh_fingerprint = fingerprint(ssh.blob)
@@ -204,7 +205,7 @@ class Keys:
                 key = replace(old.value, digests=(digest_of(token), old.value.digests[0]))
                 return Change(NewKey(old.name, key, token), (old.replace(key),))
             new = first_key(context, name, account.user)
-            others = await self._with_room(account) if old is None else account.user.keys
+            others = (await self._with_room(account)).keys if old is None else account.user.keys
             user = replace(
                 account.user, keys=(new.id, *(each for each in others if old is None or each != old.name))
             )
@@ -294,12 +295,18 @@ class Keys:
                 "that key first"
             )
 
-    async def _with_room(self, account: Account) -> tuple[str, ...]:
-        """Return the IDs of a user's keys, without the expired ones if another key needs their place."""
-        keys = account.user.keys
-        if len(keys) >= MAX_KEYS:
-            now = self._context.earliest()
-            keys = tuple(each.name for each in await self._read(account.user) if not each.value.is_expired(now))
-        if len(keys) >= MAX_KEYS:
+    async def _with_room(self, account: Account) -> User:
+        """Return a user, without the expired keys if another key needs their place."""
+        user = account.user
+        expiries = {key_id: user.key_expiries[key_id] for key_id in user.keys if key_id in user.key_expiries}
+        if len(user.keys) < MAX_KEYS:
+            return replace(user, key_expiries=expiries)
+        for key_id in user.keys:
+            if key_id not in expiries:
+                stored = await KEYS.read(self._context.metadata, key_id)
+                expiries[key_id] = 0 if stored is None else stored.value.expires_at
+        now = self._context.earliest()
+        valid = {key_id: at for key_id in user.keys if (at := expiries[key_id]) is None or at > now}
+        if len(valid) >= MAX_KEYS:
             raise Conflict(f"{account.name} already has {MAX_KEYS} keys; revoke one first")
-        return keys
+        return replace(user, keys=tuple(valid), key_expiries=valid)

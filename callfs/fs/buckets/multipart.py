@@ -10,7 +10,7 @@ the upload ID, so a repeated request finds its result.
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Sequence
 from weakref import WeakValueDictionary
 
@@ -23,7 +23,7 @@ from callfs.fs.buckets.keys import check_listable
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
 from callfs.fs.buckets.parts import Completion, MultipartUpload, PartPublisher, publish_joined
 from callfs.fs.context import FileContext
-from callfs.fs.open_multipart import UnfinishedMultipart
+from callfs.fs.upload_limits import UploadCounts, Uploader
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.buckets.multipart import (
@@ -69,7 +69,7 @@ class MultipartUploads:
         self._context = context
         # A client that retries a slow completion must not make this process stage the object several times.
         self._joins = WeakValueDictionary[str, Mutex]()
-        self._being_created = Counter[str]()
+        self._being_created = UploadCounts()
 
     async def begin(
         self, principal: Principal, path: str, state: UploadState, expiry_seconds: float
@@ -79,16 +79,14 @@ class MultipartUploads:
 
         :raises callfs.errors.RateLimited: the user has too many unfinished uploads.
         """
-        self._being_created[principal.user] += 1
-        try:
-            starting = self._being_created[principal.user]
-            if starting + await UnfinishedMultipart(self._context).count(principal.user) > MAX_OPEN_UPLOADS:
+        context, uploader = self._context, Uploader.of(principal)
+        limit = uploader.limit(MAX_OPEN_UPLOADS)
+        with self._being_created.including(uploader) as starting:
+            if starting + await context.usage.uploads.count(context.metadata, uploader) > limit:
                 raise RateLimited(
-                    f"you have {MAX_OPEN_UPLOADS} unfinished multipart uploads; complete or abort some first", 60
+                    f"you have {limit} unfinished multipart uploads; complete or abort some first", 60
                 )
             return await self._begin(principal, path, state, expiry_seconds)
-        finally:
-            self._being_created[principal.user] -= 1
 
     async def _begin(
         self, principal: Principal, path: str, state: UploadState, expiry_seconds: float

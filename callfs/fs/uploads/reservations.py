@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import MetadataUnavailable, PayloadTooLarge, QuotaExceeded
@@ -12,6 +12,7 @@ from callfs.fs.uploads.errors import with_unfinished_uploads
 from callfs.fs.uploads.intake import Source, append_body
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.write.spec import ExpectedDigest
+from callfs.metadata.quotas import quotas_along
 from callfs.model import Principal
 
 
@@ -19,19 +20,27 @@ class Reservation:
     """
     One upload's claim on the quotas.
 
-    :param others: the plan and the received bytes of each other unfinished upload on this node.
+    :param others: returns the plan and the received bytes of each other unfinished upload on this node.
     """
 
     def __init__(
-        self, context: FileContext, principal: Principal, plan: UploadPlan, others: Iterable[tuple[UploadPlan, int]]
+        self,
+        context: FileContext,
+        principal: Principal,
+        plan: UploadPlan,
+        others: Callable[[], Iterable[tuple[UploadPlan, int]]],
     ) -> None:
         self._context = context
         self._principal = principal
         self._plan = plan
+        self._others = others
+
+    def _reserved(self) -> list[tuple[str, int]]:
+        plan = self._plan
         # A concatenation replaces its parts.
-        self._reserved = [
+        return [
             (other.path, received if other.deferred else other.length)
-            for other, received in others
+            for other, received in self._others()
             if other.user == plan.user and not (plan.is_final and other.is_part)
         ]
 
@@ -43,11 +52,14 @@ class Reservation:
             chain = await context.metadata.get_chain(path) if path else ()
         except MetadataUnavailable:
             return None  # uploads continue during an outage, and the command that publishes them checks again
+        if principal.quota is None and not any(quotas_along(chain)):
+            return None
+        reserved = self._reserved()
         existing = chain[-1] if chain and chain[-1].path == path else None
         try:
-            return await check_size(context, principal, chain, existing, size, self._reserved, path)
+            return await check_size(context, principal, chain, existing, size, reserved, path)
         except QuotaExceeded as error:
-            if not self._reserved:
+            if not reserved:
                 raise
             raise with_unfinished_uploads(error) from None
 

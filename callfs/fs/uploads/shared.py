@@ -236,9 +236,15 @@ class SharedUploads:
         if principal.quota is None and not any(quotas_along(chain)):
             return
         existing = chain[-1] if chain and chain[-1].path == plan.path else None
-        others = [each for each in await self._all() if each.plan.user == plan.user and not each.plan.is_final]
-        reserved = [(each.plan.path, each.offset if each.plan.deferred else each.plan.length) for each in others]
-        charged = Totals(sum(each.offset > 0 for each in others), sum(each.offset for each in others))
+        others = [
+            each
+            for each in await context.usage.uploads.all(context.metadata)
+            if each.is_shared and each.uploader.user == plan.user and not each.is_final
+        ]
+        reserved = [
+            ("" if each.path == paths.ROOT else each.path, each.length or each.parts.bytes) for each in others
+        ]
+        charged = Totals(sum(each.parts.bytes > 0 for each in others), sum(each.parts.bytes for each in others))
         size = 0 if plan.deferred else plan.length
         try:
             await check_size(context, principal, chain, existing, size, reserved, charged=charged)

@@ -8,8 +8,7 @@ unknown, the next request for the upload's offset resolves it. An upload that is
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -34,6 +33,7 @@ from callfs.errors import (
     RetryableError,
 )
 from callfs.fs.context import FileContext
+from callfs.fs.upload_limits import UploadCounts, Uploader
 from callfs.fs.uploads.errors import (
     TRANSIENT_ERRORS,
     length_exceeded,
@@ -106,7 +106,7 @@ class UnfinishedUploads:
         self._expiry = microseconds(expiry_seconds)
         self._open: dict[str, _Upload] = {}
         self._unreadable: dict[str, IPartialUpload] = {}
-        self._being_created: Counter[str] = Counter()
+        self._counts = UploadCounts()
         self._expiry_job = PeriodicJob(
             "uploads",
             self._remove_expired,
@@ -207,17 +207,14 @@ class UnfinishedUploads:
         await self._reservation(principal, plan).check(0 if plan.deferred else plan.length)
         context = self.context
         upload_id = await context.new_blob_id(LocalPlacement(context.settings.instance_id))
-        open_count = sum(upload.plan.user == principal.user for upload in self._open.values())
-        if open_count + self._being_created[principal.user] >= MAX_OPEN_UPLOADS:
-            raise RateLimited(
-                f"you have {MAX_OPEN_UPLOADS} unfinished uploads on this node; finish or delete some first", 60
-            )
-        self._being_created[principal.user] += 1
-        try:
+        uploader = Uploader.of(principal)
+        with self._counts.including(uploader) as count:
+            if count > (limit := uploader.limit(MAX_OPEN_UPLOADS)):
+                raise RateLimited(
+                    f"you have {limit} unfinished uploads on this node; finish or delete some first", 60
+                )
             # Register the upload even if the client disconnects, or its reserved space would never be released.
             created = await context.background.shield(self._create(upload_id, plan))
-        finally:
-            self._being_created[principal.user] -= 1
         return (
             self._progress(created)
             if plan.length or plan.is_part
@@ -328,7 +325,9 @@ class UnfinishedUploads:
         return upload
 
     def _reservation(self, principal: Principal, plan: UploadPlan) -> Reservation:
-        others = ((each.plan, each.content.size) for each in self._open.values() if each.plan is not plan)
+        def others() -> Iterator[tuple[UploadPlan, int]]:
+            return ((each.plan, each.content.size) for each in self._open.values() if each.plan is not plan)
+
         return Reservation(self.context, principal, plan, others)
 
     async def _terminate(self, upload: _Upload) -> None:
@@ -434,6 +433,7 @@ class UnfinishedUploads:
 
     def _add(self, content: IPartialUpload, plan: UploadPlan) -> _Upload:
         upload = self._open[content.id] = _Upload(content, plan, TakeoverLock(self.context.clock))
+        self._counts.add(Uploader(plan.user, plan.sub))
         self.context.metrics.unfinished_uploads(len(self._open))
         return upload
 
@@ -443,7 +443,8 @@ class UnfinishedUploads:
 
     def _unregister(self, upload: _Upload) -> None:
         _cancel_idle_timer(upload)
-        self._open.pop(upload.content.id, None)
+        if self._open.pop(upload.content.id, None) is not None:
+            self._counts.add(Uploader(upload.plan.user, upload.plan.sub), -1)
         self.context.metrics.unfinished_uploads(len(self._open))
 
     def _expires_at(self, upload: _Upload) -> int:

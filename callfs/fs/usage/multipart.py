@@ -2,23 +2,23 @@
 Counts each unfinished multipart upload as one file of its user.
 
 The stored totals count every part as a file, and older nodes maintain them too. They are therefore corrected when
-they are read, which takes a scan of all uploads; see :mod:`callfs.fs.open_multipart`.
+they are read.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 
-from callfs import paths
+from callfs.fs.usage.open_uploads import OpenUploads
 from callfs.fs.usage.reader import Reading
 from callfs.fs.usage.records import Area
-from callfs.metadata.buckets.multipart import state_of
-from callfs.metadata.history.items import UPLOADS
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import Totals, user_account
 
 
-async def count_uploads_once(metadata: IMetadataStore, reading: Reading, completed_id: str = "") -> Reading:
+async def count_uploads_once(
+    metadata: IMetadataStore, uploads: OpenUploads, reading: Reading, completed_id: str = ""
+) -> Reading:
     """
     Return a reading in which only the first part of each upload counts as a file of its user.
 
@@ -27,10 +27,10 @@ async def count_uploads_once(metadata: IMetadataStore, reading: Reading, complet
     if all(each.firm.files < 2 for each in reading.users.values()):
         return reading
     further_parts = Counter[str]()
-    async for record in UPLOADS.read_all(metadata):
-        item, account = record.value, user_account(record.value.owner)
-        if account in reading.users and paths.name(item.path) != completed_id:
-            further_parts[account] += max(0, state_of(item).parts.files - 1)
+    for upload in await uploads.all(metadata):
+        account = user_account(upload.uploader.user)
+        if account in reading.users and upload.id != completed_id:
+            further_parts[account] += max(0, upload.parts.files - 1)
     totals, users = dict(reading.totals), dict(reading.users)
     for account, count in further_parts.items():
         # Parts may have been added since the totals were read.

@@ -8,16 +8,19 @@ from __future__ import annotations
 
 from collections import Counter
 
-from callfs import paths
-from callfs.metadata.buckets.multipart import state_of
+from callfs.fs.usage.open_uploads import OpenUploads
 from callfs.metadata.decisions.tree.quotas import write_demands
-from callfs.metadata.history.items import UPLOADS, retained_of
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import ROOT_INODE_ID, Principal
+from callfs.model import Principal
 
 
 async def overwritten_bytes(
-    metadata: IMetadataStore, principal: Principal, at: int, completed_id: str, arriving: dict[str, int]
+    metadata: IMetadataStore,
+    uploads: OpenUploads,
+    principal: Principal,
+    at: int,
+    completed_id: str,
+    arriving: dict[str, int],
 ) -> int:
     """
     Return how many bytes of the principal's shared uploads take the place of existing content.
@@ -27,10 +30,9 @@ async def overwritten_bytes(
     :param arriving: the size of a part that is about to be added, by the path of its upload.
     """
     uploaded, total = Counter(arriving), 0
-    async for record in UPLOADS.read_all(metadata, ROOT_INODE_ID):
-        item = record.value
-        if item.owner == principal.user and paths.name(item.path) != completed_id:
-            uploaded[retained_of(item).path] += state_of(item).parts.bytes
+    for upload in await uploads.all(metadata):
+        if upload.is_shared and upload.uploader.user == principal.user and upload.id != completed_id:
+            uploaded[upload.path] += upload.parts.bytes
     for path, size in (+uploaded).items():
         chain = await metadata.get_chain(path)
         if chain[-1].path == path and not chain[-1].is_directory:

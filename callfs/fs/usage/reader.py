@@ -18,6 +18,7 @@ from twisted.internet.interfaces import IReactorTime
 from callfs.errors import Conflict, InsufficientStorage, OutcomeUnknown, ServiceUnavailable
 from callfs.fs.usage.bounds import UsageBounds
 from callfs.fs.usage.ledger import ALL_USERS, Ledger, RecountNeeded
+from callfs.fs.usage.open_uploads import OpenUploads
 from callfs.fs.usage.records import NO_FILES, STATE_NAME, STATES, VERSION, UsageState, UserTotals
 from callfs.fs.usage.steps import take_step
 from callfs.metadata.interfaces import IMetadataStore
@@ -63,6 +64,7 @@ class UsageReader:
 
     :param may_write: whether reads may help with a recount.
     :ivar bounds: upper bounds for the accounts that have been read.
+    :ivar uploads: the unfinished uploads, for which some totals are corrected.
     :ivar hints: the accounts of the directories that recently had a quota, by path.
     :ivar quota_hints: the quotas of those directories and when they were read, by account.
     :ivar hints_expire_seconds: the time at which to forget all of them.
@@ -71,6 +73,7 @@ class UsageReader:
     def __init__(self, may_write: bool = True) -> None:
         self._may_write = may_write
         self.bounds = UsageBounds()
+        self.uploads = OpenUploads()
         self.hints: dict[str, str] = {}
         self.quota_hints: dict[str, tuple[Quota, float]] = {}
         self.hints_expire_seconds = 0.0

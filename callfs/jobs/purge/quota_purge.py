@@ -155,7 +155,7 @@ class QuotaPurge:
         if limit is None or reading.accuracy is not Accuracy.CURRENT:
             return []
         if unit == "files":
-            reading = await count_uploads_once(context.metadata, reading)
+            reading = await count_uploads_once(context.metadata, self._usage.uploads, reading)
         totals, grace = reading.users[account], None if stored is None else stored.value
         # The count may include items that are gone, and the totals items that are not counted yet.
         rest = totals.ordinary + -self._pools.size(user, *(each for each in Pool if each is not pool))
