@@ -46,7 +46,10 @@ def test_only_the_allow_list_accepts_tokens(app):
             continue  # the header has no effect
         is_socket = "/ws/" in entry.pattern
         is_other = (
-            is_socket or entry.pattern.startswith("/dav") or (entry.access is Access.INTERNAL and not app.in_url)
+            is_socket
+            or entry.pattern.startswith("/dav")
+            or "PROPFIND" in entry.methods
+            or (entry.access is Access.INTERNAL and not app.in_url)
         )
         for method in set(entry.methods) - {"OPTIONS"}:
             places = [app.foreign, app.bob, app.top]

@@ -163,6 +163,8 @@ def test_access_lists_the_signing_keys_that_reach_a_path(start_daemon):
         found = {(each.id, each.user, each.level) for each in client.access(app.own).signing_keys}
     assert found == {(key_id(app.key), "alice", "write"), (key_id(other), "bob", "read")}
     assert app.owner.patch(app.own, mode="0600").status == 200
-    shown = callfs("access", app.own, environment={"CALLFS_URL": daemon.origin, "CALLFS_API_KEY": app.owner.key}).stdout
+    shown = callfs(
+        "access", app.own, environment={"CALLFS_CLIENT_URL": daemon.origin, "CALLFS_CLIENT_KEY": app.owner.key}
+    ).stdout
     assert f"signing key {key_id(app.key)} of alice" in shown
     assert key_id(other) not in shown

@@ -1,0 +1,61 @@
+"""``server.strict_paths`` refuses a ``..`` segment wherever a request can have a path."""
+
+import json
+from contextlib import closing
+
+import pytest
+
+from callfs.web.routing import Access
+from tests.acceptance.tokens.test_requests import HANDSHAKE
+from tests.support import sftp, tus
+from tests.support.route_table import declared_routes
+
+FILE, ESCAPE, ENCODED = "/app/bob/cv.txt", "/app/eve/../bob/cv.txt", "/app/eve/..%2Fbob%2Fcv.txt"
+
+
+@pytest.fixture
+def strict(start_daemon):
+    daemon = start_daemon({"server": {"strict_paths": True, "workers": 2}, **sftp.sftp_settings()})
+    with closing(daemon.client()) as alice:
+        alice.stored(FILE, b"bob's")
+        alice.stored("/app/eve/..own..", b"eve's")
+        yield daemon
+        assert alice.content(FILE) == b"bob's"
+
+
+def test_the_default_resolves_the_segment(alice, home):
+    assert alice.request("PUT", f"/v1/files{home}{ENCODED}", b"eve's").status == 201
+    assert alice.content(home + FILE) == b"eve's"
+
+
+def test_http(strict):
+    admin, own = strict.client("carol"), "/app/eve/..own.."
+    link = admin.link("/app").json()["token"]
+    answers = {}
+    for entry in declared_routes():
+        if "{path}" in entry.pattern and entry.access is not Access.INTERNAL:
+            target = entry.pattern.replace("/{path}", ENCODED).replace("{token}", link).replace("{index}", "0")
+            for method in set(entry.methods) - {"HEAD", "OPTIONS"}:
+                answers[method, target] = admin.request(method, target, None, HANDSHAKE if "/ws/" in target else {})
+    assert len(answers) > 30
+    answers |= {
+        "copy": admin.put(own, query=f"copy_from={ESCAPE}"),
+        "move": admin.patch(own, destination=ESCAPE, overwrite=True),
+        "archive": admin.get("/app", "archive=zip&entry=eve/../bob"),
+        "link": admin.link(ESCAPE),
+        "key": admin.request("POST", "/v1/keys", json.dumps({"path": "/app/eve/.."}).encode()),
+        "tus": tus.create(admin, 0, directory="/app/eve", filename="../bob/cv.txt", overwrite="true"),
+        "WebDAV": admin.request("MOVE", "/dav" + own, None, {"Destination": "/dav" + ENCODED}),
+    }
+    assert not {
+        name: each for name, each in answers.items() if each.status != 400 or b"strict_paths" not in each.body
+    }
+
+
+def test_sftp(strict):
+    with closing(sftp.connect(strict)) as client:
+        with pytest.raises(OSError, match="strict_paths"):
+            client.write_file(ESCAPE, b"eve's")
+        client.chdir("/app/eve")
+        client.chdir(client.normalize(".."))
+        assert client.listdir() == ["bob", "eve"]

@@ -1,0 +1,63 @@
+"""Tokens beside the last release without them."""
+
+import pytest
+
+from tests.acceptance.tokens.conftest import SETTINGS, App
+from tests.support.cluster import Cluster, metadata_server
+from tests.support.raftcluster import RaftCluster, running_raft_cluster
+from tests.support.releases import extract_release
+from tests.support.tokens import Holder, post_json
+from tests.support.tus import add, begun
+from tests.support.waiting import eventually
+
+
+@pytest.fixture(scope="module")
+def old_code(tmp_path_factory, needs_tools):
+    return extract_release(tmp_path_factory.mktemp("released"), "0.5.0")
+
+
+def install(node, code):
+    node.fresh, node.environment = bool(code), {"PYTHONPATH": str(code)} if code else {}
+    return node
+
+
+def check_upgrade(old, new):
+    assert post_json(new.client(), "/v1/keys", signing=True).refused(503, "SERVICE_UNAVAILABLE")
+    assert post_json(old.client(), "/v1/keys", signing=True).status == 400
+    ordinary = post_json(new.client(), "/v1/keys").json()["key"]
+    assert Holder(old, ordinary).put("/file").status == 201
+    install(old, None).restart()
+    eventually(lambda: post_json(new.client(), "/v1/keys", signing=True).status == 201, within_seconds=30)
+    app = App(new)
+    assert app.holder(via=old).put(app.own, b"new").status == 200
+    assert app.holder().content(app.own) == b"new"
+    return app
+
+
+def test_raft_has_no_signing_keys_until_all_nodes_are_upgraded(tmp_path, old_code):
+    def mixed(*arguments):
+        cluster = RaftCluster(*arguments)
+        install(cluster.nodes[0], old_code)
+        return cluster
+
+    with running_raft_cluster(tmp_path, settings=SETTINGS, make=mixed) as cluster:
+        cluster.whole()
+        check_upgrade(*cluster.nodes[:2])
+
+
+@pytest.mark.postgres
+def test_a_node_that_is_rolled_back_refuses_tokens(tmp_path, old_code, request):
+    server = metadata_server("postgres")
+    request.addfinalizer(server.close)
+    server.start()
+    cluster = Cluster(tmp_path, server, SETTINGS, nodes=2)
+    request.addfinalizer(cluster.close)
+    old, new = install(cluster.nodes[0], old_code).start(), cluster.nodes[1].start()
+    app = check_upgrade(old, new)
+    url = begun(app.holder(via=old), 1, path=app.eve + "new")
+    install(old, old_code).restart()
+    token = app.holder().token
+    assert [Holder(old, token, in_url).get(app.own).status for in_url in (False, True)] == [401, 404]
+    bob = app.holder(sub="bob", path=app.bob)
+    eventually(lambda: add(bob, url, 0, b"x").status == 403)
+    assert Holder(old, app.key).names(app.eve) == ["own.txt"]
