@@ -21,6 +21,8 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 ``readers.py``           The intents that say who should read a result
 ``older_servers.py``     The fallback for servers that ignore intents
 ``links.py``             The methods for share links
+``tokens.py``            :class:`Token` and the method that signs one
+``names.py``             :func:`safe_join`, for untrusted names
 ``values.py``            Return values, such as :class:`Entry`, :class:`Stored` and :class:`Link`
 ``changes.py``           The change feed: :class:`Change`, :class:`ChangePage`, :class:`Watch` and its methods
 ``webhooks.py``          :class:`Webhook`, :class:`WebhookTest` and their methods
@@ -112,10 +114,12 @@ from callfs.client.errors import (
 from callfs.client.grants import Access, AccessKey, AccessLink, Grant, Owner, PrivateEntry, SharedDirectory
 from callfs.client.history import HistoryItem, Loss, Purged, Restored, Retention, Rollback, RollbackStep, WayIn
 from callfs.client.moves import Moved, Reader
+from callfs.client.names import safe_join
 from callfs.client.policies import Policy, PolicyPreview
 from callfs.client.servers import connect
 from callfs.client.sign_in import Invitation, Login, Session
 from callfs.client.sync_state import SyncState
+from callfs.client.tokens import Token
 from callfs.client.usage import HistoryUsage, Usage, UsageByUser
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
 from callfs.client.webhooks import SkippedMessage, Webhook, WebhookTest
@@ -200,6 +204,7 @@ __all__ = [
     "SkippedMessage",
     "Stored",
     "SyncState",
+    "Token",
     "TokenExpired",
     "Unavailable",
     "UnfinishedUpload",
@@ -213,4 +218,5 @@ __all__ = [
     "Webhook",
     "WebhookTest",
     "connect",
+    "safe_join",
 ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import MISSING, dataclass, field, fields
 from datetime import datetime
 from typing import Any, TypeVar
 from urllib.parse import quote, unquote
@@ -88,6 +88,7 @@ class Key:
         created or rotated. An SSH key has none.
     :ivar access_key_id: the access key ID of an S3 key, or ``None`` for any other key.
     :ivar ssh_fingerprint: the ``SHA256:`` fingerprint of an SSH key, or ``None`` for any other key.
+    :ivar signing: whether the key can sign tokens.
     """
 
     id: str
@@ -100,6 +101,7 @@ class Key:
     key: str | None = field(default=None, repr=False)
     access_key_id: str | None = None
     ssh_fingerprint: str | None = None
+    signing: bool = False
 
 
 class AccountMethods(BaseClient):
@@ -222,6 +224,7 @@ class AccountMethods(BaseClient):
         user: str | None = None,
         s3: bool = False,
         ssh_public_key: str | None = None,
+        signing: bool = False,
     ) -> Key:
         """
         Create an API key. Managing keys requires a key with the level ``manage`` and no path.
@@ -233,9 +236,12 @@ class AccountMethods(BaseClient):
         :param s3: whether to create an access key ID and secret for the S3 API instead. They work only there.
         :param ssh_public_key: the text of an SSH public key to register for SFTP instead. Its comment is the
             default label.
+        :param signing: whether the key can also sign tokens; see :meth:`token`. Its level is at most ``write``.
+            Servers up to 0.5.0 refuse it.
         """
-        limits = {"level": level, "path": path_text(path), "expiry_seconds": expiry_seconds, "s3": s3 or None}
-        request = _send("POST", "/v1/keys", False, label=label, user=user, ssh_public_key=ssh_public_key, **limits)
+        limits = {"level": level, "path": path_text(path), "expiry_seconds": expiry_seconds}
+        kind = {"s3": s3 or None, "ssh_public_key": ssh_public_key, "signing": signing or None}
+        request = _send("POST", "/v1/keys", False, label=label, user=user, **kind, **limits)
         return _parse(Key, self._json(request))
 
     def endpoints(self) -> dict[str, Any]:
@@ -277,7 +283,11 @@ def _send(method: str, target: str, repeatable: bool = False, **values: object) 
 
 
 def _parse(kind: type[T], item: Mapping[str, Any]) -> T:
-    values = {each.name: item.get(each.name) for each in fields(kind)}  # type: ignore[arg-type]
+    values = {
+        each.name: item.get(each.name)
+        for each in fields(kind)  # type: ignore[arg-type]
+        if each.name in item or each.default is MISSING
+    }
     times = {
         name: datetime.fromisoformat(value) for name, value in values.items() if name.endswith("_at") and value
     }

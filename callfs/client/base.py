@@ -20,9 +20,9 @@ from callfs.client.values import NOT_CALLFS
 
 PAGE_ENTRIES = 1000
 FILES = "/v1/files"
+STORED_KEY = re.compile(r"cfs_(?P<id>\w+)_[0-9a-f]{40}")
 
 _KEY = re.compile(r"[\x21-\x7e]+")
-_STORED_KEY = re.compile(r"cfs_\w+_[0-9a-f]{40}")
 
 
 class BaseClient:
@@ -40,13 +40,14 @@ class BaseClient:
     ) -> None:
         if not isinstance(key, str) or _KEY.fullmatch(key) is None:
             raise ValueError("an API key must consist of visible ASCII characters without spaces")
+        self._key = key
         headers = {"Authorization": f"Bearer {key}"}
         self._connections = ConnectionPool(url, headers, timeout_seconds, tls, address=address)
         self._retries = Retries(patience_seconds)
         self.url = self._connections.url
         self._stores_attributes = False
         # Older servers would ignore the headers that set a mode or mtime, but they do not accept such a key.
-        self._sets_initial_attributes = _STORED_KEY.fullmatch(key) is not None
+        self._sets_initial_attributes = STORED_KEY.fullmatch(key) is not None
 
     def __enter__(self) -> Self:
         return self

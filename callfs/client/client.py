@@ -11,6 +11,7 @@ from callfs.client.shares import ShareMethods
 from callfs.client.sign_in import SignInMethods
 from callfs.client.status import StatusMethods
 from callfs.client.sync_state import SyncMethods
+from callfs.client.tokens import TokenMethods
 from callfs.client.usage import UsageMethods
 from callfs.client.webhooks import WebhookMethods
 
@@ -27,12 +28,14 @@ class Client(
     UsageMethods,
     StatusMethods,
     SyncMethods,
+    TokenMethods,
 ):
     """
     A client for one server and one API key. It can be shared between threads.
 
     Paths are server paths, such as ``/docs/report.pdf``, as strings or path objects. Every method raises a subclass
-    of :class:`~callfs.client.CallFSError` that identifies the cause of a failure.
+    of :class:`~callfs.client.CallFSError` that identifies the cause of a failure. The server resolves ``..`` in a
+    path, so add untrusted names with :func:`~callfs.client.safe_join`.
 
     If the server or the network is temporarily unavailable, requests that are safe to repeat are retried: reads,
     ``mkdir``, ``change``, an unconditional ``write``, and any request that the server reports it did not execute.

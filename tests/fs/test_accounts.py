@@ -28,7 +28,8 @@ from callfs.fs.accounts import groups, keys
 from callfs.fs.accounts.lookups import MAX_WAITING, MISS_SECONDS, SUSPECT_SECONDS, KeyLookups
 from callfs.fs.accounts.s3_keys import access_key_id
 from callfs.fs.uploads.plan import UploadPlan
-from callfs.metadata.accounts import KEYS, SESSIONS, USERS, Identity, User
+from callfs.metadata import accounts as account_records
+from callfs.metadata.accounts import KEYS, SESSIONS, Identity, User
 from callfs.metadata.commands import LockPath, WriteRecords
 from callfs.metadata.decisions.tree.lock_records import read_locks_of_user
 from callfs.metadata.export_format import TableRecord, feature_of
@@ -231,7 +232,7 @@ class TestKeys(AccountCase):
     async def test_the_limit_reads_only_the_keys_whose_expiry_is_unknown(self):
         self.patch(keys, "MAX_KEYS", 4)
         first = await self.accounts.keys.create("alice", seconds=1)
-        user = await USERS.read(self.store, "alice")
+        user = await account_records.USERS.read(self.store, "alice")
         by_older_node = user.replace(replace(user.value, key_expiries={}))
         await self.store.apply(WriteRecords(at=self.now(), lock="accounts", writes=(by_older_node,)))
         for _ in range(3):

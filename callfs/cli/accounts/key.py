@@ -91,6 +91,7 @@ def _sftp_advice(sftp: dict[str, Any] | None, user: str) -> list[str]:
     help="The key's lifetime, such as 12h or 30d.",
 )
 @click.option("--label", metavar="TEXT", default="", help="A note on what the key is for.")
+@click.option("--signing", is_flag=True, help="Let the key sign tokens for browsers. Its level is at most write.")
 @click.option("--s3", is_flag=True, help="Create an access key ID and secret for the S3 API instead.")
 @click.option(
     "--ssh",
@@ -107,6 +108,7 @@ def create(
     level: str,
     seconds: int,
     label: str,
+    signing: bool,
     s3: bool,
     ssh: str | None,
     user: str | None,
@@ -124,6 +126,8 @@ def create(
     with report_failures("key create"):
         if s3 and ssh is not None:
             raise UsageFailure("specify either --s3 or --ssh, not both")
+        if signing and (s3 or ssh is not None):
+            raise UsageFailure("only an API key can sign tokens; do not combine --signing with --s3 or --ssh")
         public_key = None if ssh is None else _read_public_key(ssh)
     with connected("key create", server, _ADVICE) as client:
         sftp = None if ssh is None or as_json else client.endpoints().get("sftp")
@@ -133,13 +137,15 @@ def create(
             expiry_seconds=seconds or None,
             label=label,
             user=user,
+            signing=signing,
             s3=s3,
             ssh_public_key=public_key,
         )
         if as_json:
             _print(new)
             return
-        note = f"Created key {new.id} for {new.user}: {new.level} on {new.path}, expires {_expiry(new)}."
+        kind = "signing key" if new.signing else "key"
+        note = f"Created {kind} {new.id} for {new.user}: {new.level} on {new.path}, expires {_expiry(new)}."
         click.echo(printable(note), err=True)
         if ssh is not None:
             click.echo("\n".join(map(printable, _sftp_advice(sftp, new.user))), err=True)
@@ -163,6 +169,9 @@ def list_command(user: str | None, server: str, as_json: bool) -> None:
             return
         headers = ["ID", "LEVEL", "PATH", "EXPIRES", "LABEL"]
         rows = [[each.access_key_id or each.id, each.level, each.path, _expiry(each), each.label] for each in keys]
+        if any(each.signing for each in keys):
+            headers.append("SIGNING")
+            rows = [[*row, "yes" if each.signing else ""] for row, each in zip(rows, keys, strict=True)]
         if any(each.ssh_fingerprint for each in keys):
             headers.append("SSH KEY")
             rows = [[*row, each.ssh_fingerprint or ""] for row, each in zip(rows, keys, strict=True)]
