@@ -115,6 +115,10 @@ docs: $(VENV)/.dev-installed ## build the HTML manual in docs/_build
 screenshot: $(VENV)/.dev-installed servers ## take the screenshot of the web UI for the README and the manual
 	$(BIN)/python -m tests.browser.screenshot docs/images/web-ui.png
 
+.PHONY: stubs
+stubs: $(VENV)/.test-installed ## generate the types of AsyncClient after a method of Client has changed
+	$(BIN)/python etc/dev/async_stubs.py
+
 hooks: $(VENV)/.dev-installed ## run ruff and mypy before each commit
 	$(BIN)/pre-commit install
 

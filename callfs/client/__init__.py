@@ -1,5 +1,5 @@
 """
-A blocking client for CallFS servers. Its public names remain compatible across versions::
+The client for CallFS servers, blocking or for asyncio. Its public names remain compatible across versions::
 
     from callfs.client import Client, FileNotFound
 
@@ -11,6 +11,8 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 
 =======================  ==================================================================
 ``client.py``            :class:`Client`, which combines the methods of the modules below
+``aio/``                 :class:`AsyncClient`, which runs a :class:`Client` in threads
+``calls.py``             Lets another thread cancel a call
 ``servers.py``           The logins that ``callfs login`` saves, and :func:`connect`
 ``base.py``              Sends requests, retries them and decodes the responses
 ``files.py``             The methods that list, read, move, change and delete files
@@ -54,6 +56,7 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 from __future__ import annotations
 
 import sys
+from typing import TYPE_CHECKING
 
 if sys.platform == "win32":  # it lacks flock(), poll() and descriptors of directories
     raise ImportError("callfs.client does not run on Windows; run it in WSL, or use the server's REST or S3 API")
@@ -124,12 +127,29 @@ from callfs.client.usage import HistoryUsage, Usage, UsageByUser
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
 from callfs.client.webhooks import SkippedMessage, Webhook, WebhookTest
 
+if TYPE_CHECKING:
+    from callfs.client.aio.client import AsyncClient
+    from callfs.client.aio.streams import AsyncDownload, AsyncWatch
+else:
+
+    def __getattr__(name: str) -> type:
+        """Import the asynchronous classes on first use, because asyncio would delay every command."""
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from callfs.client.aio import client
+
+        return getattr(client, name)
+
+
 __all__ = [
     "Access",
     "AccessKey",
     "AccessLink",
     "Account",
     "ApiError",
+    "AsyncClient",
+    "AsyncDownload",
+    "AsyncWatch",
     "AuthenticationFailed",
     "BadRequest",
     "CallFSError",

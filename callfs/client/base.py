@@ -11,6 +11,7 @@ from types import TracebackType
 from typing import Any, Self
 from urllib.parse import quote, urlencode
 
+from callfs.client import calls
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.bodies import Body
 from callfs.client.connections import ConnectionPool, Request, Response
@@ -70,7 +71,7 @@ class BaseClient:
                     method="GET", target=f"{target}?{urlencode(query, errors='surrogateescape')}", repeatable=True
                 )
             )
-            yield from page[field]
+            yield from calls.page_items(page[field])
             if not page.get("next_cursor"):
                 return
             query["cursor"] = page["next_cursor"]

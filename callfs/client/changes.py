@@ -107,14 +107,25 @@ class Watch:
         return self
 
     def __next__(self) -> Change:
-        while not self._pending:
+        while (change := self._take()) is None:
+            self._add(self._poll())
+        return change
+
+    def _take(self) -> Change | None:
+        if not self._pending:
             self.cursor = self._next_page
-            page = Retries(math.inf).run(lambda: self._read(self.cursor, WAIT_SECONDS), self._should_retry)
-            self._pending.extend(page.changes)
-            self._next_page = page.cursor
+            return None
         change = self._pending.popleft()
         self.cursor = change.cursor
         return change
+
+    def _poll(self) -> ChangePage:
+        """Wait for the next page. This changes nothing, so a canceled call can discard the result."""
+        return Retries(math.inf).run(lambda: self._read(self.cursor, WAIT_SECONDS), self._should_retry)
+
+    def _add(self, page: ChangePage) -> None:
+        self._pending.extend(page.changes)
+        self._next_page = page.cursor
 
     def _should_retry(self, error: CallFSError) -> bool:
         is_outage = may_retry(error, idempotent=True)

@@ -14,10 +14,12 @@ import socket
 import ssl
 import time
 from collections.abc import Mapping
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 from io import BufferedIOBase
 from urllib.parse import urlsplit
 
+from callfs.client import calls
 from callfs.client.bodies import EMPTY, Body
 from callfs.client.errors import ConnectionFailed, ConnectionTimedOut
 from callfs.client.wire import ResponseReader, request_head
@@ -70,8 +72,15 @@ class Response:
 
         :raises ConnectionFailed: the connection was lost before the end of the body.
         """
+        if self._file.closed:
+            return 0
         try:
-            return 0 if self._file.closed else self._reader.readinto(buffer)
+            with _interruptible(self._connection):
+                return self._reader.readinto(buffer)
+        except calls.Canceled:
+            self._reader.keeps_alive = False
+            self.close()
+            raise
         except OSError as error:
             self.close()
             raise _connection_lost(error) from error
@@ -149,8 +158,9 @@ class ConnectionPool:
         connection = (self._take_idle() if request.body.repeatable else None) or self._connect()
         file = connection.makefile("rb")
         try:
-            sent_all = self._write_request(connection, request)
-            reader = self._read_response_head(connection, file, request)
+            with _interruptible(connection):
+                sent_all = self._write_request(connection, request)
+                reader = self._read_response_head(connection, file, request)
         except BaseException:
             file.close()
             connection.close()
@@ -188,9 +198,7 @@ class ConnectionPool:
             for name, value in _KEEPALIVE:
                 if hasattr(socket, name):
                     connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-            return (
-                connection if self._tls is None else self._tls.wrap_socket(connection, server_hostname=self._host)
-            )
+            return connection if self._tls is None else _start_tls(connection, self._tls, self._host)
         except OSError as error:
             raise _failure_class(error)(f"cannot connect to {self.url}: {_reason(error)}", sent=False) from error
 
@@ -239,6 +247,26 @@ class ConnectionPool:
         except OSError as error:
             raise _connection_lost(error) from error
         return reader
+
+
+def _interruptible(connection: socket.socket) -> AbstractContextManager[None]:
+    def shut_down() -> None:
+        with suppress(OSError):
+            # A TLS socket's own method first drops the encryption, while another thread may still be sending.
+            socket.socket.shutdown(connection, socket.SHUT_RDWR)
+
+    return calls.interruptible(shut_down)
+
+
+def _start_tls(connection: socket.socket, tls: ssl.SSLContext, host: str) -> socket.socket:
+    secured = tls.wrap_socket(connection, server_hostname=host, do_handshake_on_connect=False)
+    try:
+        with _interruptible(secured):
+            secured.do_handshake()
+    except BaseException:
+        secured.close()
+        raise
+    return secured
 
 
 def _host_header(host: str, port: int | None, scheme: str) -> str:

@@ -11,6 +11,7 @@ from datetime import datetime
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from callfs.client import calls
 from callfs.client.arguments import ServerPath, path_text, time_text
 from callfs.client.base import BaseClient
 from callfs.client.bodies import body_of
@@ -194,7 +195,7 @@ class HistoryMethods(BaseClient, ABC):
         while True:
             target = f"{_target(HISTORY, path)}?{urlencode(query)}"
             page = self._json(Request(method="GET", target=target, repeatable=True))
-            yield from map(_parse_loss, page.get("purged", ()))
+            yield from map(_parse_loss, calls.page_items(page.get("purged", ())))
             if "next_purged_cursor" not in page:
                 return
             query["purged_cursor"] = page["next_purged_cursor"]

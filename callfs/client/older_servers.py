@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
-from callfs.client import local_files
+from callfs.client import calls, local_files
 from callfs.client.arguments import ServerPath, mode_text
 from callfs.client.base import json_request, path_target
 from callfs.client.connections import Request
@@ -63,7 +63,7 @@ def write_private(
         fields = {"destination": path, "overwrite": not conditions}
         moved = client._json(json_request("PATCH", path_target(temporary), fields, match_headers(stored.etag)))
     except BaseException:
-        with suppress(CallFSError):
+        with calls.shielded(), suppress(CallFSError):
             client._send_once(Request(method="DELETE", target=path_target(temporary))).read()
         raise
     return Stored(moved["path"], stored.etag, True, PRIVATE)

@@ -10,9 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
 from itertools import chain
 from urllib.parse import unquote
 
+from callfs.client import calls
 from callfs.client.bodies import Body, body_of
 from callfs.client.connections import Request, Response
 from callfs.client.errors import CallFSError, ContentDamaged, NotFound
@@ -96,13 +98,13 @@ class _Upload:
                 for part in parts:
                     if pending is not None:
                         pending.result()
-                    pending = sender.submit(self._send, part, offset)
+                    pending = sender.submit(copy_context().run, self._send, part, offset)
                     offset += len(part)
                 if pending is not None:
                     pending.result()
             return self._send(b"", offset, {"Upload-Length": str(offset)})
         except BaseException:
-            with suppress(CallFSError):
+            with calls.shielded(), suppress(CallFSError):
                 _execute(self._send_once, Request(method="DELETE", target=self._url))
             raise
 

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
+from callfs.client import calls
 from callfs.client.errors import ApiError, CallFSError, ConnectionFailed
 
 T = TypeVar("T")
@@ -50,7 +51,7 @@ class Retries:
         self,
         timeout_seconds: float,
         seconds: Callable[[], float] = time.monotonic,
-        sleep: Callable[[float], object] = time.sleep,
+        sleep: Callable[[float], object] = calls.sleep,
     ) -> None:
         self._timeout_seconds = timeout_seconds
         self._seconds = seconds

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from http import HTTPStatus
 
+from callfs.client import calls
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import path_target
 from callfs.client.connections import Request
@@ -47,7 +48,8 @@ class ShareMethods(FileMethods, GrantMethods, PolicyMethods):
             self._keep_versions(path)
             self.set_grants(path, grants)
         except BaseException as error:
-            error.add_note(self._undo(missing))
+            with calls.shielded():
+                error.add_note(self._undo(missing))
             raise
         return True
 

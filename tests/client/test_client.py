@@ -20,10 +20,21 @@ from callfs.client import Client
 from callfs.client.errors import parse_error_response
 from callfs.web.errors import STATUS
 from tests.cli.servers import Asked, Reply, played
+from tests.client.driver import driven
 from tests.support.daemon import Daemon
 
 CONTENT = random.Random(16).randbytes(3_000_001)
 ODD_NAMES = ["a b", "a+b", "100%", "%41", "a&b=c", "a?b#c", "Grüße 東京 😀", "it's", "a;b", "~"]
+
+
+@pytest.fixture
+def files(files: Client, transport: str) -> Iterator[Client]:
+    """Both clients pass these tests. The asynchronous one runs the blocking one, so it takes one transport."""
+    if transport == "http":
+        yield files
+    else:
+        with driven(package.AsyncClient.from_client(files)) as client:
+            yield client
 
 
 def pieces() -> Iterator[bytes]:

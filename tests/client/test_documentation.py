@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import subprocess
 import sys
 from pathlib import Path
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from callfs.client import Client
+from etc.dev import async_stubs
 from tests.support.daemon import Daemon
 
 
@@ -20,6 +22,11 @@ def test_private_files_stay_private(daemon: Daemon, home: str, tmp_path: Path) -
         assert files.write(f"{home}/secret", b"secret", readers="keep").readers == "private"
         files.download(f"{home}/secret", tmp_path / "secret")
     assert (tmp_path / "secret").stat().st_mode & 0o777 == 0o600
+
+
+def test_the_types_of_the_asynchronous_client_are_current() -> None:
+    saved, current = (ast.parse(text).body[-1] for text in (async_stubs.STUB.read_text(), async_stubs.generate()))
+    assert ast.unparse(saved) == ast.unparse(current), "run 'make stubs'"
 
 
 def test_no_server_is_imported() -> None:
