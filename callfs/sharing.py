@@ -10,12 +10,12 @@ import enum
 from collections.abc import Sequence
 
 from callfs import paths
+from callfs.account_rules import HOMES
 from callfs.grants import USER, settings_of
 from callfs.model import Inode
 from callfs.permissions import OTHERS_MAY_READ
 
 SHARING_ATTRIBUTE = ":sharing"
-HOMES = "/home"
 OWNER_BITS = 0o700
 
 

@@ -10,11 +10,8 @@ import base64
 import codecs
 import hashlib
 import re
+from collections.abc import Callable
 from typing import NamedTuple
-
-from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_ssh_public_key
 
 from callfs.errors import BadRequest
 
@@ -35,6 +32,8 @@ _PRIVATE = re.compile(r"BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY|PuTTY-User-Key-File-|b3
 _START = re.compile(r"---- BEGIN SSH2 PUBLIC KEY ----|(?<!\S)(?P<type>(?:ssh|ecdsa|sk)-[\w@.-]{1,60})\s+(?=AAAA)")
 _BLOB_START = re.compile(r"AAAA[B-Z][3HXn]N[zr]|AAAA[B-Z][2GWm]Vj")
 """The length of a key type, followed by "ss", "sk" or "ec", in base64."""
+
+_Load = Callable[[str, str], bytes | None]
 
 
 class SshPublicKey(NamedTuple):
@@ -59,10 +58,11 @@ def fingerprint(blob: bytes) -> str:
     return "SHA256:" + base64.b64encode(hashlib.sha256(blob).digest()).decode().rstrip("=")
 
 
-def parse_public_key(content: str | bytes) -> SshPublicKey:
+def parse_public_key(content: str | bytes, *, only_form: bool = False) -> SshPublicKey:
     """
     Return the only key in the content of a file.
 
+    :param only_form: whether to leave the check of the key's numbers to the server. That needs no library.
     :raises BadRequest: the content is anything else, or the key's type or size is not accepted.
     """
     text = _decode(content[:MAX_LENGTH])
@@ -88,7 +88,8 @@ def parse_public_key(content: str | bytes) -> SshPublicKey:
             "limit the key with a path, level and expiry instead"
         )
     body = text[start.end() :]
-    blob, comment = _parse_line(start["type"], body) if start["type"] else _parse_rfc_4716(body)
+    load = _load_form if only_form else _load
+    blob, comment = _parse_line(start["type"], body, load) if start["type"] else _parse_rfc_4716(body, load)
     return SshPublicKey(blob, "".join(filter(str.isprintable, " ".join(comment.split()))))
 
 
@@ -101,17 +102,17 @@ def _decode(content: str | bytes) -> str:
     return content.removeprefix("\ufeff").replace("\0", "")
 
 
-def _parse_line(key_type: str, body: str) -> tuple[bytes, str]:
+def _parse_line(key_type: str, body: str, load: _Load) -> tuple[bytes, str]:
     """Return the blob and the comment. A wrapped key ends with the first word that completes it."""
     _check_type(key_type)
     words = body.split()
     for count in range(1, min(len(words), _MAX_PIECES) + 1):
-        if (blob := _load(key_type, "".join(words[:count]))) is not None:
+        if (blob := load(key_type, "".join(words[:count]))) is not None:
             return blob, " ".join(words[count:])
     raise BadRequest(_DAMAGED)
 
 
-def _parse_rfc_4716(body: str) -> tuple[bytes, str]:
+def _parse_rfc_4716(body: str, load: _Load) -> tuple[bytes, str]:
     """Return the blob and the comment."""
     lines = body.partition("---- END SSH2 PUBLIC KEY ----")[0].replace("\\\n", "").splitlines()
     if len(lines) == 1:
@@ -125,7 +126,7 @@ def _parse_rfc_4716(body: str) -> tuple[bytes, str]:
     if not key_type:
         raise BadRequest(_DAMAGED)
     _check_type(key_type)
-    if (blob := _load(key_type, encoded)) is None:
+    if (blob := load(key_type, encoded)) is None:
         raise BadRequest(_DAMAGED)
     return blob, headers.get("comment", "").strip().removeprefix('"').removesuffix('"')
 
@@ -156,6 +157,10 @@ def _check_type(key_type: str) -> None:
 
 def _load(key_type: str, encoded: str) -> bytes | None:
     """Return the canonical blob of a key in base64, or ``None`` if it is not a whole key of this type."""
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
+    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_ssh_public_key
+
     try:
         base64.b64decode(encoded, validate=True)  # cryptography skips other characters
         key = load_ssh_public_key(f"{key_type} {encoded}".encode())
@@ -166,3 +171,17 @@ def _load(key_type: str, encoded: str) -> bytes | None:
             f"the RSA key has {key.key_size} bits, but needs {MIN_RSA_BITS} to {MAX_RSA_BITS}; {_CREATE}"
         )
     return base64.b64decode(key.public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).split()[1])
+
+
+def _load_form(key_type: str, encoded: str) -> bytes | None:
+    """Like :func:`_load`, but check only that the blob has exactly the fields of a public key of this type."""
+    try:
+        blob = base64.b64decode(encoded, validate=True)
+        if _type_of(blob) != key_type:
+            return None
+    except ValueError:
+        return None
+    end = 0
+    for _ in range(2 if key_type == "ssh-ed25519" else 3):
+        end += 4 + int.from_bytes(blob[end : end + 4], "big")
+    return blob if end == len(blob) else None

@@ -33,7 +33,7 @@ jobs:
           name: ${{ matrix.suite }}-${{ runner.arch }}
           path: dist/release/callfs_*
           if-no-files-found: error
-      - name: Keep one copy of the wheel and the source archive
+      - name: Keep one copy of both wheels and the source archive
         if: strategy.job-index == 0
         uses: actions/upload-artifact@v7
         with:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredSemaphore
 
+from callfs.account_rules import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH
 from callfs.errors import BadRequest, ServiceUnavailable
 from callfs.runtime.deferreds import BackgroundTasks
 from callfs.runtime.threads import JobRunner
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-MIN_LENGTH, MAX_LENGTH = 8, 1000
+MIN_LENGTH, MAX_LENGTH = MIN_PASSWORD_LENGTH, MAX_PASSWORD_LENGTH
 MAX_CONCURRENT = 2
 MAX_WAITING = 50
 

@@ -10,11 +10,14 @@ daemon's imports.
 - ``encryption/``: manage encryption at rest
 - ``importing/``, ``exporting/``: bring ordinary files in and out
 - ``status``, ``doctor``, ``healthcheck``, ``where``: diagnose problems
-- ``notifications``: the options of ``status`` that send messages
+- ``status_report``, ``notifications``: the parts of ``status`` for any server
+- ``node_status``, ``node_notifications``: its parts for the local node
+- ``light``: refuses what the light wheel cannot do
 - ``files/``, ``syncing/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
 - ``completion``, ``completers``: shell completion
 - ``verbs``, ``quantities``, ``json_report``: the synonyms, units and JSON reports that all commands share
 - ``connect``, ``administrator``, ``running_daemon``, ``store_job``: reach a daemon or its metadata store
+- ``polling``: repeats a request until its answer is final
 - ``options``, ``output``, ``interrupt``: configuration loading, formatting and signals
 - ``keys``: ``--key-file``, and the encryption keys of commands that work without a daemon
 """
@@ -35,6 +38,7 @@ from click.shell_completion import CompletionItem
 
 from callfs import __version__
 from callfs.cli import files
+from callfs.cli.light import has_server, require_server
 from callfs.cli.options import USAGE_STATUS, config_option, selected_server, server_option
 from callfs.cli.output import os_error_text
 from callfs.runtime.imports import frozen_imports
@@ -76,7 +80,7 @@ COMMANDS = {
 }
 """The node commands. Each maps to its module, its attribute name in that module, and its summary in the help."""
 _PORTABLE = {*files.COMMANDS, "user", "group", "key", "policy", "webhook", "status", "completion"}
-"""The commands that need only a login and POSIX. The others are for a node, which needs Linux."""
+"""The commands that need only a login, POSIX and click. The others need Linux and the server's libraries."""
 
 _EVERYDAY = {
     "Work with files on any server": (
@@ -170,18 +174,22 @@ def _add_completers(command: click.Command, name: str) -> None:
         _add_completers(each, f"{name} {subname}")
 
 
-def _needs_linux(name: str) -> click.Command:
+def _unavailable(name: str) -> click.Command:
     """Return a substitute for a node command that refuses any arguments. The real one may fail to import."""
 
     @click.command(name, add_help_option=False, context_settings={"ignore_unknown_options": True})
     @click.argument("arguments", nargs=-1)
     def refuse(arguments: tuple[str, ...]) -> None:
-        click.echo(f"callfs {name} needs Linux; run it on the server. The file commands work here.", err=True)
+        hint = ""
         if name == "restore":
             from callfs.cli.files.undo import history_hint
 
             is_path = len(arguments) == 1 and not arguments[0].startswith("-")
-            click.echo(history_hint(arguments[0] if is_path else ""), err=True)
+            hint = history_hint(arguments[0] if is_path else "")
+        if sys.platform == "linux":
+            require_server(f"callfs {name}", hint)
+        message = f"callfs {name} needs Linux; run it on the server. The file commands work here.\n{hint}"
+        click.echo(message.rstrip(), err=True)
         sys.exit(USAGE_STATUS)
 
     return refuse
@@ -199,8 +207,8 @@ class LazyGroup(click.Group):
         found = COMMANDS.get(cmd_name) or files.COMMANDS.get(cmd_name)
         if found is None:
             return None
-        if cmd_name not in _PORTABLE and sys.platform != "linux":
-            return _needs_linux(cmd_name)
+        if cmd_name not in _PORTABLE and not (sys.platform == "linux" and has_server()):
+            return _unavailable(cmd_name)
         module, name, _ = found
         if module not in sys.modules:
             with frozen_imports():
@@ -348,6 +356,6 @@ def main(ctx: click.Context) -> None:
             "`callfs status --server NAME` checks a server from any machine"
         )
     if ctx.invoked_subcommand is None:
-        if not _is_configured(ctx):
+        if not (has_server() and _is_configured(ctx)):
             click.echo(f"{ctx.get_help()}\n", err=True)
         ctx.invoke(command)

@@ -6,16 +6,19 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
 from callfs.cli.connect import administrator_client
 from callfs.cli.files.common import F
 from callfs.cli.files.failures import UsageFailure, hint, report_failures
+from callfs.cli.light import has_server
 from callfs.cli.options import config_option, config_path, load_configuration, server_option
 from callfs.client import AuthenticationFailed, CallFSError, Client, PermissionDenied, servers
-from callfs.config.files import find_file
-from callfs.config.schema import Config
+
+if TYPE_CHECKING:
+    from callfs.config.schema import Config
 
 _ADVICE = "log in with an administrator's key, or run the command on a node with -c FILE"
 
@@ -32,11 +35,16 @@ def uses_configuration(server: str) -> bool:
         if server:
             raise UsageFailure("specify either --config or --server, not both")
         return True
-    has_server = server or os.environ.get("CALLFS_CLIENT_URL") or servers.load(servers.store_path(os.environ))
-    return not has_server and _has_configuration()
+    has_login = server or os.environ.get("CALLFS_CLIENT_URL") or servers.load(servers.store_path(os.environ))
+    return not has_login and has_configuration()
 
 
-def _has_configuration() -> bool:
+def has_configuration() -> bool:
+    """Return whether a node's configuration is found without ``-c``. The light wheel does not look for one."""
+    if not has_server():
+        return False
+    from callfs.config.files import find_file
+
     return find_file(None, Path.cwd()) is not None or "CALLFS_AUTH__INTERNAL_PROXY_SECRET" in os.environ
 
 
@@ -80,6 +88,6 @@ def server_client(server: str, advice: str = _ADVICE) -> Iterator[Client]:
         if len(saved) > 1 and servers.DEFAULT_NAME not in saved:
             raise UsageFailure(f"specify a server with --server; saved servers: {', '.join(sorted(saved))}")
     with hint(PermissionDenied, advice), servers.find_server(server, os.environ).client() as client:
-        if not server and _has_configuration():
+        if not server and has_configuration():
             click.echo(f"Target: the server {client.url}; use -c FILE for the local node", err=True)
         yield client

@@ -6,7 +6,7 @@ import ssl
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -15,8 +15,10 @@ from callfs.client.connections import ConnectionPool
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.addresses import base_url, default_base_url
 from callfs.config.node_token import node_token
-from callfs.config.schema import Config
 from callfs.quick_healthcheck import LOCAL_SERVER_NAME
+
+if TYPE_CHECKING:
+    from callfs.config.schema import Config
 
 F = TypeVar("F", bound=Callable[..., Any])
 

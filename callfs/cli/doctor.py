@@ -19,10 +19,10 @@ from callfs.cli.administrator import local_client
 from callfs.cli.connect import connect, node_url
 from callfs.cli.files.common import printable
 from callfs.cli.json_report import json_report, record_item
+from callfs.cli.node_status import PROBE_TIMEOUT_SECONDS, TIMEOUT_SECONDS, explain_failure
 from callfs.cli.options import config_option, config_path, load_configuration
-from callfs.cli.redundancy.report import subject_of
 from callfs.cli.running_daemon import running_pid
-from callfs.cli.status import PROBE_TIMEOUT_SECONDS, TIMEOUT_SECONDS, explain_failure, settled
+from callfs.cli.status_report import settled, subject_of
 from callfs.cli.store_job import CommandFailed, run_with_store
 from callfs.client import CallFSError as ClientError
 from callfs.client.daemon import DaemonFailure
@@ -53,7 +53,7 @@ from callfs.runtime.quantities import count_text
 from callfs.sharing import is_explicit
 from callfs.storage.context import MICROSECONDS
 from callfs.storage.finding_codes import Code, Kind, Subject, about
-from callfs.storage.finding_format import identify
+from callfs.storage.finding_identity import identify
 from callfs.storage.findings import Finding, Verdict, warning
 from callfs.telemetry.metrics import Metrics
 

@@ -12,7 +12,8 @@ from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.json_report import json_report, record
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import show_progress
-from callfs.cli.redundancy.report import POLL_SECONDS, fetch_status, file_findings, gaps
+from callfs.cli.polling import POLL_SECONDS
+from callfs.cli.redundancy.report import fetch_status, file_findings, gaps
 from callfs.client.daemon import DaemonClient
 from callfs.config.schema import Config
 

@@ -14,9 +14,10 @@ import msgspec
 from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.json_report import json_report, record
 from callfs.cli.options import config_option, config_path, load_configuration
-from callfs.cli.output import show_progress, size_text, table
+from callfs.cli.output import optional_size, show_progress, size_text, table
+from callfs.cli.polling import poll
 from callfs.cli.quantities import Duration
-from callfs.cli.redundancy.report import ROUTES, fetch_status, file_findings, optional_size, poll
+from callfs.cli.redundancy.report import ROUTES, fetch_status, file_findings
 from callfs.cli.verbs import VerbGroup
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import Config

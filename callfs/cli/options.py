@@ -11,6 +11,8 @@ from typing import Any, TypeVar
 
 import click
 
+from callfs.cli.light import require_server
+
 F = TypeVar("F", bound=Callable[..., Any] | click.Command)
 
 USAGE_STATUS = 2
@@ -84,6 +86,7 @@ def load_configuration(path: Path | None, *, warn: bool = True) -> Any:
     :param warn: whether to print warnings on standard error. The daemon logs them instead.
     :return: a :class:`callfs.config.loader.LoadedConfig`.
     """
+    require_server("a command with --config")
     from callfs.config.loader import load
 
     with exit_if_invalid():

@@ -11,7 +11,7 @@ import click
 
 from callfs.runtime.quantities import count_text, size_text
 
-__all__ = ["Progress", "count_text", "os_error_text", "show_progress", "size_text", "table"]
+__all__ = ["Progress", "count_text", "optional_size", "os_error_text", "show_progress", "size_text", "table"]
 
 LINE_INTERVAL_SECONDS = 5.0
 """The interval between progress lines when the output is not a terminal."""
@@ -32,6 +32,11 @@ def table(headers: Sequence[str], rows: Sequence[Sequence[str]], right: Collecti
         ).rstrip()
         for row in cells
     ]
+
+
+def optional_size(size: int | None) -> str:
+    """Format a size that may be unknown."""
+    return "-" if size is None else size_text(size)
 
 
 def os_error_text(error: OSError) -> str:

@@ -6,8 +6,10 @@ import fcntl
 import os
 import signal
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from callfs.config.schema import Config
+if TYPE_CHECKING:
+    from callfs.config.schema import Config
 
 
 def running_pid(config: Config) -> int | None:

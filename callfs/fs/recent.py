@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from callfs import paths
+from callfs.account_rules import HOMES
 from callfs.fs.context import FileContext
 from callfs.fs.copies.unfinished import has_temporary_name
 from callfs.fs.links.creator import without_admin
@@ -25,7 +26,6 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import prefix_range
 from callfs.model import Inode, Principal
 from callfs.permissions import Access, may_read_entry
-from callfs.sharing import HOMES
 
 MAX_FILES = 200
 MAX_CHANGES = 50_000

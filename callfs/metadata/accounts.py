@@ -8,6 +8,8 @@ from typing import Literal
 
 import msgspec
 
+from callfs.account_rules import check_name_form
+from callfs.account_rules import is_name as is_name
 from callfs.errors import BadRequest
 from callfs.metadata.records import RecordKind
 from callfs.model import INTERNAL_USER, ROOT_USER, Level, Quota
@@ -22,7 +24,6 @@ OIDC_PREFIX = "oidc:"
 KEY_ID_PATTERN = r"[0-9a-f]{16}|s[0-9a-f]{26}"
 """The ID of a key, or of a session. The latter starts with its expiry, so that expired sessions form a range."""
 
-_NAME = re.compile(r"[A-Za-z0-9._@-]{1,64}")
 _LEGACY_USER = re.compile(r"api-user-[0-9]+")
 _OIDC_GROUP = re.compile(OIDC_PREFIX + r"[^\x00-\x1f\x7f\ud800-\udfff]{1,200}")
 _TOKEN = re.compile(rf"cfs_({KEY_ID_PATTERN})_[0-9a-f]{{40}}")
@@ -217,11 +218,6 @@ def digest_of(token: str) -> bytes:
     return hashlib.sha256(token.encode()).digest()
 
 
-def is_name(name: str) -> bool:
-    """Return whether a name has the form of a user's or a stored group's."""
-    return _NAME.fullmatch(name) is not None
-
-
 def is_oidc_group(name: str) -> bool:
     """Return whether a name is that of a group from an identity provider."""
     return _OIDC_GROUP.fullmatch(name) is not None
@@ -234,8 +230,6 @@ def check_name(kind: str, name: str) -> None:
     :param kind: ``"user"`` or ``"group"``.
     :raises BadRequest: the name is malformed or reserved.
     """
-    if not is_name(name) or name in (".", ".."):
-        advice = "; a name with accents or spaces can be the user's display name" if kind == "user" else ""
-        raise BadRequest(f"a {kind} name must be 1 to 64 of A-Z a-z 0-9 . _ @ -, and not . or ..{advice}")
+    check_name_form(kind, name)
     if kind == "user" and (name in (ROOT_USER, INTERNAL_USER) or _LEGACY_USER.fullmatch(name)):
         raise BadRequest(f"the user name {name} is reserved; choose another")

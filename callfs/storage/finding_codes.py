@@ -1,6 +1,8 @@
 """
 The identity of a health finding: a code for what was found, and a subject for the thing that was checked.
 
+The verdicts are also here, because ``callfs status`` needs them without the server's libraries.
+
 Codes, kinds and the labels of subjects are published names. Receipts of notifications also store the labels.
 """
 
@@ -228,3 +230,26 @@ class Subject(NamedTuple):
 def about(kind: Kind, name: str = "", detail: str = "") -> Subject:
     """Return a subject. ``detail`` only completes the label."""
     return Subject(kind, name, kind.template.format(name=name, detail=detail))
+
+
+class Verdict(StrEnum):
+    """The answer to "is my data safe?", worst first."""
+
+    UNAVAILABLE = "unavailable"
+    AT_RISK = "at_risk"
+    UNKNOWN = "unknown"
+    NO_REDUNDANCY = "no_redundancy"
+    NEEDS_ATTENTION = "needs_attention"
+    CONTENT_SAFE = "content_safe"
+    SAFE = "safe"
+
+
+SUMMARIES = {
+    Verdict.UNAVAILABLE: "Some data is lost or cannot be read.",
+    Verdict.AT_RISK: "Some data has less redundancy than it should have.",
+    Verdict.UNKNOWN: "Some checks could not be completed, so there may be problems that are not listed.",
+    Verdict.NO_REDUNDANCY: "No damage is known, but the failure of one disk or zone can lose data.",
+    Verdict.NEEDS_ATTENTION: "Every file meets its redundancy target, but other problems need attention.",
+    Verdict.CONTENT_SAFE: "The content of every file survives the loss of a node. The metadata is not assessed.",
+    Verdict.SAFE: "Every file and the metadata survive the loss of a node, and no damage is known.",
+}

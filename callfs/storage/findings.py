@@ -4,36 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import UTC, datetime
-from enum import StrEnum
 from typing import Any
 
 import msgspec
 
 from callfs.runtime.quantities import count_text
-from callfs.storage.finding_codes import Code, Subject
-
-
-class Verdict(StrEnum):
-    """The answer to "is my data safe?", worst first."""
-
-    UNAVAILABLE = "unavailable"
-    AT_RISK = "at_risk"
-    UNKNOWN = "unknown"
-    NO_REDUNDANCY = "no_redundancy"
-    NEEDS_ATTENTION = "needs_attention"
-    CONTENT_SAFE = "content_safe"
-    SAFE = "safe"
-
-
-SUMMARIES = {
-    Verdict.UNAVAILABLE: "Some data is lost or cannot be read.",
-    Verdict.AT_RISK: "Some data has less redundancy than it should have.",
-    Verdict.UNKNOWN: "Some checks could not be completed, so there may be problems that are not listed.",
-    Verdict.NO_REDUNDANCY: "No damage is known, but the failure of one disk or zone can lose data.",
-    Verdict.NEEDS_ATTENTION: "Every file meets its redundancy target, but other problems need attention.",
-    Verdict.CONTENT_SAFE: "The content of every file survives the loss of a node. The metadata is not assessed.",
-    Verdict.SAFE: "Every file and the metadata survive the loss of a node, and no damage is known.",
-}
+from callfs.storage.finding_codes import SUMMARIES, Code, Subject
+from callfs.storage.finding_codes import Verdict as Verdict
 
 _SEVERITIES = {
     Verdict.UNAVAILABLE: "critical",

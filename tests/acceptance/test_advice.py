@@ -69,7 +69,8 @@ def test_missing_checksums_of_an_old_version(node):
         run(node, "redundancy", "scrub")
 
 
-@follows_advice("callfs.cli.status", "systemctl start callfs", "check its log", "-c FILE on a node")
+@follows_advice("callfs.cli.node_status", "systemctl start callfs", "check its log")
+@follows_advice("callfs.cli.status", "-c FILE on a node")
 def test_a_daemon_that_does_not_report(node):
     remote = {"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys["carol"]}
     node.write_config(

@@ -29,9 +29,9 @@ from callfs.jobs.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import Instance, Principal
 from callfs.runtime.threads import SynchronousRunner
-from callfs.storage.finding_codes import Code, Kind, about
+from callfs.storage.finding_codes import SUMMARIES, Code, Kind, about
 from callfs.storage.finding_format import EncodedFinding
-from callfs.storage.findings import SUMMARIES, Finding, Verdict, verdict_of
+from callfs.storage.findings import Finding, Verdict, verdict_of
 from callfs.storage.placement.assessment import FINDINGS
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase

@@ -12,6 +12,7 @@ import click
 from callfs.cli.administrator import connected, server_options
 from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
+from callfs.cli.light import has_server
 from callfs.cli.options import config_option
 from callfs.cli.output import table
 from callfs.cli.quantities import Duration
@@ -58,7 +59,7 @@ def _read_public_key(name: str) -> str:
     with click.open_file(name, "rb") as file:
         content = file.read(MAX_LENGTH + 1)
     try:
-        return parse_public_key(content).line
+        return parse_public_key(content, only_form=not has_server()).line
     except BadRequest as error:
         raise ValueError(f"{'standard input' if name == '-' else name}: {error}") from None
 

@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
-from callfs.cli.administrator import local_client, server_client
+from callfs.cli.administrator import has_configuration, local_client, server_client
 from callfs.cli.files.failures import UsageFailure, report_failures
 from callfs.cli.options import config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
 from callfs.client import CallFSError, Client, ConnectionFailed
-from callfs.config.files import find_file
-from callfs.config.loader import LoadedConfig
+
+if TYPE_CHECKING:
+    from callfs.config.loader import LoadedConfig
 
 _PROBE_SECONDS = 5.0
+
+
+class UserChangeError(CallFSError):
+    """The change cannot be made. The message gives the reason."""
 
 
 class Target:
@@ -33,8 +37,7 @@ class Target:
             raise UsageFailure("specify either --config or --server, not both")
         self._server = server
         self.local: LoadedConfig | None = None
-        is_found = find_file(config_path(), Path.cwd()) or "CALLFS_AUTH__INTERNAL_PROXY_SECRET" in os.environ
-        if is_found and not server:
+        if not server and (config_path() is not None or has_configuration()):
             self.local = loaded = load_configuration(config_path(), warn=False)
             click.echo(f"Target: the local node ({loaded.path or 'configured by the environment'})", err=True)
 

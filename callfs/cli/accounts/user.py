@@ -6,12 +6,13 @@ import shlex
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from dataclasses import asdict, replace
+from typing import TYPE_CHECKING
 
 import click
 
+from callfs.account_rules import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH, check_name_form, is_name
 from callfs.cli.accounts.sign_in import display_name_option, invite, second_factor, sessions
-from callfs.cli.accounts.target import Target, connected
-from callfs.cli.accounts.user_file import UserChangeError, UserFile
+from callfs.cli.accounts.target import Target, UserChangeError, connected
 from callfs.cli.administrator import server_options
 from callfs.cli.files.common import json_option, print_json, print_warning, printable
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, format_error, hint, report_failures
@@ -22,9 +23,11 @@ from callfs.cli.options import config_option
 from callfs.cli.output import table
 from callfs.cli.verbs import VerbGroup
 from callfs.client import Account, CallFSError, NewUser, NotFound
-from callfs.config.loader import LoadedConfig
 from callfs.errors import BadRequest
-from callfs.metadata.accounts import check_name, is_name
+
+if TYPE_CHECKING:
+    from callfs.cli.accounts.user_file import UserFile
+    from callfs.config.loader import LoadedConfig
 
 
 @click.command(epilog=STATUS_HELP)
@@ -188,18 +191,17 @@ def _naming_advice(name: str) -> AbstractContextManager[None]:
 def _check_group_names(groups: Sequence[str]) -> None:
     for group in groups:
         try:
-            check_name("group", group)
+            check_name_form("group", group)
         except BadRequest as error:
             raise UsageFailure(f"--group {group}: {error}; no user was added") from None
 
 
 def _read_password(name: str) -> str:
-    from callfs.auth.passwords import MAX_LENGTH, MIN_LENGTH  # imports Twisted
-
     password = read_secret(f"Password for {name}", confirm=True)
-    if not MIN_LENGTH <= len(password) <= MAX_LENGTH:
+    if not MIN_PASSWORD_LENGTH <= len(password) <= MAX_PASSWORD_LENGTH:
         raise UsageFailure(
-            f"the password for {name} must be {MIN_LENGTH} to {MAX_LENGTH} characters long; no user was added"
+            f"the password for {name} must be {MIN_PASSWORD_LENGTH} to {MAX_PASSWORD_LENGTH} characters long; "
+            "no user was added"
         )
     return password
 
@@ -225,11 +227,17 @@ def _add_to_file(target: Target, local: LoadedConfig, name: str, is_admin: bool)
             is_stored = not client.account(name).configured_keys
     if is_stored:
         raise UserChangeError(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
-    with closing(UserFile(local)) as file:
+    with closing(_open_file(local)) as file:
         key = file.add(name, is_admin)
     reason = "auth.stored_users is not set" if not local.config.auth.stored_users else "no daemon is running"
     click.echo(f"Added {name} to the configuration file, because {reason}.", err=True)
     return key
+
+
+def _open_file(local: LoadedConfig) -> UserFile:
+    from callfs.cli.accounts.user_file import UserFile  # it needs the server's libraries
+
+    return UserFile(local)
 
 
 def _stores_users(local: LoadedConfig) -> bool:
@@ -252,7 +260,7 @@ def _file_of(target: Target, name: str) -> UserFile | None:
             raise UserChangeError(
                 f"there is no user {name} in the configuration; to change a stored user, start the daemon first"
             )
-    return UserFile(local)
+    return _open_file(local)
 
 
 @user.command(epilog=STATUS_HELP)

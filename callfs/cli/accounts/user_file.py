@@ -13,19 +13,15 @@ from typing import Any
 
 import click
 
+from callfs.cli.accounts.target import UserChangeError
 from callfs.cli.config import new_key
 from callfs.cli.running_daemon import reload_daemon
-from callfs.client import CallFSError
 from callfs.config.edit import CannotEdit, with_value
 from callfs.config.files import read_file, read_text
 from callfs.config.loader import LoadedConfig, load
 from callfs.config.sources import ConfigurationError
 from callfs.config.types import is_file_reference
 from callfs.runtime.durable_files import sync_directory
-
-
-class UserChangeError(CallFSError):
-    """The change cannot be made. The message gives the reason."""
 
 
 class UserFile:

@@ -21,7 +21,8 @@ from cryptography import x509
 from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.cluster.status import parse_node_view
 from callfs.cli.output import count_text
-from callfs.cli.redundancy.report import fetch_status, gaps, poll
+from callfs.cli.polling import poll
+from callfs.cli.redundancy.report import fetch_status, gaps
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.cluster.join_token import JoinToken, fingerprint
 from callfs.runtime.certificates import CertificateAuthority, certificate_pem, parse_key

@@ -11,9 +11,10 @@ from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.json_report import json_report
 from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.polling import poll
 from callfs.cli.quantities import Duration
 from callfs.cli.redundancy.each_node import post_to_nodes
-from callfs.cli.redundancy.report import OTHER_CONDITIONS, ROUTES, fetch_status, gaps, poll, render, with_alarms
+from callfs.cli.redundancy.report import OTHER_CONDITIONS, ROUTES, fetch_status, gaps, render, with_alarms
 from callfs.cli.verbs import VerbGroup
 from callfs.config.schema import Config
 from callfs.jobs.health.redundancy import FILE_PROBLEMS

@@ -9,9 +9,9 @@ import click
 from callfs.cli.connect import connect, run_or_exit, url_option
 from callfs.cli.json_report import json_report, record
 from callfs.cli.options import config_option, config_path, load_configuration
-from callfs.cli.output import size_text, table
+from callfs.cli.output import optional_size, size_text, table
 from callfs.cli.redundancy.each_node import post_to_nodes
-from callfs.cli.redundancy.report import ROUTES, optional_size
+from callfs.cli.redundancy.report import ROUTES
 from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
 

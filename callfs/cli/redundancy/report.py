@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from collections.abc import Mapping
+from typing import Any
 
-from callfs.cli.output import count_text, size_text, table
+from callfs.cli.output import count_text, optional_size, table
+from callfs.cli.status_report import subject_of
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import Config
 from callfs.jobs.health.redundancy import (
@@ -18,10 +18,7 @@ from callfs.jobs.health.redundancy import (
     disk_count,
 )
 
-T = TypeVar("T")
-
 ROUTES = "/v1/internal/redundancy"
-POLL_SECONDS = 0.5
 
 OTHER_CONDITIONS = {"moving": "waiting to be moved", "single_copy": "stored without redundancy, as intended"}
 
@@ -48,30 +45,6 @@ def with_alarms(client: DaemonClient, status: Any) -> Any:
     return status | {"state": "degraded", "cluster_findings": alarms} if alarms else status
 
 
-def subject_of(finding: Mapping[str, Any]) -> str:
-    """Return the subject of a finding of ``GET /v1/status``, with its node."""
-    return ": ".join(filter(None, (finding["node"], finding["subject"])))
-
-
-def poll(fetch: Callable[[], T], is_done: Callable[[T], object], seconds: float) -> T:
-    """Call ``fetch`` until ``is_done`` accepts its result or the time is up. Only the last failure is raised."""
-    deadline = time.monotonic() + seconds
-    while True:
-        began = time.monotonic()
-        try:
-            result = fetch()
-            if is_done(result) or time.monotonic() >= deadline:
-                return result
-        except DaemonFailure as failure:
-            if (
-                failure.code in ("NOT_FOUND", "BAD_REQUEST", "AUTHENTICATION_FAILED")
-                or time.monotonic() >= deadline
-            ):
-                raise
-        now = time.monotonic()
-        time.sleep(max(0, min(max(POLL_SECONDS, now - began), deadline - now)))
-
-
 def file_findings(counts: Mapping[str, int]) -> list[str]:
     """Return a line for each problem that some files have."""
     return [each.text for each in check_files(counts)]
@@ -85,11 +58,6 @@ def gaps(status: Any) -> list[str]:
 def all_findings(status: Any) -> list[str]:
     """Return a line for everything that keeps the status from being ``ok``."""
     return [*file_findings(status["files"]), *status["cluster_findings"], *gaps(status)]
-
-
-def optional_size(size: int | None) -> str:
-    """Format a size that may be unknown."""
-    return "-" if size is None else size_text(size)
 
 
 def render(status: Any, config: Config) -> list[str]:

@@ -54,7 +54,7 @@ from callfs.runtime.disk_space import free_bytes
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.quantities import size_text
 from callfs.storage.finding_codes import Kind
-from callfs.storage.finding_format import acme_failure, identify
+from callfs.storage.finding_identity import acme_failure, identify
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _UNFINISHED = Path("/run/callfs-setup.unfinished")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from callfs.account_rules import HOMES as HOMES
 from callfs.errors import CallFSError, Conflict
 from callfs.fs.context import FileContext
 from callfs.fs.grants import change_grants
@@ -10,7 +11,6 @@ from callfs.grants import USER, settings_of
 from callfs.metadata.commands import AttributeChanges, CreateDirectory, SetDirectory, Written
 from callfs.metadata.history.policy import HistoryPolicy, own_history
 from callfs.model import DIRECTORY_MODE, INTERNAL_USER, NO_PRECONDITIONS, ROOT_USER, Level, Principal
-from callfs.sharing import HOMES as HOMES
 
 _CLOSED = 0o700
 _ROOT = Principal(ROOT_USER, is_admin=True)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from callfs import paths
+from callfs.account_rules import HOMES
 from callfs.fs.context import FileContext
 from callfs.grants import USER
 from callfs.metadata.decisions.namespace.grants import SHARED
 from callfs.metadata.history.items import original_path
 from callfs.metadata.quotas import user_account
 from callfs.metadata.records import SEPARATOR
-from callfs.sharing import HOMES
 
 _MAX_NAMED_DIRECTORIES = 5
 _MAX_PATH_BYTES = 150

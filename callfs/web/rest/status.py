@@ -9,8 +9,8 @@ from klein import Klein
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from callfs.jobs.notifications.delivery import Attempt
-from callfs.storage.finding_codes import Code, Kind
-from callfs.storage.findings import SUMMARIES, Assessment, Verdict
+from callfs.storage.finding_codes import SUMMARIES, Code, Kind
+from callfs.storage.findings import Assessment, Verdict
 from callfs.web.messages import Request
 from callfs.web.query import Parameter
 from callfs.web.routing import Access, Operation, route

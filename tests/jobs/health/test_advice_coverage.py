@@ -18,6 +18,7 @@ ROOT = Path(__file__).parents[3]
 STEP_NAMES = {"step", "steps", "next_step", "remedy"}
 CONSTRUCTORS = {"Finding": 3, "warning": 3, "limitation": 3}
 """The position of the next step among the arguments."""
+CREATES_FINDINGS = r"from callfs\.storage(\.findings import| import .*findings)|import .*unreachable_report"
 TABLES = {
     acme.__name__: [step for _, step in acme._EXPLANATIONS.values()],
     early_purges.__name__: [step for _, step in early_purges._CAUSES.values()],
@@ -84,7 +85,7 @@ def advice_in(source, has_table=False):
 def all_advice():
     found = {}
     for path in (ROOT / "callfs").rglob("*.py"):
-        if re.search(r"from callfs\.storage(\.findings import| import .*findings)", source := path.read_text()):
+        if re.search(CREATES_FINDINGS, source := path.read_text()):
             module = ".".join(path.relative_to(ROOT).with_suffix("").parts)
             texts = advice_in(source, module in TABLES).union(TABLES.get(module, ()))
             found[module] = {each for each in texts if each.strip() != "Next step:"}

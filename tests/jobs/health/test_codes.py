@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from callfs.cli import doctor, status
+from callfs.cli import doctor, status_report
 from callfs.config.schema import BackendConfig, Config
 from callfs.jobs.health import redundancy
 from callfs.jobs.health.backups import check_scheduled_backup
@@ -67,7 +67,7 @@ def test_the_cause_of_a_failed_backup_is_news_and_its_wording_is_not(tmp_path):
 def test_the_commands_wait_for_a_reworded_incomplete_status():
     gaps = reworded(redundancy.check_gaps({"incomplete": ["an upgrade"]}))
     reports = iter([Assessment("a", 0, each).as_json() for each in (gaps, [])])
-    assert status.settled(lambda: next(reports))["findings"] == []
+    assert status_report.settled(lambda: next(reports))["findings"] == []
 
 
 def test_doctor_passes_on_the_identity(monkeypatch):

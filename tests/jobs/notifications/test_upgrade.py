@@ -10,9 +10,10 @@ from msgspec.structs import replace
 from callfs.jobs.notifications import legacy_advice
 from callfs.jobs.notifications.receipts import Receipt
 from callfs.jobs.notifications.rules import FLAPPING_SECONDS, Sightings, is_told, plan, refresh
-from callfs.storage import finding_format
+from callfs.storage import finding_identity
 from callfs.storage.finding_codes import Code, Kind, about
-from callfs.storage.finding_format import EncodedFinding, acme_failure
+from callfs.storage.finding_format import EncodedFinding
+from callfs.storage.finding_identity import acme_failure
 from callfs.storage.findings import warning
 from tests.jobs.notifications.sample_problems import receipt_after, sample_problems
 
@@ -83,8 +84,8 @@ def test_encoded_findings_only_gain_fields(cases):
 
 def test_a_code_of_a_later_release_keeps_its_identity(monkeypatch):
     problem = warning(Code.SANDBOX_UNAVAILABLE, about(Kind.MD_ARRAY, "md0"), "text", "step", "cause")
-    monkeypatch.delitem(finding_format._CODES, problem.code)
-    monkeypatch.delitem(finding_format._KINDS, problem.subject.kind)
+    monkeypatch.delitem(finding_identity.CODES, problem.code)
+    monkeypatch.delitem(finding_identity._KINDS, problem.subject.kind)
     received = EncodedFinding.of(problem).decode()
     assert (received.code, received.subject.kind) == (Code.UNCLASSIFIED, Kind.OTHER)
     assert receipt_after(received) == receipt_after(problem)

@@ -1,0 +1,40 @@
+"""
+Tells the light wheel, which lacks the server's libraries, from a full installation.
+
+The commands that work with a login import those libraries only after :func:`require_server`.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+import callfs
+
+
+class ServerMissing(click.ClickException):
+    """A command or option needs the server's libraries."""
+
+    exit_code = 2
+
+
+def has_server() -> bool:
+    """Return whether this is a full installation."""
+    # The wheels differ only in their metadata. Trying imports would accept an application's own, unsuitable
+    # versions of the libraries, and importlib.metadata would slow down every command.
+    return not (Path(callfs.__file__).parents[1] / f"callfs-{callfs.__version__}+client.dist-info").exists()
+
+
+def require_server(subject: str, hint: str = "") -> None:
+    """
+    Raise :class:`ServerMissing` unless this is a full installation.
+
+    :param subject: what the user has asked for.
+    :param hint: further lines for the message.
+    """
+    if not has_server():
+        raise ServerMissing(
+            f"{subject} needs the server's libraries, but only the client is installed. Run it on the server, or "
+            f"install the full wheel: pip install ./callfs-{callfs.__version__}-py3-none-any.whl\n{hint}".rstrip()
+        )
