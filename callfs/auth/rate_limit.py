@@ -52,6 +52,7 @@ class RateLimiter:
     :param burst: the maximum burst size. Must be at least 1.
     :param max_clients: the maximum number of buckets. Beyond it, the least recently used bucket is evicted, which
         resets that client's limit.
+    :ivar limit: the current rate and burst size.
     """
 
     def __init__(self, rate: float, burst: int, max_clients: int = 65536) -> None:
@@ -63,6 +64,7 @@ class RateLimiter:
         """Replace the limits after a configuration reload."""
         if rate <= 0 or burst < 1:
             raise ValueError("a rate limit needs a rate above 0 and a burst of at least 1")
+        self.limit = rate, burst
         self._interval = 1.0 / rate
         self._tolerance = burst * self._interval
 

@@ -594,6 +594,7 @@ def build(
         jobs.add("the lifecycle job", LifecycleJob(filesystem.buckets, config.s3.lifecycle_day))
     corruption = CorruptionAlarm(storage)
     metrics.error_listeners["blob_checksum_mismatch"] = lambda: reactor.callFromThread(corruption.report)
+    filesystem.links.allowance.share(processes.procedure)
     thumbnail_generator = build_generator(thumbnail_cache, reactor, filesystem)
     if config.thumbnails.enabled:
         filesystem.thumbnails = Thumbnails(thumbnail_generator, processes.procedure)

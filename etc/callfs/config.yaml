@@ -258,6 +258,7 @@ integrity:
 
 # Rates are in requests per second per client address
 limits:
+  # Links with unlimited uses are exempt from each of these two limits until you change its rate or burst
   #link_generate_rate: 100
   #link_generate_burst: 20
   #download_rate: 10

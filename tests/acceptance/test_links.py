@@ -359,3 +359,12 @@ def test_guests_who_send_the_same_name_at_once_each_get_a_free_one(alice, nobody
             guest.send(content)
             assert guest.read_answer().status == 201
     assert [alice.content(f"{directory}/image{number}.jpg") for number in ("", " (2)", " (3)")] == contents
+
+
+def test_an_upload_link_names_the_stored_file_but_not_its_directory(alice, nobody, home):
+    order = json.dumps({"path": home, "kind": "upload", "expiry_seconds": 600}).encode()
+    token = alice.request("POST", "/v1/links/generate", order).json()["token"]
+    for target, path in (("%C3%A4", "/ä"), ("b/c.txt", "/b/c.txt"), ("b/c.txt?rename=true", "/b/c (2).txt")):
+        answer = nobody.request("PUT", f"/download/{token}/{target}", b"abc")
+        assert (answer.status, answer.json()) == (201, {"name": path.rpartition("/")[2], "path": path, "size": 3})
+        assert alice.content(home + path) == b"abc"

@@ -64,7 +64,10 @@ def s3(node):
 @pytest.fixture
 def application(browser):
     """A page on another site. Unlike ``window``, it allows the violations of a policy that some tests cause."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), _EmptyPage) as server, browser.new_context() as context:
+    with (
+        ThreadingHTTPServer(("127.0.0.1", 0), _EmptyPage) as server,
+        browser.new_context(ignore_https_errors=True) as context,
+    ):
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         context.set_default_timeout(WAIT_MS)
         page = context.new_page()

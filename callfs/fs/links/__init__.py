@@ -11,6 +11,7 @@ A token is signed for an inode ID, so a link that passes to a replacement file r
 - ``creator.py``: the permissions that a link takes from its creator
 - ``browsing.py``: lookups and listings below a link's directory
 - ``shared.py``: links with a use limit, a password or a directory as target; listing and revocation
+- ``allowance.py``: the limit on the number of a user's links
 - ``use.py``: tracks a transfer, which counts as a use only if it completes
 - ``passwords.py``: password hashing
 """

@@ -7,6 +7,7 @@ import msgspec
 from callfs.backends.interfaces import ILazyReader
 from callfs.errors import Conflict, LinkExpired, LinkNotFound, LinkUsed, PermissionDenied
 from callfs.fs.context import FileContext
+from callfs.fs.links.allowance import LinkAllowance
 from callfs.fs.links.creator import (
     as_seen_by,
     closed_along,
@@ -33,6 +34,7 @@ from callfs.storage.placement.rules import backend_type
 async def issue(
     context: FileContext,
     tokens: LinkTokens,
+    allowance: LinkAllowance,
     principal: Principal,
     path: str,
     expiry_seconds: int,
@@ -41,7 +43,8 @@ async def issue(
     inode = await stat(context, principal, path)
     if terms.kind is LinkKind.FILE:
         require_blob(inode)
-    if await linkable(context, principal, inode, terms, is_lasting(terms, microseconds(expiry_seconds))) is None:
+    lasting = is_lasting(terms, microseconds(expiry_seconds))
+    if await linkable(context, principal, inode, terms, lasting) is None:
         raise PermissionDenied(await _refusal(context, principal, inode, terms))
     if principal.is_admin or principal.is_limited_admin:
         terms = msgspec.structs.replace(terms, as_admin=True, closed=await closed_along(context, inode))
@@ -50,6 +53,9 @@ async def issue(
     salt = context.token_bytes(SALT_BYTES)
     random = tokens.new_random(salt)
     at = context.credential_time()
+    expires_at = at + microseconds(expiry_seconds)
+    if lasting:
+        await allowance.take(principal.user, expires_at)
     link = await context.metadata.apply(
         IssueLink(
             at=at,
@@ -57,7 +63,7 @@ async def issue(
             path=path,
             inode_id=inode.id,
             token_hash=token_hash(random),
-            expires_at=at + microseconds(expiry_seconds),
+            expires_at=expires_at,
             more=msgspec.structs.replace(terms, salt=salt),
         )
     )

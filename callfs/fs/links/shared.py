@@ -9,10 +9,11 @@ import msgspec
 from twisted.logger import Logger
 
 from callfs import paths
-from callfs.errors import CallFSError, Conflict, LinkNotFound, LinkUsed, PermissionDenied, ServiceUnavailable
+from callfs.errors import CallFSError, LinkNotFound, LinkUsed, PermissionDenied, ServiceUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.history_items import ItemReader
 from callfs.fs.links import browsing, links, passwords
+from callfs.fs.links.allowance import LinkAllowance
 from callfs.fs.links.creator import as_seen_by, closed_for_older_link, is_by_admin, is_lasting
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.links.use import LinkUse
@@ -41,8 +42,6 @@ from callfs.storage.context import microseconds
 from callfs.storage.placement.rules import backend_type
 
 PAGE_SIZE = 1000
-MAX_LASTING_LINKS = 10_000
-"""The maximum number of one user's links that last more than a day or have unlimited uses."""
 _NO_SUCH_ID = "you have no link with this ID"
 _UPGRADE_REQUIRED = "this feature is unavailable until all nodes run the same version of CallFS"
 
@@ -71,12 +70,14 @@ class SharedLinks:
 
     :param tokens: the token signer, shared with this node's single-use links.
     :ivar lifetime: the limit on the lifetime of links.
+    :ivar allowance: the limit on their number.
     """
 
     def __init__(self, context: FileContext, tokens: LinkTokens) -> None:
         self._context = context
         self._tokens = tokens
         self.lifetime = context.link_lifetime
+        self.allowance = LinkAllowance(self._lasting_expiries, context.credential_time)
         # Hash one password at a time, so that the other threads stay free for disk I/O.
         self._hashing = Mutex()
         self._sorting = Mutex()
@@ -103,7 +104,7 @@ class SharedLinks:
         :raises callfs.errors.NotADirectory: the link is for a directory, but the path is a file.
         :raises callfs.errors.ServiceUnavailable: the cluster includes older nodes that would not enforce the terms.
         :raises callfs.errors.PermissionDenied: the principal lacks the level that such a link requires.
-        :raises callfs.errors.Conflict: the user already has :data:`MAX_LASTING_LINKS`.
+        :raises callfs.errors.Conflict: the user has too many lasting links.
         """
         context = self._context
         self.lifetime.check(expiry_seconds)
@@ -111,23 +112,19 @@ class SharedLinks:
             require(context.metadata, Feature.FORMAT_5, "creating a link that omits private entries")
         if is_lasting(terms, microseconds(expiry_seconds)):
             require(context.metadata, Feature.FORMAT_3, "creating a link for more than a day or for unlimited uses")
-            await self._check_link_count(principal.user)
         if password is not None:
             salt = passwords.new_salt(context.token_bytes)
             password_hash = await self._hashing.run(context.jobs.run, passwords.hash_password, password, salt)
             terms = msgspec.structs.replace(terms, password=password_hash)
-        return await links.issue(context, self._tokens, principal, path, expiry_seconds, terms)
+        return await links.issue(context, self._tokens, self.allowance, principal, path, expiry_seconds, terms)
 
-    async def _check_link_count(self, user: str) -> None:
-        """Enforce :data:`MAX_LASTING_LINKS`. Concurrent requests can each take the last place."""
-        count = 0
+    async def _lasting_expiries(self, user: str) -> AsyncIterator[int]:
         async for link in self.unexpired(user):
-            count += is_lasting(link.terms, self.lifetime.end_of(link) - link.created_at)
-        if count >= MAX_LASTING_LINKS:
-            raise Conflict(
-                f"you already have {MAX_LASTING_LINKS:,} links that last more than a day or have unlimited uses; "
-                "revoke some first"
-            )
+            if self._is_lasting(link):
+                yield self.lifetime.end_of(link)
+
+    def _is_lasting(self, link: Link) -> bool:
+        return is_lasting(link.terms, self.lifetime.end_of(link) - link.created_at)
 
     async def find(self, token: str) -> FoundLink:
         """
@@ -339,8 +336,8 @@ class SharedLinks:
         """
         if not self.counts_uses:
             raise ServiceUnavailable(_UPGRADE_REQUIRED, 60.0)
+        link = await self._context.metadata.get_link(_token_hash_of(link_id))
         if principal.is_limited:
-            link = await self._context.metadata.get_link(_token_hash_of(link_id))
             is_own = link is not None and link.created_by == principal.user
             if link is not None and is_own and not _key_covers(principal, link, await self.path_for_log(link_id)):
                 raise PermissionDenied("revoking a link of another key requires a write key for the link's target")
@@ -348,6 +345,8 @@ class SharedLinks:
             at=self._context.credential_time(), principal=principal, token_hash=_token_hash_of(link_id)
         )
         await self._context.metadata.apply(command)
+        if link is not None and self._is_lasting(link):
+            await self.allowance.release(link.created_by, self.lifetime.end_of(link))
 
     async def recall(self, principal: Principal, link_id: str) -> IssuedLink:
         """

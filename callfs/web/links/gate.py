@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Literal
 from urllib.parse import parse_qs, quote
 
@@ -21,7 +22,9 @@ from callfs.errors import (
     PermissionDenied,
 )
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.links.shared import SharedLinks
 from callfs.fs.types import FoundLink
+from callfs.model import UNLIMITED_USES
 from callfs.telemetry.metrics import LinkConsumption, Metrics
 from callfs.web.errors import error_response
 from callfs.web.links.guard import LinkLimits, masked_errors
@@ -92,9 +95,6 @@ class LinkGate:
     async def serve(self, request: Request, handler: Handler) -> Response:
         """Respond to a request. A POST carries the password. Errors are rendered as an HTML page for browsers."""
         try:
-            self._limits.check_use(
-                request.client_address, request.method in ("GET", "HEAD") and is_embedded(request)
-            )
             with masked_errors():
                 return await (self._unlock if request.method == "POST" else self._open)(request, handler)
         except CallFSError as error:
@@ -103,7 +103,7 @@ class LinkGate:
             return _error_page(request, error)
 
     async def _open(self, request: Request, handler: Handler) -> Response:
-        found = await self._find_link(request)
+        found = await self._find_link(request, admit(request, self._links, self._limits, is_embedded(request)))
         shows_page = wants_page(request)
         if not self._links.is_unlocked(found, link_cookie(request)):
             if shows_page:
@@ -112,8 +112,9 @@ class LinkGate:
         return await handler(request, found)
 
     async def _unlock(self, request: Request, handler: Handler) -> Response:
+        self._limits.check_use(request.client_address)
         password = await _read_password(request)
-        found = await self._find_link(request)
+        found = await self._find_link(request, self._links.find(request.captured["token"]))
         request.audit.path, request.audit.link_of = found.inode.path, found.link.created_by
         token = request.captured["token"]
         has_password = found.link.terms.password is not None
@@ -137,20 +138,25 @@ class LinkGate:
         is_directory = found.inode.is_directory
         return replace(response, headers={**response.headers, **headers}) if is_directory else response
 
-    async def _find_link(self, request: Request) -> FoundLink:
+    async def _find_link(self, request: Request, lookup: Awaitable[FoundLink]) -> FoundLink:
         """Look up the link. Failures are counted in the metrics, except for HEAD requests."""
-        token = request.captured["token"]
-        is_counted = request.method != "HEAD"
-        if _TOKEN.fullmatch(token) is None:
-            if is_counted:
-                self._metrics.link_consumed("invalid")
-            raise LinkNotFound("link not found")
         try:
-            return await self._links.find(token)
+            return await lookup
         except (LinkNotFound, LinkExpired, LinkUsed) as error:
-            if is_counted:
-                self._metrics.link_consumed(FAILURE_STATUS[type(error)])
+            is_malformed = _TOKEN.fullmatch(request.captured["token"]) is None
+            if request.method != "HEAD":
+                self._metrics.link_consumed("invalid" if is_malformed else FAILURE_STATUS[type(error)])
             raise
+
+
+async def admit(request: Request, links: SharedLinks, limits: LinkLimits, is_embedded: bool = False) -> FoundLink:
+    """Look up a request's link under the rate limit, which can exempt an unlocked link with unlimited uses."""
+
+    def is_exempt(found: FoundLink) -> bool:
+        return found.link.terms.max_uses == UNLIMITED_USES and links.is_unlocked(found, link_cookie(request))
+
+    find = partial(links.find, request.captured["token"])
+    return await limits.admit_use(request.client_address, find, is_exempt, is_embedded)
 
 
 def wants_page(request: Request) -> bool:

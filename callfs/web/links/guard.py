@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
+from typing import TypeVar
 
 from callfs.auth.rate_limit import RateLimiter
+from callfs.config.schema import LimitsConfig
 from callfs.errors import CallFSError, FileNotFound, LinkNotFound, NotADirectory, RateLimited
 from callfs.telemetry.metrics import Metrics
 from callfs.web.errors import error_response
@@ -13,6 +16,10 @@ from callfs.web.errors import error_response
 PASSWORD_FAILURES_PER_MINUTE = 5
 HASHES_PER_SECOND, HASH_BURST = 2, 20
 """The limit on password hashing, per user. Each hash takes about 50 ms of CPU time."""
+
+T = TypeVar("T")
+_DEFAULTS = LimitsConfig()
+_TOO_MANY = "too many requests from this address"
 
 
 def embedded_limit(rate: float, burst: int) -> tuple[float, int]:
@@ -22,7 +29,10 @@ def embedded_limit(rate: float, burst: int) -> tuple[float, int]:
 
 class LinkLimits:
     """
-    The rate limits of links. The ``check`` methods raise :class:`callfs.errors.RateLimited`.
+    The rate limits of links. The ``admit`` and ``check`` methods raise :class:`callfs.errors.RateLimited`.
+
+    A page needs many links with unlimited uses at once, so the default limits exempt those. A limit that an
+    administrator has changed exempts nothing.
 
     :param create: the limit for creating links, per client address.
     :param use: the limit for using links, per client address.
@@ -48,14 +58,40 @@ class LinkLimits:
         self._seconds = seconds
         self._metrics = metrics
 
-    def check_create(self, client_address: str) -> None:
-        """Count a request to create a link."""
-        self._take(self._create, client_address, "link_generate", "too many requests from this address")
+    async def admit_creation(
+        self, client_address: str, read: Callable[[], Awaitable[T]], is_exempt: Callable[[T], bool]
+    ) -> T:
+        """Read a request to create a link, and count it unless it is exempt."""
+        count = partial(self._take, self._create, client_address, "link_generate", _TOO_MANY)
+        if self._create.limit != (_DEFAULTS.link_generate_rate, _DEFAULTS.link_generate_burst):
+            count()
+            return await read()
+        return await _count_unless_exempt(count, read, is_exempt)
+
+    async def admit_use(
+        self,
+        client_address: str,
+        find: Callable[[], Awaitable[T]],
+        is_exempt: Callable[[T], bool],
+        is_embedded: bool = False,
+    ) -> T:
+        """Find the link of a request, and count the request unless it is exempt."""
+        count = partial(self.check_use, client_address, is_embedded)
+        is_configured = self._use.limit != (_DEFAULTS.download_rate, _DEFAULTS.download_burst)
+        if is_configured or self._embedded.is_exhausted(client_address, self._seconds()):
+            count()
+            return await find()
+        try:
+            return await _count_unless_exempt(count, find, is_exempt)
+        except RateLimited:
+            # This refusal has cost a lookup. The larger limit bounds the load that a flood puts on the store.
+            self._embedded.take(client_address, self._seconds())
+            raise
 
     def check_use(self, client_address: str, is_embedded: bool = False) -> None:
         """Count a request through a link."""
         limiter = self._embedded if is_embedded else self._use
-        self._take(limiter, client_address, "download", "too many requests from this address")
+        self._take(limiter, client_address, "download", _TOO_MANY)
 
     def check_new_password(self, user: str) -> None:
         """Count the hashing of a new link's password."""
@@ -81,6 +117,19 @@ class LinkLimits:
         if wait_seconds > 0:
             self._metrics.rate_limited(name)
             raise RateLimited(message, retry_after_seconds=wait_seconds)
+
+
+async def _count_unless_exempt(
+    count: Callable[[], None], attempt: Callable[[], Awaitable[T]], is_exempt: Callable[[T], bool]
+) -> T:
+    try:
+        result = await attempt()
+    except CallFSError:
+        count()
+        raise
+    if not is_exempt(result):
+        count()
+    return result
 
 
 _MASKED_MESSAGES = {

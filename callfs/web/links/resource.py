@@ -19,7 +19,7 @@ from callfs.fs.links.passwords import MAX_PASSWORD_LENGTH
 from callfs.fs.links.shared import ListedLink, link_id
 from callfs.fs.links.tokens import parse_token, token_hash
 from callfs.fs.types import IssuedLink
-from callfs.model import MAX_LINK_USES, InodeType, LinkKind, LinkTerms
+from callfs.model import MAX_LINK_USES, UNLIMITED_USES, InodeType, LinkKind, LinkTerms
 from callfs.sharing import is_explicit
 from callfs.telemetry.metrics import Metrics
 from callfs.web.bodies import JsonBody, decode, reject_body
@@ -145,8 +145,9 @@ class LinkResource:
         By default, the link allows one download of a file. A link that lasts more than a day or has unlimited uses
         requires the write level on its target.
         """
-        self._limits.check_create(request.client_address)
-        options = await _read_options(request)
+        options = await self._limits.admit_creation(
+            request.client_address, lambda: _read_options(request), lambda order: order.max_uses == UNLIMITED_USES
+        )
         path = request.audit.path = paths.canonical(options.path)
         self._links.lifetime.check(options.expiry_seconds)
         if options.kind is None and (path == paths.ROOT or paths.indicates_directory(options.path)):

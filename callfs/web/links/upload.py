@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from klein import Klein
+from msgspec import Struct
 from msgspec.structs import replace
 
 from callfs import paths
@@ -20,13 +21,26 @@ from callfs.fs.filesystem import Filesystem
 from callfs.model import LinkKind
 from callfs.telemetry.metrics import Metrics
 from callfs.web import write_options
-from callfs.web.links.gate import TOKEN_AND_PATH, link_cookie
+from callfs.web.links.gate import TOKEN_AND_PATH, admit, link_cookie
 from callfs.web.links.guard import LinkLimits, masked_errors
-from callfs.web.messages import Request, Response
+from callfs.web.messages import Request
 from callfs.web.parameters import parse_boolean
 from callfs.web.query import Parameter
 from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import BYTES
+
+
+class LinkUpload(Struct):
+    """
+    The stored file.
+
+    :param name: the file's name, which rename can change.
+    :param path: the file's path, in which / is the link's directory.
+    """
+
+    name: str
+    path: str
+    size: int
 
 
 class LinkUploadResource:
@@ -58,12 +72,12 @@ class LinkUploadResource:
         "/download/{token}/{path}",
         methods=("PUT",),
         access=Access.PUBLIC,
+        status=201,
         parameters=(Parameter("rename", "true: if the name is taken, add a number to the new file's name.", bool),),
     )
     @Operation(
         "uploadByLink",
         "links",
-        {201: "Stored."},
         summary="Upload a new file to the directory of a link",
         description="The file belongs to the link's creator. Existing files are never replaced.",
         errors=(400, 403, 404, 409, 410, 412, 413, 415, 429, 507),
@@ -71,14 +85,13 @@ class LinkUploadResource:
         captures=TOKEN_AND_PATH,
         body=BYTES,
     )
-    async def store(self, request: Request) -> Response:
+    async def store(self, request: Request) -> LinkUpload:
         """Store a new file under this name in the link's directory."""
-        self._limits.check_use(request.client_address)
         with masked_errors():
             return await self._store(request)
 
-    async def _store(self, request: Request) -> Response:
-        found = await self._links.find(request.captured["token"])
+    async def _store(self, request: Request) -> LinkUpload:
+        found = await admit(request, self._links, self._limits)
         directory = "" if found.inode.path == paths.ROOT else found.inode.path
         request.audit.path, request.audit.link_of = directory + request.path, found.link.created_by
         if found.link.terms.kind is not LinkKind.UPLOAD:
@@ -98,9 +111,10 @@ class LinkUploadResource:
         try:
             path = paths.canonical(directory + request.path)
             if parse_boolean("rename", request.query("rename")):
-                request.audit.path = (await session.write_under_free_name(path, spec, source)).inode.path
+                inode = (await session.write_under_free_name(path, spec, source)).inode
+                request.audit.path = inode.path
             else:
-                await session.write(path, spec, source)
+                inode = (await session.write(path, spec, source)).inode
             stored = True
         except FileAlreadyExists:
             # Omit the details that authenticated users get, so that the file's location is not revealed.
@@ -115,4 +129,5 @@ class LinkUploadResource:
             if use is not None:
                 use.end(completed=stored)
         self._metrics.link_consumed("success")
-        return Response(status=201)
+        name = paths.name(inode.path)
+        return LinkUpload(name, paths.join(paths.parent(request.path), name), inode.size)

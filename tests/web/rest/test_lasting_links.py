@@ -9,14 +9,18 @@ import re
 from unittest import mock
 from zipfile import ZipFile
 
+import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from callfs.errors import FileNotFound
-from callfs.fs.links import shared
+from callfs.auth.rate_limit import RateLimiter
+from callfs.errors import FileNotFound, LinkNotFound, MetadataUnavailable, RateLimited
+from callfs.fs.links import allowance, shared
+from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.types import MoveRequest
 from callfs.metadata.features import Feature
 from callfs.model import Level, Principal, Quota
+from callfs.web.links.guard import LinkLimits
 from tests.support.engine import ADMIN, ALICE, BOB, settled
 from tests.support.routes import MemoryBody
 from tests.web.rest.test_link_transfers import HTML, TransferCase
@@ -78,13 +82,27 @@ class TestLifetime(LinkCase):
         assert [(each["max_uses"], each["uses"]) for each in await self.listed()] == [(0, 0)] * 2
 
     async def test_number_of_lasting_links(self):
-        self.patch_value(shared, "MAX_LASTING_LINKS", 2)
+        self.patch_value(allowance, "MAX_LASTING_LINKS", 2)
         statuses = [
             (await self.order(**terms)).status for terms in ({}, {"max_uses": 0}, {"expiry_seconds": DAY + 1})
         ]
         statuses += [(await self.order(**terms)).status for terms in ({"max_uses": 0}, {"expiry_seconds": DAY})]
         assert statuses == [201, 201, 201, 409, 201]
         await self.advance(60)
+        assert (await self.order(max_uses=0)).status == 201
+
+    async def test_the_links_of_another_node_are_counted_later(self):
+        self.patch_value(allowance, "MAX_LASTING_LINKS", 3)
+        self.patch_value(allowance, "RECOUNT_LINKS", 2)
+        other = shared.SharedLinks(self.filesystem.context, LinkTokens([b"secret"]))
+        assert (await self.order(max_uses=0)).status == 201
+        await other.issue(ALICE, FILE, 2 * DAY)
+        assert [(await self.order(max_uses=0)).status for _ in range(2)] == [201, 409]
+        await other.revoke_of("alice")
+        with mock.patch.object(shared.SharedLinks, "unexpired", side_effect=MetadataUnavailable("down")):
+            assert (await self.order(max_uses=0)).status == 409
+            await self.advance(allowance.RECOUNT_SECONDS)
+            assert (await self.order(max_uses=0)).status == 503
         assert (await self.order(max_uses=0)).status == 201
 
     async def test_rolling_upgrade(self):
@@ -95,6 +113,42 @@ class TestLifetime(LinkCase):
     def patch_value(self, target, name, value):
         self.addCleanup(setattr, target, name, getattr(target, name))
         setattr(target, name, value)
+
+
+class TestRateLimits(LinkCase):
+    """The clock stands still during each burst."""
+
+    async def burst(self, **terms):
+        token = (await self.order(**terms)).json()["token"]
+        return [(await self.send("GET", f"/download/{token}")).status for _ in range(7)]
+
+    async def test_only_unlocked_unlimited_links_are_exempt(self):
+        assert await self.burst(max_uses=0) == [200] * 7
+        assert await self.burst(max_uses=100) == [200] * 5 + [429] * 2
+        assert await self.burst(max_uses=0, password="secret") == [403] * 5 + [429] * 2
+
+    async def test_a_changed_limit_exempts_nothing(self):
+        self.download_limit.replace(10, 6)
+        assert await self.burst(max_uses=0) == [200] * 6 + [429]
+
+    async def test_creation(self):
+        for burst, uses, created in ((20, 0, 24), (20, 1, 20), (21, 0, 21)):
+            self.generate_limit.replace(100, burst)
+            await self.advance(1)
+            body = {"path": FILE, "expiry_seconds": 60, "max_uses": uses}
+            statuses = [(await self.send("POST", "/v1/links/generate", body)).status for _ in range(24)]
+            assert statuses == [201] * created + [429] * (24 - created)
+
+    async def test_guesses_spare_valid_links_and_cause_few_lookups(self):
+        strict, large = RateLimiter(10, 5), RateLimiter(200, 30)
+        limits = LinkLimits(strict, strict, RateLimiter, self.clock.seconds, self.counted, large)
+        guess = mock.AsyncMock(side_effect=LinkNotFound("unknown"))
+        for number in range(100):
+            with pytest.raises(LinkNotFound if number < 5 else RateLimited):
+                await limits.admit_use("client", guess, bool)
+            if number == 20:
+                assert await limits.admit_use("client", mock.AsyncMock(return_value="link"), bool) == "link"
+        assert guess.await_count == 35
 
 
 class TestLevels(LinkCase):
