@@ -129,6 +129,19 @@ class Policy(enum.Enum):
     """The landing page of a share link, which contains a form."""
 
 
+class Audience(enum.Enum):
+    """The clients to which a cache may give a response."""
+
+    CALLER = enum.auto()
+    """Only the client that asked. The response varies by credentials, and is private."""
+
+    AS_STORED = enum.auto()
+    """The response varies by credentials, but its ``Cache-Control`` is a file's metadata, and is sent unchanged."""
+
+    ANYONE = enum.auto()
+    """All clients, because the response does not depend on credentials."""
+
+
 class Transfer(Protocol):
     """A handle for monitoring or aborting a response while it is being sent."""
 
@@ -162,5 +175,6 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
     body: ResponseBody = b""
     content_length: int | None = None
     policy: Policy = Policy.OWN
+    audience: Audience = Audience.CALLER
     on_start: Callable[[Transfer], None] | None = None
     on_finish: Callable[[bool], Any] | None = None

@@ -477,7 +477,7 @@ def test_kept_headers(alice: Client, home: str) -> None:
         assert {name: answer[name] for name in said} == said
     assert alice.patch(path, headers={"Cache-Control": "", "Content-Disposition": "inline"}).status == 200
     changed = alice.head(path)
-    assert (changed.get("Cache-Control"), changed["Content-Disposition"]) == ("no-cache", "inline")
+    assert (changed.all("Cache-Control"), changed["Content-Disposition"]) == (["private", "no-cache"], "inline")
     assert alice.put(f"{home}/copy", query=f"copy_from={path}").status == 201
     assert alice.head(f"{home}/copy")["Content-Encoding"] == "gzip"
     assert "attachment" in alice.get(path, "download=true")["Content-Disposition"]

@@ -2,32 +2,17 @@
 
 from __future__ import annotations
 
-import os
-import shutil
-import subprocess
 from contextlib import contextmanager
 
 from callfs.client import Client
 from tests.interruptions import servers
-from tests.support.forking import die_with_parent
+from tests.support.nginx import running_nginx
 from tests.support.ports import free_port
 from tests.support.s3_api import s3_address
-from tests.support.waiting import eventually
 
+_DAV_MODULE = "load_module /usr/lib/nginx/modules/ngx_http_dav_ext_module.so;"
 _NGINX_CONFIG = """
-load_module /usr/lib/nginx/modules/ngx_http_dav_ext_module.so;
-daemon off;
-master_process off;
-pid nginx.pid;
-events {{}}
-http {{
-    access_log off;
     client_max_body_size 0;
-    client_body_temp_path tmp;
-    proxy_temp_path tmp;
-    fastcgi_temp_path tmp;
-    uwsgi_temp_path tmp;
-    scgi_temp_path tmp;
     dav_ext_lock_zone zone=locks:1m;
     server {{
         listen 127.0.0.1:{port};
@@ -39,7 +24,6 @@ http {{
         rewrite ^/v1/files/(.*) /dav/$1;
         rewrite ^/share/(.*) /dav/share/$1;
     }}
-}}
 """
 
 
@@ -63,17 +47,9 @@ class Share(servers.CallFS):
 @contextmanager
 def nginx(directory):
     """Run nginx with WebDAV. It serves its files under the same URLs as a daemon."""
-    program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
-    assert program, "nginx is missing: install it with 'make servers'"
     port, files = free_port(), directory / "dav/share"
     files.mkdir(parents=True)
-    (directory / "nginx.conf").write_text(_NGINX_CONFIG.format(port=port))
-    command = [program, "-p", str(directory), "-c", "nginx.conf", "-e", "error.log"]
-    with subprocess.Popen(command, preexec_fn=die_with_parent) as process:
-        try:
-            eventually((directory / "nginx.pid").exists, what="the start of nginx")
-            server = servers.Reference(port, files, "/share")
-            server.access_key_id = "unused"
-            yield server
-        finally:
-            process.terminate()
+    with running_nginx(directory, _NGINX_CONFIG.format(port=port), _DAV_MODULE):
+        server = servers.Reference(port, files, "/share")
+        server.access_key_id = "unused"
+        yield server

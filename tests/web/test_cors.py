@@ -81,7 +81,10 @@ class SiteTests(SiteCase):
         assert asked["Access-Control-Allow-Origin"] == APP
         assert "Authorization" in asked["Access-Control-Allow-Headers"]
         answer = await self.get("/v1/files/x", {"Origin": APP})
-        assert (answer["Access-Control-Allow-Origin"], answer["Vary"]) == (APP, "Accept, Origin")
+        assert (answer["Access-Control-Allow-Origin"], answer["Vary"]) == (
+            APP,
+            "Accept, Origin, Authorization, Cookie",
+        )
         refused = await self.get("/v1/files/x", {"Origin": APP, "Authorization": "Bearer wrong"})
         assert (refused.status, refused["Access-Control-Allow-Origin"]) == (401, APP)
         assert (await self.get("/v1/files/x", KEY)).get("Access-Control-Allow-Origin") is None

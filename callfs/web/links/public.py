@@ -21,7 +21,7 @@ from callfs.publishing import VISITOR
 from callfs.web.links.browse import PARAMETERS, listing_response, read_batch
 from callfs.web.links.gate import html_response, ordering_of, wants_page
 from callfs.web.links.guard import LinkLimits
-from callfs.web.messages import Policy, Request, Response
+from callfs.web.messages import Audience, Policy, Request, Response
 from callfs.web.parameters import parse_boolean
 from callfs.web.rest.files import directory_archive, download
 from callfs.web.rest.files.thumbnail import is_thumbnail_request, thumbnail_response
@@ -108,7 +108,7 @@ class PublicResource:
             response = download.get_response(request, opened, "", as_attachment=as_attachment)
         headers = {name: value for name, value in response.headers.items() if not name.startswith("X-CallFS-")}
         policy = Policy.EMBEDDABLE if response.policy is Policy.PASSIVE else response.policy
-        return replace(response, headers=headers, policy=policy)
+        return replace(response, headers=headers, policy=policy, audience=Audience.ANYONE)
 
     async def _list(self, request: Request, visitor: Principal, chain: Sequence[Inode]) -> Response:
         async def readable_entries(after: str, limit: int) -> list[Inode]:

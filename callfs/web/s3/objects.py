@@ -16,7 +16,7 @@ from callfs.metadata.user_attributes import encode_tags, tags_in
 from callfs.model import ByteRange, Inode
 from callfs.passive_types import is_passive
 from callfs.web import write_options
-from callfs.web.messages import BlobBody, Policy, Response
+from callfs.web.messages import Audience, BlobBody, Policy, Response
 from callfs.web.s3 import attributes, content, encryption, keys, lifecycle, versioning
 from callfs.web.s3.checksums import checksum_of, part_checksums
 from callfs.web.s3.errors import S3Error, invalid_argument
@@ -85,11 +85,17 @@ async def get_object(request: S3Request) -> Response:
         raise
     if part.length and not isinstance(reader, ContentReader):
         return Response(
-            status=status, headers=headers, body=BlobBody(reader, (part,)), policy=_policy(request, inode)
+            status=status,
+            headers=headers,
+            body=BlobBody(reader, (part,)),
+            policy=_policy(request, inode),
+            audience=Audience.AS_STORED,
         )
     data = reader.content[part.start : part.end] if isinstance(reader, ContentReader) else b""
     reader.close()
-    return Response(status=status, headers=headers, body=data, policy=_policy(request, inode))
+    return Response(
+        status=status, headers=headers, body=data, policy=_policy(request, inode), audience=Audience.AS_STORED
+    )
 
 
 @OPERATIONS.add("HeadObject", "HEAD", OBJECT, parameters=_READ_PARAMETERS, anonymous=True)
@@ -101,7 +107,13 @@ async def head_object(request: S3Request) -> Response:
         extra |= await _tag_header(request)
     status, headers, part = _describe(request, inode, extra)
     length = None if status == 304 else part.length
-    return Response(status=status, headers=headers, content_length=length, policy=_policy(request, inode))
+    return Response(
+        status=status,
+        headers=headers,
+        content_length=length,
+        policy=_policy(request, inode),
+        audience=Audience.AS_STORED,
+    )
 
 
 async def _tag_header(request: S3Request) -> dict[str, str]:

@@ -9,7 +9,7 @@ from klein import Klein
 from callfs.auth.browser_session import BrowserSessions
 from callfs.errors import NotFound, PermissionDenied
 from callfs.web.credentials import bearer_token, session_headers
-from callfs.web.messages import Policy, Request, Response
+from callfs.web.messages import Audience, Policy, Request, Response
 from callfs.web.query import Parameter
 from callfs.web.routing import Access, Operation, route
 from callfs.web.semantics.conditional import ReadOutcome, evaluate_read
@@ -70,12 +70,13 @@ class WebUIResource:
             raise NotFound(_NOT_FOUND_MESSAGE)
         headers = {"ETag": file.etag, "Cache-Control": "no-cache", "Vary": "Accept"}
         if evaluate_read(request.headers, file.etag, None) is ReadOutcome.NOT_MODIFIED:
-            return Response(status=304, headers=headers, policy=Policy.PAGE)
+            return Response(status=304, headers=headers, policy=Policy.PAGE, audience=Audience.ANYONE)
         return Response(
             headers={"Content-Type": file.content_type, **headers},
             body=b"" if request.method == "HEAD" else file.content,
             content_length=len(file.content),
             policy=Policy.PAGE,
+            audience=Audience.ANYONE,
         )
 
 

@@ -50,16 +50,6 @@ class TestFiles(RouteCase):
         assert head.response.content_length == 100
         assert self.backend.steps.passed["open"] == 1
 
-    async def test_caches(self) -> None:
-        """What a browser gets by its cookie isn't for caches that others share, unless its owner says so."""
-        await self.upload("/a", CONTENT)
-        assert (await self.get("/a", cookie="callfs_read_443=x")).headers["Cache-Control"] == "no-cache, private"
-        assert (await self.get("/", cookie="callfs_read_443=x")).headers["Cache-Control"] == "private"
-        for said, answered in (("max-age=60", "max-age=60, private"), ("public, max-age=60", "public, max-age=60")):
-            await self.send("PUT", "/v1/files/a", CONTENT, headers={"Cache-Control": said})
-            assert (await self.get("/a", cookie="callfs_read_443=x")).headers["Cache-Control"] == answered
-            assert (await self.get("/a")).headers["Cache-Control"] == said
-
     async def test_an_empty_file(self) -> None:
         """No bytes, length 0; a range of it is all of it."""
         await self.upload("/empty", b"")

@@ -12,7 +12,7 @@ from callfs.fs.types import OpenFile
 from callfs.model import ByteRange, Inode
 from callfs.passive_types import is_passive
 from callfs.web import write_options
-from callfs.web.messages import BlobBody, Policy, Request, Response
+from callfs.web.messages import Audience, BlobBody, Policy, Request, Response
 from callfs.web.query import Parameter
 from callfs.web.semantics import conditional, ranges, representation, user_headers
 
@@ -28,6 +28,8 @@ READ_HEADERS = (
 )
 READ_RESULTS = {206: "The requested range or ranges.", 304: "Not modified."}
 """The responses to a download other than 200."""
+DERIVED_HEADERS = {"Cache-Control": f"{representation.REVALIDATE}, private"}
+"""The caching headers of a manifest or shard, which do not use the file's stored headers."""
 
 
 def head_response(request: Request, inode: Inode, instance_id: str, *, as_attachment: bool = False) -> Response:
@@ -37,9 +39,11 @@ def head_response(request: Request, inode: Inode, instance_id: str, *, as_attach
     :raises callfs.errors.PreconditionFailed: a precondition is not met.
     """
     if _is_not_modified(request, inode):
-        return _not_modified(inode, _updated_headers(request, inode))
-    headers = _headers(request, inode, instance_id, as_attachment)
-    return Response(headers=headers, content_length=inode.size, policy=_policy(inode))
+        return _not_modified(request, inode)
+    headers = _headers(inode, instance_id, as_attachment)
+    return Response(
+        headers=headers, content_length=inode.size, policy=_policy(inode), audience=_audience(request, inode)
+    )
 
 
 def not_modified_response(request: Request, inode: Inode, *, derived: bool = False) -> Response | None:
@@ -52,8 +56,10 @@ def not_modified_response(request: Request, inode: Inode, *, derived: bool = Fal
     if not _is_not_modified(request, inode):
         return None
     if derived:
-        return replace(_not_modified(inode, derived_cache_headers(request)), policy=Policy.STORED)
-    return _not_modified(inode, _updated_headers(request, inode))
+        return Response(
+            status=304, headers=representation.validators(inode) | DERIVED_HEADERS, policy=Policy.STORED
+        )
+    return _not_modified(request, inode)
 
 
 def get_response(request: Request, opened: OpenFile, instance_id: str, *, as_attachment: bool = False) -> Response:
@@ -82,16 +88,17 @@ def full_body(opened: OpenFile) -> BlobBody:
 def _build_get_response(request: Request, opened: OpenFile, instance_id: str, as_attachment: bool) -> Response:
     inode = opened.inode
     if _is_not_modified(request, inode):
-        return _not_modified(inode, _updated_headers(request, inode))
-    headers = _headers(request, inode, instance_id, as_attachment)
+        return _not_modified(request, inode)
+    headers = _headers(inode, instance_id, as_attachment)
     range_header = request.header("range")
     if range_header and conditional.range_applies(request.headers, inode.etag, conditional.identifying_date(inode)):
         parts = ranges.select(range_header, inode.size)
         if parts is not None:
             response = partial_response(opened.reader, headers, parts, inode.size, f"callfs-{request.request_id}")
-            return replace(response, policy=_policy(inode)) if len(parts) == 1 else response
+            policy = _policy(inode) if len(parts) == 1 else response.policy
+            return replace(response, policy=policy, audience=_audience(request, inode))
     body = opened.reader.content if isinstance(opened.reader, ContentReader) else full_body(opened)
-    return Response(headers=headers, body=body, policy=_policy(inode))
+    return Response(headers=headers, body=body, policy=_policy(inode), audience=_audience(request, inode))
 
 
 def partial_response(
@@ -128,48 +135,29 @@ def _is_not_modified(request: Request, inode: Inode) -> bool:
     return reading is conditional.ReadOutcome.NOT_MODIFIED
 
 
-def _updated_headers(request: Request, inode: Inode) -> dict[str, str]:
-    """Return the headers that can change while the entity tag stays the same. A 304 cannot remove a header."""
-    return {user_headers.TAGS: ""} | user_headers.for_response(inode.headers or {}) | _cache_control(request, inode)
-
-
-def _not_modified(inode: Inode, headers: dict[str, str]) -> Response:
-    # A cache replaces its stored headers with these (RFC 9111, section 3.2), so the sandbox policy must be
-    # repeated.
-    return Response(status=304, headers=representation.validators(inode) | headers, policy=_policy(inode))
+def _not_modified(request: Request, inode: Inode) -> Response:
+    # A cache replaces its stored headers with these (RFC 9111, section 3.2), and removes none. They thus include
+    # the sandbox policy, and all that can change while the entity tag stays the same.
+    stored = inode.headers or {}
+    headers = representation.validators(inode) | {user_headers.TAGS: ""} | user_headers.for_response(stored)
+    headers["Cache-Control"] = stored.get("cache-control", representation.REVALIDATE)
+    return Response(status=304, headers=headers, policy=_policy(inode), audience=_audience(request, inode))
 
 
 def _policy(inode: Inode) -> Policy:
     return Policy.PASSIVE if is_passive(inode.content_type) else Policy.STORED
 
 
-def _headers(request: Request, inode: Inode, instance_id: str, as_attachment: bool) -> Mapping[str, str]:
+def _headers(inode: Inode, instance_id: str, as_attachment: bool) -> Mapping[str, str]:
     headers = representation.file_headers(inode, instance_id)
-    if _uses_cookie_auth(request):
-        headers |= _cache_control(request, inode)
     if as_attachment:
         headers["Content-Disposition"] = representation.attachment(paths.name(inode.path))
     return headers
 
 
-def _cache_control(request: Request, inode: Inode) -> dict[str, str]:
-    directives = (inode.headers or {}).get("cache-control", representation.REVALIDATE)
-    if _uses_cookie_auth(request) and "public" not in directives.lower():
-        # The request was authenticated by a cookie. Shared caches only check Authorization (RFC 9111, section 3.5)
-        # and would treat the file as public. Mark it private unless its owner has marked it public.
-        directives = f"{directives}, private"
-    return {"Cache-Control": directives}
-
-
-def derived_cache_headers(request: Request) -> dict[str, str]:
-    """Return the caching headers of a manifest or shard, which do not use the file's stored headers."""
-    return {"Cache-Control": representation.REVALIDATE + (", private" if _uses_cookie_auth(request) else "")}
-
-
-def private_cache_headers(request: Request) -> dict[str, str]:
-    """Return headers that keep a listing out of shared caches if the request used cookie auth."""
-    return {"Cache-Control": "private"} if _uses_cookie_auth(request) else {}
-
-
-def _uses_cookie_auth(request: Request) -> bool:
-    return "cookie" in request.headers and "authorization" not in request.headers
+def _audience(request: Request, inode: Inode) -> Audience:
+    stored = inode.headers and inode.headers.get("cache-control")
+    # Authorization makes a response private unless it says otherwise (RFC 9111, section 3.5). A cookie does not.
+    if stored and ("authorization" in request.headers or "public" in stored.lower()):
+        return Audience.AS_STORED
+    return Audience.CALLER

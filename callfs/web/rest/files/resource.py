@@ -388,7 +388,7 @@ class FileResource:
         manifest = build_manifest(inode, self._external_url, self._instance_id)
         if (response := download.not_modified_response(request, inode, derived=True)) is not None:
             return response
-        headers = validators(inode) | download.derived_cache_headers(request)
+        headers = validators(inode) | download.DERIVED_HEADERS
         return json_response(request, manifest, headers=headers)
 
     def _directory_head(self, request: Request, inode: Inode) -> Response:
@@ -400,11 +400,7 @@ class FileResource:
             token.check_permitted(request.path, "list")
         listing = await self._filesystem.session(request.principal).listing(request.path)
         conditional.evaluate_read(request.headers, None, None)
-        headers = (
-            {"Content-Type": JSON}
-            | common_headers(listing.first.directory)
-            | download.private_cache_headers(request)
-        )
+        headers = {"Content-Type": JSON} | common_headers(listing.first.directory)
         return Response(headers=headers, body=json_array(listing, self._instance_id))
 
 

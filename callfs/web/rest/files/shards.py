@@ -136,7 +136,7 @@ class ShardResource:
             "Accept-Ranges": "bytes",
             "Repr-Digest": repr_digest(shard.sha256),
             **validators(inode),
-            **download.derived_cache_headers(request),
+            **download.DERIVED_HEADERS,
         }
         if request.method == "HEAD":
             return Response(headers=headers, content_length=shard.size, policy=Policy.STORED)

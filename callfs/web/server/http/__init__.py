@@ -19,6 +19,7 @@ or HTTP/3.
 ``writer.py``          The output side of an HTTP/1 connection, and its write timeout
 ``batching.py``        Batched processing of small requests
 ``headers.py``         The status line and response headers
+``caching.py``         The headers that keep responses out of shared caches
 ``sendfile.py``        Zero-copy transfer from a file to a socket
 ``splice.py``          Zero-copy transfer from one socket to another
 ``idle_timer.py``      Idle timeouts

@@ -27,6 +27,7 @@ from callfs.web.server.http.request_body import BodyStream
 from callfs.web.server.http.request_head import RequestHead
 from callfs.web.server.http.response_body import (
     ClientDisconnected,
+    ResponseHead,
     ResponseStream,
     head_of,
     release,
@@ -235,7 +236,7 @@ class Exchange:
         try:
             if self._disconnected:
                 return False
-            head = head_of(response, self.request_id, self.head.method, self._front_end.id_header)
+            head = self._head_of(response)
             if not try_send_immediately(self._transport, head):
                 await self._await_cancellable(send(self._transport, head))
             return not self._disconnected
@@ -260,8 +261,12 @@ class Exchange:
             return
         response = self._error_response(error if isinstance(error, CallFSError) else internal_error())
         self._status = response.status
-        try_send_immediately(
-            self._transport, head_of(response, self.request_id, self.head.method, self._front_end.id_header)
+        try_send_immediately(self._transport, self._head_of(response))
+
+    def _head_of(self, response: Response) -> ResponseHead:
+        front_end = self._front_end
+        return head_of(
+            response, self.request_id, self.head.method, front_end.id_header, front_end.credential_headers
         )
 
     async def _release(self, response: Response) -> None:

@@ -21,6 +21,7 @@ from callfs.web.application import Application, Target
 from callfs.web.cors import CorsPolicy, Vocabulary
 from callfs.web.messages import Request, Response
 from callfs.web.routing import Access, RouteEntry
+from callfs.web.server.http.caching import CREDENTIAL_HEADERS
 from callfs.web.server.http.request_body import BodyStream
 from callfs.web.server.http.request_head import RequestHead
 
@@ -117,12 +118,14 @@ class FrontEnd(ABC):
     :cvar shortcuts: see :class:`callfs.web.application.Application`.
     :cvar vocabulary: the methods and headers that the protocol adds to HTTP.
     :cvar id_header: the name of a header that repeats ``X-Request-ID`` in HTTP/1 responses, if any.
+    :cvar credential_headers: the request headers that can identify the caller, as a value of ``Vary``.
     """
 
     routes: tuple[RouteEntry, ...] = ()
     shortcuts: tuple[str, ...] = ()
     vocabulary = Vocabulary()
     id_header = b""
+    credential_headers = CREDENTIAL_HEADERS
 
     @abstractmethod
     def claims(self, head: RequestHead) -> bool:

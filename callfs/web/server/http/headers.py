@@ -30,8 +30,6 @@ _PASSIVE = (
 _EMBEDDABLE: tuple[Field, ...] = (
     *(field for field in _SECURITY if field[0] != "X-Frame-Options"),
     ("Cross-Origin-Resource-Policy", "cross-origin"),
-    # The copy that an element has cached lacks the CORS headers that a script's request needs.
-    ("Vary", "Origin"),
 )
 _POLICIES = {
     Policy.OWN: "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'",

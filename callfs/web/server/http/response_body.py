@@ -12,6 +12,7 @@ from callfs.backends.interfaces import DetachedSocket, IBlobReader, ISocketReade
 from callfs.backends.sidecars import Checksums
 from callfs.model import ByteRange
 from callfs.web.messages import BlobBody, Response, ResponseBody
+from callfs.web.server.http.caching import CREDENTIAL_HEADERS, with_cache_headers
 
 CHUNK_BYTES = 256 * 1024
 SMALL_BODY_BYTES = 64 * 1024
@@ -95,13 +96,19 @@ def is_bodyless(method: str, response: Response) -> bool:
     return method == "HEAD" or response.status in _BODYLESS_STATUSES
 
 
-def head_of(response: Response, request_id: str, method: str, id_header: bytes = b"") -> ResponseHead:
+def head_of(
+    response: Response,
+    request_id: str,
+    method: str,
+    id_header: bytes = b"",
+    credential_headers: str = CREDENTIAL_HEADERS,
+) -> ResponseHead:
     """Build the head of a response."""
     has_body = not is_bodyless(method, response)
     length = response.content_length
     if length is None:
         length = _length(response.body, has_body)
-    return ResponseHead(response, request_id, length, has_body, id_header)
+    return ResponseHead(with_cache_headers(response, credential_headers), request_id, length, has_body, id_header)
 
 
 def _length(body: ResponseBody, has_body: bool) -> int | None:

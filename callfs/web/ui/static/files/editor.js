@@ -15,10 +15,10 @@ import { encodeText, readText, typeFor } from "./text.js";
 const CONTENT_FACT =
   /^x-callfs-meta-(.*[-_])?([mc]time|(last[-_]?)?modified(time)?|md5|sha-?\d|crc|checksum|hash|digest|etag|content[-_]length|s3cmd-attrs)(\d|chksum|sum|[-_]|$)/;
 
-// An upload replaces these, so they are sent again. "no-cache" is the default, not a stored value.
+// An upload replaces these, so they are sent again. "private, no-cache" is the default, not a stored value.
 const isPreserved = ([name, value]) =>
   (/^(content-(type|language|disposition)|x-callfs-(tags|meta-.*))$/.test(name) && !CONTENT_FACT.test(name)) ||
-  (name === "cache-control" && value !== "no-cache");
+  (name === "cache-control" && !/^(private, )?no-cache$/.test(value));
 
 function Editor({ original, file, close }) {
   const [saved, setSaved] = useState({ path: original, text: file.text, etag: file.etag });
