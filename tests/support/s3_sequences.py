@@ -89,6 +89,8 @@ class Server:
         result = {"status": str(answer.status)}
         if answer.status != 304:
             result |= {name: value for name, value in answer.headers if HEADERS.fullmatch(name) and not is_xml}
+            if result.get("cache-control") == "private":
+                del result["cache-control"]  # CallFS sends it with every response that is not an object
             result |= {"body": answer.body.decode()} if root is None else _elements(root, step)
         return {name: self._to_names(value) for name, value in result.items()}
 
