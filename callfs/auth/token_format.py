@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import hmac
 import re
+from functools import lru_cache
 from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
@@ -26,7 +27,6 @@ _SECOND = 1_000_000
 _LARGEST = 2**53
 _NAME = r"[a-z0-9][a-z0-9!#$&^_.+-]*"
 _TYPE = re.compile(rf"\*/\*|{_NAME}/(?:\*|{_NAME})")
-_COMPACT = re.compile(r"[\w-]+\.[\w-]+\.[\w-]*", re.ASCII)
 
 _Count = Annotated[int, Meta(ge=0, le=_LARGEST)]
 _UnixTime = _Count | Annotated[float, Meta(ge=0, le=_LARGEST)]
@@ -70,6 +70,8 @@ class Claims(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
 
 def _is_canonical(path: str) -> bool:
+    if paths.is_plain(path):
+        return True  # the length of a token limits that of its path
     try:
         return path != paths.ROOT and paths.canonical(path) == path
     except InvalidPath:
@@ -116,16 +118,20 @@ def looks_like_token(credential: str) -> bool:
 
 def parse(token: str) -> UnverifiedToken:
     """Split a token and decode its header, or raise :class:`AuthenticationFailed`."""
-    if len(token) > MAX_TOKEN_LENGTH or _COMPACT.fullmatch(token) is None:
+    if len(token) > MAX_TOKEN_LENGTH or not token.isascii() or not looks_like_token(token):
         raise AuthenticationFailed(f"a token must be a JWT of at most {MAX_TOKEN_LENGTH} characters")
     message, _, signature = token.rpartition(".")
+    return UnverifiedToken(_key_id_in(message.partition(".")[0]), message, signature)
+
+
+@lru_cache(maxsize=256)
+def _key_id_in(header: str) -> str:
     try:
-        header = _decode_header(_from_base64(message.partition(".")[0]))
+        return _decode_header(_from_base64(header)).kid
     except (ValueError, RecursionError):
         raise AuthenticationFailed(
             "a token's header must have the alg HS256, and the ID of the signing key (cfs_ID_SECRET) as its kid"
         ) from None
-    return UnverifiedToken(header.kid, message, signature)
 
 
 def sign(claims: Claims, key_id: str, key: str) -> str:
@@ -154,7 +160,15 @@ def check_period(limits: TokenLimits, now: int) -> None:
 
 
 def _signature(message: str, key: str) -> str:
-    return _to_base64(hmac.digest(key.encode(), message.encode(), "sha256"))
+    signer = _signer_for(key).copy()
+    signer.update(message.encode())
+    return _to_base64(signer.digest())
+
+
+@lru_cache(maxsize=256)
+def _signer_for(key: str) -> hmac.HMAC:
+    # Copying this is cheaper than hmac.digest, which also releases the GIL.
+    return hmac.new(key.encode(), digestmod="sha256")
 
 
 def _to_base64(data: bytes) -> str:

@@ -70,7 +70,7 @@ class TokenFrontEnd(RestFrontEnd):
         prefix, path = _split(incoming.head.path)
         head = incoming.head
         route = incoming.site.application.shortcut(head.method, path)
-        if route is None or "upgrade" in head.headers:
+        if route is None or not path.startswith("/v1/files/") or "upgrade" in head.headers:
             return self._route(incoming, prefix, replace(head, path=path))
         return self._serve_route(incoming, prefix, route)
 
