@@ -52,6 +52,19 @@ function request()
   return requests[math.random(#requests)]
 end
 """
+_GET_EACH = """
+local requests, number = {}, 0
+function init()
+  for target, bearer in string.gmatch("REQUESTS", "(%S+) (%S*) ") do
+    local headers = bearer == "" and {} or {Authorization = "Bearer " .. bearer}
+    requests[#requests + 1] = wrk.format("GET", target, headers)
+  end
+end
+function request()
+  number = number % #requests + 1
+  return requests[number]
+end
+"""
 _PUT = """
 local form, number = nil, 0
 function init()
@@ -121,6 +134,11 @@ class LoadGenerator:
             self._has_files = True
         pause = "" if rate is None else _PAUSE.replace("LONGEST_MS", str(2 * 1000 * connections // rate))
         return self._run(_GET.replace("FILES", str(files)) + pause, seconds, connections)
+
+    def get_each(self, requests: Sequence[tuple[str, str]], seconds: int) -> Run:
+        """Send GET requests that cycle through pairs of a target and a bearer credential, which may be empty."""
+        pairs = "".join(f"{target} {bearer} " for target, bearer in requests)
+        return self._run(_GET_EACH.replace("REQUESTS", pairs), seconds, CONNECTIONS)
 
     def _store(self, number: int) -> None:
         send_request(server_of(self.node), "PUT", f"/v1/files/read/{number:04}", _CONTENT)

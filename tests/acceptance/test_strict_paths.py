@@ -30,7 +30,7 @@ def test_the_default_resolves_the_segment(alice, home):
 
 def test_http(strict):
     admin, own = strict.client("carol"), "/app/eve/..own.."
-    link = admin.link("/app").json()["token"]
+    link = admin.link(FILE).json()["token"]
     answers = {}
     for entry in declared_routes():
         if "{path}" in entry.pattern and entry.access is not Access.INTERNAL:

@@ -33,6 +33,7 @@ from callfs.jobs.maintenance.upload_results import delete_expired_results
 from callfs.metadata.buckets.multipart import CLAIMS, MAX_PARTS, Claim, PutPart, upload_path
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature
+from callfs.metadata.quotas import with_quota
 from callfs.model import Level, Quota
 from callfs.storage.display import former_path
 from tests.fs.test_early_refusal import DAVE, EarlyCase
@@ -253,12 +254,13 @@ class TestSharedUploads(EngineCase):
         assert (await self.uploads.concatenate(ALICE, plan(2, concat="final;x"), [Part(self.id, 2)])).etag
         assert await self.content("/f") == b"01"
 
-    async def test_a_scan_omits_the_uploads_of_other_directories(self):
+    async def test_a_quota_omits_the_uploads_of_other_directories(self):
         await self.put("/a/b/old")
         for path in ("/a/b/f", "/a/c/f", "/c/b/f"):
-            await self.uploads.create(ALICE, plan(1, path))
-        found = self.filesystem.buckets.unfinished.scan((await self.store.get("/a")).id, below="/a/b")
-        assert [each.path async for each in found] == ["/a/b/f"]
+            await self.uploads.receive(ALICE, (await self.uploads.create(ALICE, plan(2, path))).id, 0, body(b"0"))
+        *ancestors, directory = await self.store.get_chain("/a/b")
+        chain = (*ancestors, with_quota(directory, Quota(bytes=100)))
+        assert await self.filesystem.buckets.unfinished.reserved(chain, "") == [("/a/b/f", 1)]
 
     async def test_stopping_keeps_the_bytes(self):
         request, _ = await self.stalled(b"01")

@@ -17,6 +17,7 @@ from pathlib import Path
 from random import Random
 
 import msgspec
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from callfs.errors import CallFSError
@@ -36,6 +37,7 @@ from callfs.offline.backup.search import BackupSearch
 from callfs.offline.generation import CLUSTER, MANIFEST, Periods, name_for, read_manifest
 from callfs.storage.cluster_state import CACHE_SECONDS, HEARTBEAT_SECONDS
 from callfs.storage.context import StorageContext
+from callfs.tokens import TokenLimits
 from tests.model.cluster import PROFILES, THRESHOLD, Process
 from tests.model.oracle import UNREADABLE, holder_of, is_coded, pieces_of
 from tests.model.properties import describe, digests_of, goal_of
@@ -209,10 +211,12 @@ class Clients:
         plan = UploadPlan(
             user=ADMIN.user, length=length, deferred=is_deferred, path=path, content_id=content_id, **options
         )
-        upload, middle = await uploads.create(ADMIN, plan), len(data) // 2
+        token = TokenLimits(path=path, ops=("create", "replace"), expires_at=0, max_size=length, sub="eve")
+        sender = replace(ADMIN, token=token) if len(data) % 3 == 0 else ADMIN
+        upload, middle = await uploads.create(sender, plan), len(data) // 2
         if length:
-            await uploads.receive(ADMIN, upload.id, 0, MemoryBody(data[:middle]))
-            await uploads.receive(ADMIN, upload.id, middle, MemoryBody(data[middle:]), length=len(data))
+            await uploads.receive(sender, upload.id, 0, MemoryBody(data[:middle]))
+            await uploads.receive(sender, upload.id, middle, MemoryBody(data[middle:]), length=len(data))
 
     async def write(self, path=None, size=None, **options):
         way = self._random.choice(("in memory", "streamed", "without a length", "resumable", "deferred"))

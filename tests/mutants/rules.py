@@ -15,6 +15,7 @@ from typing import Literal
 
 REFUSAL = re.compile(
     r"PermissionDenied|AuthenticationFailed|NotSignedIn|LinkExpired|LinkUsed|\.refusal\(|_denied\(|_unknown_key"
+    r"|TokenExpired|_not_a_signing_key|parent_segment_error"
     r"|AccessDenied|AccessForbidden|SignatureDoesNotMatch|TooSkewed|HandshakeRefused\((?!'malformed|'version)"
     r"|Mismatch|BadDigest|Damaged|CorruptSource|_identity_error"
     r"|not_a_publisher\(|\bblocked\(|acls_disabled\("
@@ -23,7 +24,7 @@ REFUSAL = re.compile(
 PERMITS = re.compile(
     r"_?may_(change|create|delete|destroy|inspect|list|manage|publish|read|see|write)\w*|owns|passes_ancestors"
     r"|_?is_(in_scope|waypoint|visible\w*|listable|listed|accessible|open_to|unlocked|confidential)"
-    r"|is_public|has_public_acl|admits|allows_downloads?(_below)?"
+    r"|is_public|has_public_acl|admits|allows_downloads?(_below)?|accepts_type|is_within_token"
     r"|compare_digest|accepts_password|verify_(password|blob)|_?is_(authentic|signed\w*|intact\w*)"
 )
 """Matches the name of a function that returns true if a check passes."""

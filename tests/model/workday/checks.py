@@ -21,6 +21,7 @@ from tests.model.workday.office import ADMIN
 from tests.model.workday.oracle import WRITE
 from tests.model.workday.player import SCRATCH
 from tests.support.caller import Caller
+from tests.support.tokens import key_id
 
 NAME = re.compile(r"n\d+x(?:\.txt)?")
 CONTENT = re.compile(rb"content (\d+)")
@@ -84,7 +85,12 @@ def check_file(office, file, user):
         is_served = is_served != (office.get(None, f"/public{path}").status == 200)
     assert is_served == may_read, f"rule 1: {user} gets {answer.status} for {path} through {route}"
     assert not may_read or answer.body == file.content.data, f"rule 5: {path} has other content"
-    level = office.get(ADMIN, f"/v1/grants{path}?user={user}").json()["level"]
+    by_token = office.get(None, f"{office.token_prefix(user, '/', 'read')}/v1/files{path}").status
+    assert (by_token == 200) == may_read, f"rule 1: a token of {user} gets {by_token} for {path}"
+    report = office.get(ADMIN, f"/v1/grants{path}?user={user}").json()
+    is_listed = key_id(office.signing_keys[user]) in [each["id"] for each in report.get("signing_keys", ())]
+    assert is_listed == may_read, f"rule 1: the report is wrong about the signing key of {user} on {path}"
+    level = report["level"]
     assert (level != "none") == may_read, f"rule 1: the report gives {user} the level {level} on {path}"
 
 

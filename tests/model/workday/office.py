@@ -14,6 +14,7 @@ from tests.model.workday.clock import SkippedTime
 from tests.model.workday.oracle import WRITE, Oracle
 from tests.support.caller import Caller, register_ssh_key
 from tests.support.s3_api import RawS3
+from tests.support.tokens import sign, signing_key
 from tests.support.waiting import eventually
 
 ADMIN = "carol"
@@ -44,6 +45,7 @@ class Office:
         self.listed = {}
         """The expected state of each area when it was last listed."""
         self._s3_keys = {ADMIN: ADMIN}
+        self.signing_keys = {}
         self._numbers = count()
         self._skipped = SkippedTime(daemon.folder)
 
@@ -143,6 +145,13 @@ class Office:
             key = self.clients[user].request("POST", "/v1/keys", b'{"s3": true, "level": "manage"}').json()
             self._s3_keys[user] = key["access_key_id"], key["key"]
         return RawS3(self.daemon, self._s3_keys[user])
+
+    def token_prefix(self, user, path, *ops):
+        """Return the prefix of a URL with a token that the user's application has signed."""
+        if user not in self.signing_keys:
+            self.signing_keys[user] = signing_key(self.clients[user])
+        expiry = datetime.fromisoformat(self.now()) + timedelta(hours=1)
+        return "/t/" + sign(self.signing_keys[user], path, ops, exp=expiry, max_size=2**30)
 
     def _record(self, request, answer, check):
         self.events.append(f"{request.strip()} -> {answer.status}")

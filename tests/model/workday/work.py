@@ -30,6 +30,9 @@ def upload(office, user, file, base_size=100):
     match office.pick(["cli", "rest", "dav", "sftp", *["s3"] * (file.area is office.share)]):
         case "cli":
             office.cli(user, "put", "-", file.path, input=data)
+        case "rest" if len(data) % 2:
+            prefix = office.token_prefix(user, file.path, "create", "replace")
+            office.http(None, "PUT", f"{prefix}/v1/files{file.path}", data)
         case "rest":
             office.http(user, "PUT", f"/v1/files{file.path}", data)
         case "dav":
