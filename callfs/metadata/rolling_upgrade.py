@@ -52,7 +52,7 @@ from callfs.metadata.commands import (
 )
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
-from callfs.metadata.features import Feature, require
+from callfs.metadata.features import COMMAND_VERSION, Feature, require
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.older_saves import apply_by_older_rules
 from callfs.metadata.storage.stored import S3, form_of
@@ -103,6 +103,11 @@ class LocalNode(NamedTuple):
 
     instance_id: str
     replica_backend: str | None
+
+
+def is_supported(version: int, command: Command[Any]) -> bool:
+    """Return whether a cluster with this command version can apply a command without :func:`apply_compatibly`."""
+    return version >= COMMAND_VERSION or version >= max(Feature.FORMAT_5, command.required_feature())
 
 
 async def apply_compatibly(

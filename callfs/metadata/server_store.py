@@ -32,7 +32,7 @@ from callfs.metadata.older_saves import apply_after_upgrade
 from callfs.metadata.reads import StoreReads
 from callfs.metadata.receipts import Receipts
 from callfs.metadata.records import RecordKind
-from callfs.metadata.rolling_upgrade import apply_compatibly
+from callfs.metadata.rolling_upgrade import apply_compatibly, is_supported
 from callfs.metadata.storage.topology import NODE_REPORTS, NodeReport, supported_level
 from callfs.metadata.vacancies import REFILL_TIME
 from callfs.runtime.deferreds import returns_deferred
@@ -77,7 +77,9 @@ class ServerStore(StoreReads):
 
     def apply(self, command: Command[R]) -> Deferred[R]:
         """Apply a command in a form that all nodes support."""
-        if self.version < COMMAND_VERSION or (self._recorded_level < self.version and _reports_level(command)):
+        may_raise_level = self.version < COMMAND_VERSION and isinstance(command, RegisterInstance | ForgetInstance)
+        must_record_level = self._recorded_level < self.version and _reports_level(command)
+        if may_raise_level or must_record_level or not is_supported(self.version, command):
             return self._apply_compatibly(command)
         is_recent = self._clock.seconds() - self._upgraded_seconds < REFILL_TIME / 1e6 + POLL_SECONDS
         if is_recent and isinstance(command, CreateFile | PutFile | Move) and command.save_began is not None:
@@ -135,7 +137,9 @@ class ServerStore(StoreReads):
     async def _raise_level(self) -> None:
         with suppress(CallFSError):  # the store logs its own outages, and the next poll follows soon
             if (level := await self._read_level()) > self.version:
-                self.version, self._upgraded_seconds = level, self._clock.seconds()
+                if self.version < Feature.FORMAT_5:  # the format that changed the rules for saves
+                    self._upgraded_seconds = self._clock.seconds()
+                self.version = level
 
     async def _read_level(self) -> int:
         reports = [each.value async for each in NODE_REPORTS.read_all(self)]

@@ -20,7 +20,7 @@ NEW_FORM = SetDirectory(at=1, principal=Principal("root", is_admin=True), path="
 
 
 def register(store, name, is_old=False, root_id=None):
-    report = NodeReport() if is_old else NodeReport(level=int(Feature.FORMAT_5))
+    report = NodeReport() if is_old else NodeReport(level=int(max(Feature)))
     return store.apply(
         RegisterInstance(at=1, instance_id=name, root_id=root_id, api_endpoint="", zone=name, report=report)
     )

@@ -24,7 +24,7 @@ from callfs.metadata.commands import (
     TakeApart,
 )
 from callfs.metadata.export_format import Record
-from callfs.metadata.features import COMMAND_VERSION, Feature, rules_of
+from callfs.metadata.features import Feature, rules_of
 from callfs.metadata.interfaces import (
     IMetadataStore,
     ReplicationBacklog,
@@ -38,7 +38,7 @@ from callfs.metadata.raft.codec import decode_outcome, encode_command
 from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.reads import StoreReads
 from callfs.metadata.records import Row
-from callfs.metadata.rolling_upgrade import LocalNode, apply_compatibly
+from callfs.metadata.rolling_upgrade import LocalNode, apply_compatibly, is_supported
 from callfs.metadata.sql.statements import ANY_CHILD
 from callfs.metadata.sqlite import queries
 from callfs.metadata.sqlite.activation import is_activated
@@ -152,7 +152,7 @@ class ReplicatedStore(StoreReads):
         """
         if not self._open:
             return fail(_not_open())
-        if self._replicator.version() < COMMAND_VERSION:
+        if not is_supported(self._replicator.version(), command):
             return Deferred.fromCoroutine(apply_compatibly(self, command, self._node, self._apply))
         self._upgraded_by = self._upgraded_by or command.at
         if (
