@@ -27,6 +27,7 @@ from callfs.auth.signing_secrets import SigningSecrets
 from callfs.errors import AuthenticationFailed, RateLimited
 from callfs.fs.accounts.lookups import KeyLookups
 from callfs.fs.accounts.s3_keys import stored_key_id
+from callfs.fs.accounts.signing_keys import derive_signing_key
 from callfs.fs.users import Credential, Users
 from callfs.metadata.accounts import digest_of, key_id_of
 from callfs.model import INTERNAL_USER, ROOT_USER, Principal
@@ -211,10 +212,10 @@ class Authenticator:
             return known.principal
         try:
             token = token_format.parse(text)
-            credential = await self._signer_of(token, client_address)
         except AuthenticationFailed:
             self.count_failure(client_address)
             raise
+        credential = await self._signer_of(token, client_address)
         principal = replace(credential.principal, token=token.limits())
         if len(self._tokens) >= _MAX_CACHED_TOKENS:
             self._tokens.clear()
@@ -229,6 +230,12 @@ class Authenticator:
             key = self._keys.signing.signing_key(token.key_id, credential.key)
             if key is not None and token.is_signed_by(key):
                 return credential
+        elif any(token.is_signed_by(derive_signing_key(each, token.key_id)) for each in self._keys.signing.masters):
+            # This is no guess, and one outdated page can send hundreds.
+            raise AuthenticationFailed(
+                "the token's signing key was revoked or has expired, or its user is disabled"
+            )
+        self.count_failure(client_address)
         raise AuthenticationFailed(
             "the token's signature isn't that of a valid signing key; the secret is the whole key from "
             "'callfs key create --signing'"

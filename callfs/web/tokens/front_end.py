@@ -11,16 +11,18 @@ from collections.abc import Awaitable, Callable, Collection
 from functools import lru_cache, partial
 from typing import cast
 
+import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
 from callfs.auth.authenticator import Authenticator
 from callfs.auth.token_format import check_period
-from callfs.errors import AuthenticationFailed, CallFSError
+from callfs.errors import AuthenticationFailed, CallFSError, InsufficientStorage, QuotaExceeded
 from callfs.model import Principal
 from callfs.tokens import TokenLimits
 from callfs.web.application import Match
 from callfs.web.credentials import bearer_token
+from callfs.web.errors import error_response
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.messages import Policy, Response, Sender
 from callfs.web.query import MUTATING_METHODS
@@ -130,6 +132,20 @@ class TokenFrontEnd(RestFrontEnd):
         incoming.audit.key_id, incoming.audit.sub = principal.key_id, principal.token.sub
         return principal
 
+    def finish(self, incoming: Incoming, response: Response) -> Response:
+        """Remove the figures from an error about space, because they can include other customers' files."""
+        if (
+            response.status == 507
+            and isinstance(response.body, bytes)
+            and response.body
+            and incoming.audit.sub is not None
+        ):
+            error: CallFSError = InsufficientStorage("the server has too little free space for the file")
+            if msgspec.json.decode(response.body)["code"] == QuotaExceeded.code:
+                error = QuotaExceeded("the file does not fit within the quota; unfinished uploads count too")
+            response = replace(response, body=error_response(error).body)
+        return super().finish(incoming, response)
+
     def error_response(self, error: CallFSError, head: RequestHead, request_id: str) -> Response:
         """Return the response that the request would get without the prefix."""
         head = replace(head, path=_split(head.path)[1])
@@ -146,17 +162,19 @@ def _split(raw_path: str) -> tuple[str, str]:
 
 def _for_browsers(response: Response, token: TokenLimits, now: int) -> Response:
     """Let a browser cache a file or a thumbnail, and let any page embed it unless it could run scripts."""
-    max_age = token.max_age
+    max_age, stored = token.max_age, response.headers.get("Cache-Control", "")
     if max_age is None:
-        max_age = _max_age_of(response.headers.get("Cache-Control"))
+        max_age = _max_age_of(stored)
     max_age = min(max_age, (token.expires_at - now) // 1_000_000)
     headers = {**response.headers, "Cache-Control": f"private, max-age={max_age}"}
+    if token.max_age is None and "no-store" in stored.lower():
+        headers["Cache-Control"] += ", no-store"
     policy = Policy.EMBEDDABLE if response.policy is Policy.PASSIVE else response.policy
     return replace(response, headers=headers, policy=policy)
 
 
 @lru_cache(maxsize=64)
-def _max_age_of(cache_control: str | None) -> int:
+def _max_age_of(cache_control: str) -> int:
     """Return the seconds for which a ``Cache-Control`` value allows reuse."""
     directives = tokens(cache_control)
     if "no-cache" in directives or "no-store" in directives:

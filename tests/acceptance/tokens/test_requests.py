@@ -165,6 +165,17 @@ def test_size_and_type_are_limited(app):
     assert eve.put(new, headers={"Content-Type": "text/csv; charset=utf-8"}).status == 200
 
 
+def test_a_full_quota_reveals_no_usage(app):
+    assert (
+        app.daemon.client("carol").request("PATCH", "/v1/policy" + app.top, b'{"quota": {"bytes": 100}}').status
+        == 200
+    )
+    eve, new = app.holder(), app.eve + "new"
+    for answer in (eve.put(new, bytes(200)), tus.create(eve, 200, path=new)):
+        assert answer.refused(507, "QUOTA_EXCEEDED")
+        assert not re.search(rb"\d|alice", answer.body)
+
+
 def begin_put(holder, path):
     """Start a PUT, and wait until it is admitted. Return the function that finishes it."""
     wire = holder.connect()
@@ -241,6 +252,8 @@ def test_files_and_thumbnails_are_cached_privately(app):
             assert {each["Cache-Control"] for each in answers} == {f"private, max-age={seconds}"}
         capped = app.holder(max_age=99_999).head(plain, query)["Cache-Control"]
         assert 3000 < int(capped.removeprefix("private, max-age=")) <= 3600
+    secret = stored_picture(app, "secret.png", **{"Cache-Control": "no-store"})
+    assert app.holder().get(secret)["Cache-Control"] == "private, max-age=0, no-store"
     eve = app.holder(max_age=600)
     for answer in (eve.get(app.eve), eve.directory(app.eve), eve.get(app.eve + "missing")):
         assert "max-age" not in (answer.get("Cache-Control") or "")

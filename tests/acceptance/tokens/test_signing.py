@@ -138,6 +138,9 @@ def test_only_guesses_are_throttled(start_daemon):
     valid, expired, forged = app.holder(), app.holder(exp=1), app.holder(secret="x" * 40)
     assert {valid.get(app.own).status for _ in range(200)} == {200}
     assert {expired.get(app.own).code for _ in range(200)} == {"TOKEN_EXPIRED"}
+    old_key = signing_key(app.owner)
+    assert app.owner.request("DELETE", f"/v1/keys/{key_id(old_key)}").status == 204
+    assert {app.holder(key=old_key).get(app.own).status for _ in range(200)} == {401}
     statuses = [forged.get(app.own).status for _ in range(200)]
     assert statuses[0] == 401
     assert 429 in statuses
