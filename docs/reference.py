@@ -129,7 +129,10 @@ def routes() -> Iterator[str]:
     yield from ("JSON objects", "------------", "")
     for name, schema in described["components"]["schemas"].items():
         yield from (f".. _schema-{name}:", "", name, "~" * len(name), "", schema.get("description", ""), "")
-        yield from fields(schema)
+        yield from (type_text(schema), "") if "enum" in schema else fields(schema)
+    yield from ("Response headers", "----------------", "")
+    for name, header in described["components"]["headers"].items():
+        yield from (f"``{name}``: {type_text(header['schema'])}", f"    {header['description']}")
 
 
 PAGES: dict[str, Callable[[], Iterator[str]]] = {

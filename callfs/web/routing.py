@@ -78,6 +78,7 @@ class Operation:
     :param head: the operation ID of HEAD, whose description is derived from this one.
     :param summary: replaces the first paragraph of the docstring. ``description`` replaces the others.
     :param captures: the descriptions of the pattern's captures, by name.
+    :param sends: the headers that a successful response can have, from :mod:`callfs.web.response_headers`.
     :param body: the body of a route that reads it itself, as a type or as types by media type.
     :param returns: likewise, the content of a route that builds its own response.
     """
@@ -93,6 +94,7 @@ class Operation:
     description: str = ""
     captures: Mapping[str, str] = field(default_factory=dict)
     headers: tuple[Parameter, ...] = ()
+    sends: tuple[Parameter, ...] = ()
     body: Any = None
     returns: Any = None
 

@@ -9,8 +9,9 @@ from typing import Annotated, Any
 from msgspec import Meta, inspect
 
 SCHEMA_REFERENCE = "#/components/schemas/{name}"
-BYTES: Mapping[str, Any] = {"*/*": Any}
-"""Content of any media type."""
+OCTET_STREAM = "application/octet-stream"
+BYTES: Mapping[str, Any] = {OCTET_STREAM: Annotated[str, Meta(extra_json_schema={"format": "binary"})]}
+"""Content of any media type. Client generators support no wildcard."""
 
 
 def documented(**keywords: Any) -> Meta:

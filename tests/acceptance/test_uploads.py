@@ -134,7 +134,8 @@ def test_refused_on_the_way(alice: Client, bob: Client, home: str) -> None:
     assert add(alice, url, 3, b"x").refused(409, "CONFLICT")
     assert add(alice, url, 0, b"x" * 11).refused(413, "PAYLOAD_TOO_LARGE")
     assert add(alice, url, 0, [b"x" * 11]).refused(413, "PAYLOAD_TOO_LARGE")
-    assert add(alice, url, 0, b"x", {"Content-Type": "text/plain"}).refused(415, "UNSUPPORTED_MEDIA_TYPE")
+    for wrong in ("text/plain", "application/octet-stream"):
+        assert add(alice, url, 0, b"x", {"Content-Type": wrong}).refused(415, "UNSUPPORTED_MEDIA_TYPE")
     assert add(bob, url, 0, b"x").refused(404, "FILE_NOT_FOUND")
     assert look(bob, url).status == 404
     assert bob.request("DELETE", url, None, VERSION).status == 404

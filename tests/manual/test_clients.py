@@ -62,7 +62,7 @@ def test_readme(new_machine):
     assert machine.client(key).request("GET", "/v1/whoami").json()["is_admin"]
     transfer = block("README", "hello.txt")
     assert machine.run(fill(transfer, key=key)) == shown("README", transfer)
-    assert '"openapi"' in machine.run(block("routes"))
+    assert '"openapi"' in machine.run(block("routes", "curl") + "cat openapi.json")
     assert "<html" in machine.run("curl -fsS -H 'Accept: text/html' http://127.0.0.1:8443/")
 
 

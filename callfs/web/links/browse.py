@@ -19,6 +19,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.fs.types import FoundLink
 from callfs.model import Inode, InodeType, LinkKind
 from callfs.telemetry.metrics import Metrics
+from callfs.web import response_headers
 from callfs.web.links import pages
 from callfs.web.links.gate import (
     HTML,
@@ -124,6 +125,7 @@ class BrowseResource:
         captures=TOKEN_AND_PATH,
         headers=RANGE_HEADERS,
         returns=_CONTENT,
+        sends=response_headers.LINKED_CONTENT,
     )
     async def browse(self, request: Request) -> Response:
         """
@@ -142,6 +144,7 @@ class BrowseResource:
         captures=TOKEN_AND_PATH,
         body=PASSWORD_FORM,
         returns=_CONTENT,
+        sends=(*response_headers.LINKED_CONTENT, response_headers.COOKIE),
     )
     async def unlock(self, request: Request) -> Response:
         """

@@ -17,6 +17,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.fs.types import FoundLink
 from callfs.model import LinkKind
 from callfs.telemetry.metrics import Metrics
+from callfs.web import response_headers
 from callfs.web.links import pages
 from callfs.web.links.browse import read_batch
 from callfs.web.links.gate import (
@@ -78,6 +79,7 @@ class DownloadResource:
         captures=TOKEN,
         headers=RANGE_HEADERS,
         returns={**BYTES, HTML: str},
+        sends=response_headers.LINKED_CONTENT,
     )
     async def download(self, request: Request) -> Response:
         """
@@ -102,6 +104,7 @@ class DownloadResource:
         captures=TOKEN,
         body=PASSWORD_FORM,
         returns=BYTES,
+        sends=(*response_headers.LINKED_CONTENT, response_headers.COOKIE),
     )
     async def unlock(self, request: Request) -> Response:
         """

@@ -18,6 +18,7 @@ from callfs.grants import ANYONE, settings_of
 from callfs.model import Inode, Principal
 from callfs.permissions import may_read_entry
 from callfs.publishing import VISITOR
+from callfs.web import response_headers
 from callfs.web.links.browse import PARAMETERS, listing_response, read_batch
 from callfs.web.links.gate import html_response, ordering_of, wants_page
 from callfs.web.links.guard import LinkLimits
@@ -54,6 +55,7 @@ class PublicResource:
         head="statPublic",
         errors=(400, 404, 412, 415, 416, 429),
         returns=BYTES,
+        sends=response_headers.CONTENT,
     )
     async def read(self, request: Request) -> Response:
         """Download or list what is public, without credentials."""

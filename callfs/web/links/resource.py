@@ -22,6 +22,7 @@ from callfs.fs.types import IssuedLink
 from callfs.model import MAX_LINK_USES, UNLIMITED_USES, InodeType, LinkKind, LinkTerms
 from callfs.sharing import is_explicit
 from callfs.telemetry.metrics import Metrics
+from callfs.web import response_headers
 from callfs.web.bodies import JsonBody, decode, reject_body
 from callfs.web.links.guard import LinkLimits
 from callfs.web.messages import Request, Response
@@ -137,7 +138,14 @@ class LinkResource:
         self._metrics = metrics
 
     @route(router, "/v1/links/generate", methods=("POST",), status=201)
-    @Operation("generateLink", "links", errors=(400, 403, 404, 409, 429), body=LinkOrder, returns=Link)
+    @Operation(
+        "generateLink",
+        "links",
+        errors=(400, 403, 404, 409, 429),
+        body=LinkOrder,
+        returns=Link,
+        sends=(response_headers.LOCATION,),
+    )
     async def generate(self, request: Request) -> Response:
         """
         Create a link that works without credentials.

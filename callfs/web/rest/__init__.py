@@ -4,6 +4,7 @@ The REST API, with one resource class for each group of routes. Each module also
 - ``files/``: ``/v1/files``, ``/v1/directories``, ``/v1/search``, ``/v1/recent``, ``/v1/copies`` and ``/v1/shards``
 - ``accounts/``: users, groups and keys
 - ``changes``, ``webhooks``: ``/v1/changes`` and ``/v1/webhooks``
+- ``webhook_messages``: the messages of webhooks, for the OpenAPI description
 - ``history``: ``/v1/history`` and ``/v1/rollback``
 - ``policy``: ``/v1/policy`` and ``/v1/policies``
 - ``grants``: ``/v1/grants`` and ``/v1/shared``

@@ -41,6 +41,8 @@ _RESCAN = Parameter(
 )
 _SECONDS = re.compile(r"[0-9]{1,3}(\.[0-9]{1,20})?")
 
+FeedKind = Literal["created", "modified", "attributes", "moved", "deleted", "rescan"]
+
 
 class FeedChange(Struct, kw_only=True):
     """
@@ -50,7 +52,7 @@ class FeedChange(Struct, kw_only=True):
     :param cursor: the cursor from which to resume after this change.
     """
 
-    kind: Literal["created", "modified", "attributes", "moved", "deleted", "rescan"]
+    kind: FeedKind
     path: str
     old_path: str | UnsetType = UNSET
     type: Literal["file", "directory"]

@@ -22,6 +22,7 @@ from callfs.fs.history_items import Item
 from callfs.fs.types import OpenFile
 from callfs.metadata.history.items import HISTORY_KINDS, Kind, is_version
 from callfs.model import Inode
+from callfs.web import response_headers
 from callfs.web.bodies import JsonBody, reject_body
 from callfs.web.messages import Request, Response
 from callfs.web.parameters import parse_time
@@ -238,6 +239,7 @@ class HistoryResource:
         captures=_FORMER_PATH,
         headers=download.READ_HEADERS,
         returns={**BYTES, JSON: (HistoryPage, Any)},
+        sends=response_headers.ENTRY,
     )
     async def read(self, request: Request) -> Response:
         """

@@ -5,50 +5,58 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 from klein import Klein
 from msgspec import inspect
 
 from callfs import __version__
+from callfs.web import response_headers
+from callfs.web.errors import STATUS
 from callfs.web.messages import Request, Response
 from callfs.web.query import Parameter
 from callfs.web.responses import small_response
+from callfs.web.rest import webhook_messages
 from callfs.web.routing import PATH, Access, Operation, RouteEntry, entries_of, route
-from callfs.web.schemas import BYTES, SCHEMA_REFERENCE, parse_docstring
+from callfs.web.schemas import BYTES, OCTET_STREAM, SCHEMA_REFERENCE, documented, parse_docstring
 from callfs.web.semantics.representation import JSON
 from callfs.web.websocket.handshake import ENTRY as WEBSOCKET
 
 Schema = dict[str, Any]
 
-ERRORS: dict[int, str] = {
-    400: "BAD_REQUEST, INVALID_PATH, CHECKSUM_MISMATCH, NOT_A_FILE, NOT_A_DIRECTORY: the message has details.",
-    401: "AUTHENTICATION_FAILED: the credentials are missing or invalid. TOKEN_EXPIRED: renew the token.",
-    403: "PERMISSION_DENIED: the resource belongs to another user.",
-    404: "FILE_NOT_FOUND, LINK_NOT_FOUND or SHARD_NOT_FOUND: the resource does not exist.",
-    409: "FILE_ALREADY_EXISTS, DIRECTORY_NOT_EMPTY, PARENT_NOT_A_DIRECTORY, CONFLICT: the request conflicts with "
-    "the current state.",
-    410: "LINK_EXPIRED, LINK_USED or CURSOR_EXPIRED.",
-    412: "PRECONDITION_FAILED: a precondition of the request is not met.",
-    413: "PAYLOAD_TOO_LARGE.",
-    415: "UNSUPPORTED_MEDIA_TYPE: the body is a form instead of raw content, or the file has no thumbnail.",
-    416: "RANGE_NOT_SATISFIABLE: none of the requested ranges overlaps the file.",
-    423: "RESOURCE_LOCKED: timed out waiting for another change; retry after the Retry-After delay.",
-    429: "RATE_LIMITED: retry after the Retry-After delay.",
-    460: "CHECKSUM_MISMATCH: the body does not match Upload-Checksum and was discarded.",
-    503: "METADATA_UNAVAILABLE, PEER_UNAVAILABLE, INSUFFICIENT_SHARDS or SERVICE_UNAVAILABLE: nothing was "
-    "changed; retry later. CONTENT_LOST, without Retry-After: the file's content is lost.",
-    504: "OUTCOME_UNKNOWN: the change may or may not have been applied; check before retrying.",
-    507: "INSUFFICIENT_STORAGE: not enough free space; QUOTA_EXCEEDED: over a quota. Nothing was stored.",
+_MEANINGS = {
+    400: "The request is invalid; the message has details.",
+    401: "The credentials are missing or invalid.",
+    403: "The credentials do not permit this.",
+    404: "The resource does not exist.",
+    409: "The request conflicts with the current state.",
+    410: "The link or cursor can no longer be used.",
+    412: "A precondition of the request is not met.",
+    413: "The body is too large.",
+    415: "The body's type is not accepted, or the file has no thumbnail.",
+    416: "None of the requested ranges overlaps the file.",
+    423: "The resource is temporarily locked.",
+    429: "There were too many requests.",
+    460: "The body does not match Upload-Checksum and was discarded.",
+    503: "Nothing was changed. Retry later, unless the file's content is lost.",
+    504: "The change may or may not have been applied; check before retrying.",
+    507: "There is not enough free space or quota. Nothing was stored.",
+}
+_TUS_STATUS = {"CHECKSUM_MISMATCH": 460}
+"""The codes that can have another status on a resumable upload."""
+_CODES = [code for code in STATUS if code != "CONTENT_MOVED"]  # the file system layer handles that one
+ERRORS = {
+    status: f"{', '.join(code for code in _CODES if status in (STATUS[code], _TUS_STATUS.get(code)))}: {meaning}"
+    for status, meaning in _MEANINGS.items()
 }
 
 _INTRODUCTION = (
     "Files and directories over HTTP. Every error is JSON with a stable code; every response has an X-Request-ID. "
-    "In the paths of files and directories, slashes are part of the parameter and aren't encoded."
+    "In the paths of files and directories, slashes are part of the parameter and need not be encoded."
 )
 _TAGS = ("files", "uploads", "directories", "history", "links", "changes", "users", "sign-in", "system")
-_PATH_DESCRIPTION = "The percent-encoded path. Slashes are not encoded."
+_PATH_DESCRIPTION = "The percent-encoded path. A slash separates names even if it is encoded."
 _WITHOUT_CONTENT = (101, 204, 303, 304)
 
 
@@ -56,11 +64,13 @@ class Error(msgspec.Struct):
     """
     An error. Some codes have further fields.
 
-    :param code: a stable, machine-readable error code.
+    :param code: a stable, machine-readable error code. Later releases can add codes.
     :param message: a human-readable description.
     """
 
-    code: str
+    code: Annotated[
+        Any, documented(anyOf=[{"$ref": SCHEMA_REFERENCE.format(name="ErrorCode")}, {"type": "string"}])
+    ]
     message: str
 
 
@@ -107,7 +117,13 @@ def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
             if method not in operations:
                 raise LookupError(f"the route {method} {row.pattern} has no description")
             paths.setdefault(row.pattern, {})[method.lower()] = _describe(row, method, operations[method], schemas)
-    error = schemas.content(Error)
+    errors = {str(status): schemas.response(status, text, Error) for status, text in ERRORS.items()}
+    webhooks = {name: {"post": _webhook(each, schemas)} for name, each in webhook_messages.MESSAGES.items()}
+    schemas.named["ErrorCode"] = {
+        "type": "string",
+        "enum": _CODES,
+        "description": "The codes of this release.",
+    }
     return {
         "openapi": "3.1.0",
         "info": {
@@ -120,11 +136,25 @@ def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
         "security": [{"bearer": []}],
         "tags": [{"name": name} for name in _TAGS],
         "paths": paths,
+        "webhooks": webhooks,
         "components": {
             "schemas": dict(sorted(schemas.named.items())),
             "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer", "description": "An API key."}},
-            "responses": {str(status): {"description": text, "content": error} for status, text in ERRORS.items()},
+            "responses": errors,
+            "headers": dict(sorted(schemas.headers.items())),
         },
+    }
+
+
+def _webhook(message: type, schemas: _Schemas) -> Schema:
+    return {
+        "operationId": f"receive{message.__name__}",
+        "tags": ["changes"],
+        "summary": parse_docstring(message.__doc__)[0][0].removesuffix("."),
+        "security": [],
+        "parameters": [schemas.parameter(each, "header") | {"required": True} for each in webhook_messages.HEADERS],
+        "requestBody": {"required": True, "content": schemas.content(message)},
+        "responses": {"2XX": {"description": "The message was accepted."}},
     }
 
 
@@ -174,7 +204,7 @@ def _request_body(row: RouteEntry, operation: Operation, schemas: _Schemas) -> S
         return {}
     if body is BYTES:
         return {
-            "description": "Content of any length, with Content-Length or chunked.",
+            "description": "The raw bytes, with Content-Length or chunked.",
             "content": schemas.content(body),
         }
     limit = {"description": f"At most {body.max_bytes // 1024} KiB."} if hasattr(body, "max_bytes") else {}
@@ -190,10 +220,15 @@ def _responses(row: RouteEntry, method: str, operation: Operation, schemas: _Sch
     errors |= {Access.USER: {401}, Access.ADMIN: {401, 403}}.get(row.access, set())
     responses: dict[int, Schema] = {}
     for status, description in results.items():
-        responses[status] = {"description": description}
-        if returns is not None and method != "HEAD" and status not in _WITHOUT_CONTENT:
-            responses[status]["content"] = schemas.content(BYTES if status == 206 else returns)
-    responses |= {status: {"$ref": f"#/components/responses/{status}"} for status in sorted(errors - set(results))}
+        content = None
+        if method != "HEAD" and status not in _WITHOUT_CONTENT:
+            content = BYTES if status == 206 else returns
+        responses[status] = schemas.response(status, description, content, operation.sends)
+    for status in sorted(errors - set(results)):
+        if method == "HEAD":
+            responses[status] = schemas.response(status, _MEANINGS[status], None)
+        else:
+            responses[status] = {"$ref": f"#/components/responses/{status}"}
     # HEAD ignores Range.
     return {str(status): each for status, each in responses.items() if method != "HEAD" or status not in (206, 416)}
 
@@ -203,10 +238,12 @@ class _Schemas:
     A generator of JSON schemas, which adds the descriptions of fields from the docstrings of their structs.
 
     :ivar named: the schemas of the public structs so far, by class name. Private structs and enums are inlined.
+    :ivar headers: the response headers so far, by name.
     """
 
     def __init__(self) -> None:
         self.named: dict[str, Schema] = {}
+        self.headers: dict[str, Schema] = {}
         self._classes: dict[str, type] = {}
 
     def content(self, content: Any) -> Schema:
@@ -216,6 +253,20 @@ class _Schemas:
             name: {"schema": {"anyOf": list(map(self._of, each))} if isinstance(each, tuple) else self._of(each)}
             for name, each in by_media_type.items()
         }
+
+    def response(self, status: int, description: str, content: Any, headers: Iterable[Parameter] = ()) -> Schema:
+        """Describe a response. ``content`` is ``None`` if it has no body."""
+        described: Schema = {"description": description, "headers": {}}
+        for each in (response_headers.REQUEST_ID, *response_headers.BY_STATUS.get(status, ()), *headers):
+            if each.name not in self.headers:
+                self.headers[each.name] = {"description": each.description, "schema": self._of(each.type)}
+            described["headers"][each.name] = {"$ref": f"#/components/headers/{each.name}"}
+        if isinstance(content, Mapping) and OCTET_STREAM in content:
+            # A file has its own type. Some generators parse every response as the first type, so bytes come first.
+            content = {**BYTES, **content, "*/*": Any}
+        if content is not None:
+            described["content"] = self.content(content)
+        return described
 
     def parameter(self, parameter: Parameter, location: str) -> Schema:
         """Describe a query parameter or a header."""
@@ -233,13 +284,14 @@ class _Schemas:
             component.pop("description", None)
         for struct in structs:
             _add_descriptions(components[struct.__name__], struct)
+            _move_defaults_to_descriptions(components[struct.__name__])
         public = [struct for struct in structs if not struct.__name__.startswith("_")]
         for struct in public:
             inlined.pop(SCHEMA_REFERENCE.format(name=struct.__name__), None)
         for struct in public:
             if self._classes.setdefault(struct.__name__, struct) is not struct:
                 raise ValueError(f"two structs of the API have the name {struct.__name__}")
-            self.named[struct.__name__] = _finish(components[struct.__name__], inlined)
+            self.named[struct.__name__] = _titled(struct.__name__, _finish(components[struct.__name__], inlined))
         finished: Schema = _finish(schema, inlined)
         return finished
 
@@ -267,6 +319,22 @@ def _add_descriptions(schema: Schema, struct: type) -> None:
     for base in reversed(struct.__mro__):
         for name, text in parse_docstring(base.__doc__)[1].items():
             schema["properties"][name]["description"] = text
+
+
+def _move_defaults_to_descriptions(schema: Schema) -> None:
+    """Generators treat a field with a ``default`` as required, or send the value, and fail on that of an object."""
+    for field in schema["properties"].values():
+        default = field.pop("default", None)
+        if default not in (None, "", {}, [], ()):
+            value = msgspec.json.encode(default).decode()
+            field["description"] = f"{field.get('description', '')} The default is {value}.".lstrip()
+
+
+def _titled(name: str, schema: Schema) -> Schema:
+    """Add a title if a field has its schema's name. openapi-python-client would use one variable for both."""
+    if name.lower() in (field.replace("_", "") for field in schema["properties"]):
+        return {"title": f"{name}Object"} | schema
+    return schema
 
 
 def _finish(node: Any, inlined: Mapping[str, Schema]) -> Any:

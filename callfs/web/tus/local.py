@@ -30,7 +30,7 @@ from callfs.web import write_options
 from callfs.web.bodies import has_empty_body
 from callfs.web.messages import Body, Request, Response
 from callfs.web.parameters import parse_boolean
-from callfs.web.schemas import DateTime
+from callfs.web.schemas import OCTET_STREAM, DateTime
 from callfs.web.semantics import conditional, tus
 from callfs.web.semantics.dates import http_date, rfc3339
 from callfs.web.semantics.representation import content_type_to_store, readers_header
@@ -323,7 +323,10 @@ def _is_shared(upload: str) -> bool:
 
 
 def _has_upload_data(request: Request) -> bool:
-    return (request.header("content-type") or "").strip(" \t").lower() == tus.CONTENT_TYPE
+    content_type = (request.header("content-type") or "").strip(" \t").lower()
+    # Clients that are generated from the OpenAPI description can send only the generic type.
+    is_generic = content_type == OCTET_STREAM and request.header("tus-resumable") is None
+    return content_type == tus.CONTENT_TYPE or is_generic
 
 
 def _wrong_content_type() -> UnsupportedMediaType:

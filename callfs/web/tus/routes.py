@@ -24,7 +24,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.model import Principal
 from callfs.telemetry import tracing
 from callfs.tokens import TokenLimits
-from callfs.web import write_options
+from callfs.web import response_headers, write_options
 from callfs.web.errors import error_response
 from callfs.web.internal.blobs import INSTANCE_HEADER
 from callfs.web.messages import Request, Response
@@ -97,12 +97,14 @@ class UploadResource:
         errors=(*_ERRORS, 429),
         headers=_CREATE_HEADERS,
         body=BYTES,
+        sends=(response_headers.LOCATION, *response_headers.UPLOAD),
     )
     async def create(self, request: Request) -> Response:
         """
         Create a resumable upload (tus 1.0).
 
-        If the disks are encrypted, the upload's last request takes longer and briefly needs twice the space.
+        If the disks are encrypted, the upload's last request takes longer and briefly needs twice the space. A
+        request with Tus-Resumable must send its data as application/offset+octet-stream.
         """
         return await tus_response(request, self._local.create(request, self._remote))
 
@@ -112,7 +114,7 @@ class UploadResource:
         methods=("GET",),
         parameters=(Parameter("all", "List the uploads of all users. For administrators only.", bool),),
     )
-    @Operation("listUploads", "uploads", errors=(400, 403))
+    @Operation("listUploads", "uploads", errors=(400, 403), sends=(response_headers.TUS,))
     async def list_uploads(self, request: Request) -> Uploads:
         """List the caller's unfinished resumable uploads on this node, and their S3 multipart uploads."""
         uploads = await self._local.describe(request.principal, parse_boolean("all", request.query("all")))
@@ -126,6 +128,7 @@ class UploadResource:
         summary="Get the progress of an upload",
         description="Cancels any append in progress. The offset reaches the total size only once the file exists.",
         errors=(404, 412, 423),
+        sends=response_headers.UPLOAD,
     )
     @Operation(
         "addToUpload",
@@ -137,6 +140,7 @@ class UploadResource:
         errors=(*_ERRORS, 409),
         headers=_APPEND_HEADERS,
         body=BYTES,
+        sends=response_headers.UPLOAD,
     )
     @Operation(
         "endUpload",
@@ -145,6 +149,7 @@ class UploadResource:
         method="DELETE",
         summary="Terminate an upload and delete its data",
         errors=(404, 412, 423),
+        sends=(response_headers.TUS,),
     )
     @Operation(
         "useUpload",
@@ -155,6 +160,7 @@ class UploadResource:
         errors=(*_ERRORS, 409),
         headers=(Parameter(_OVERRIDE, "The method to use.", Literal["PATCH", "HEAD", "DELETE"]),),
         body=BYTES,
+        sends=response_headers.UPLOAD,
     )
     async def handle(self, request: Request) -> Response:
         """Report an upload's progress, append to it, or terminate it (tus 1.0)."""

@@ -8,6 +8,7 @@ from klein import Klein
 
 from callfs.auth.browser_session import BrowserSessions
 from callfs.errors import NotFound, PermissionDenied
+from callfs.web import response_headers
 from callfs.web.credentials import bearer_token, session_headers
 from callfs.web.messages import Audience, Policy, Request, Response
 from callfs.web.query import Parameter
@@ -97,7 +98,7 @@ class SessionResource:
         self._base_path = base_path.rstrip("/")
 
     @route(router, "/v1/session", methods=("POST",), status=204)
-    @Operation("beginSession", "system", "The cookie is set.", errors=(403,))
+    @Operation("beginSession", "system", "The cookie is set.", errors=(403,), sends=(response_headers.COOKIE,))
     async def begin(self, request: Request) -> Response:
         """
         Set a session cookie that lets a browser read files.
@@ -111,7 +112,7 @@ class SessionResource:
         return Response(status=204, headers=session_headers(request.host, request.secure, self._base_path, cookie))
 
     @route(router, "/v1/session", methods=("DELETE",), status=204)
-    @Operation("endSession", "system", "The cookie is cleared.")
+    @Operation("endSession", "system", "The cookie is cleared.", sends=(response_headers.COOKIE,))
     async def end(self, request: Request) -> Response:
         """Clear the session cookie."""
         return Response(status=204, headers=session_headers(request.host, request.secure, self._base_path, None))

@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from callfs.fs.accounts.groups import MAX_MEMBERS_PER_CHANGE
 from callfs.fs.filesystem import Filesystem
+from callfs.web import response_headers
 from callfs.web.bodies import JsonBody, reject_body
 from callfs.web.messages import Request, Response
 from callfs.web.responses import no_content_response
@@ -69,6 +70,7 @@ class GroupResource:
         "The group has these members. X-CallFS-Warning names the grants that a new group inherits.",
         errors=CHANGE_ERRORS,
         description=SETTLED,
+        sends=(response_headers.WARNING,),
     )
     async def add(self, request: Request, body: GroupOrder) -> Response:
         """Create a group if needed and add members to it."""
@@ -90,6 +92,7 @@ class GroupResource:
         "The group was removed. X-CallFS-Warning names the grants that stay.",
         errors=CHANGE_ERRORS,
         description=SETTLED,
+        sends=(response_headers.WARNING,),
     )
     async def remove(self, request: Request) -> Response:
         """Remove a group."""

@@ -12,6 +12,7 @@ from callfs.errors import Conflict, PermissionDenied
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import User as UserRecord
 from callfs.metadata.quotas import NO_QUOTA, changed_quota
+from callfs.web import response_headers
 from callfs.web.bodies import JsonBody, reject_body
 from callfs.web.messages import Request, Response
 from callfs.web.responses import no_content_response
@@ -287,6 +288,7 @@ class UserResource:
         "The user was removed. X-CallFS-Warning names the files and grants that stay.",
         errors=CHANGE_ERRORS,
         description=SETTLED,
+        sends=(response_headers.WARNING,),
     )
     async def remove(self, request: Request) -> Response:
         """

@@ -21,6 +21,7 @@ from callfs.fs.listing import Listing
 from callfs.fs.types import Page
 from callfs.grants import USER, settings_of
 from callfs.model import Inode, Principal
+from callfs.web import response_headers
 from callfs.web.messages import Request, Response
 from callfs.web.parameters import parse_integer_or_none
 from callfs.web.query import Parameter
@@ -139,6 +140,7 @@ class DirectoryResource:
         head="headDirectory",
         errors=(400, 403, 404),
         returns={JSON: DirectoryPage, NDJSON: Entry},
+        sends=response_headers.LISTING,
     )
     async def list(self, request: Request) -> Response:
         """

@@ -29,7 +29,7 @@ from callfs.metadata.commands import Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.model import Inode, Preconditions
 from callfs.sharing import is_private
-from callfs.web import write_options
+from callfs.web import response_headers, write_options
 from callfs.web.bodies import reject_body
 from callfs.web.messages import Request, Response
 from callfs.web.parameters import parse_boolean
@@ -130,6 +130,7 @@ class FileResource:
         errors=(400, 403, 404, 412, 415, 416),
         headers=download.READ_HEADERS,
         returns={**BYTES, JSON: (list[Entry], Any)},
+        sends=response_headers.ENTRY,
     )
     async def read(self, request: Request) -> Response:
         """
@@ -183,6 +184,7 @@ class FileResource:
         errors=(*_WRITE_ERRORS, 403, 404, 413, 415, 507),
         headers=write_options.FILE.honors,
         body=BYTES,
+        sends=response_headers.WRITTEN,
     )
     async def create(self, request: Request) -> Response:
         """Create a file from the body or from another file, or, with a trailing slash, a directory."""
@@ -215,6 +217,7 @@ class FileResource:
         errors=(*_WRITE_ERRORS, 403, 404, 413, 415, 507),
         headers=write_options.FILE.honors,
         body=BYTES,
+        sends=response_headers.WRITTEN,
     )
     async def put(self, request: Request) -> Response:
         """Create a file, or replace its content, from the body or from another file."""
@@ -260,6 +263,7 @@ class FileResource:
         headers=write_options.CONDITIONS,
         body=file_patch.Change,
         returns=file_patch.Changed,
+        sends=response_headers.VALIDATORS,
     )
     async def patch(self, request: Request) -> Response:
         """Rename or move a file or directory, or change its attributes."""
@@ -325,6 +329,7 @@ class FileResource:
         {204: "Deleted. If the entry is in the trash, X-CallFS-Version identifies it."},
         errors=(*_WRITE_ERRORS, 403, 404),
         headers=write_options.CONDITIONS,
+        sends=response_headers.RETAINED,
     )
     async def delete(self, request: Request) -> Response:
         """

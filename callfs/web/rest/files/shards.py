@@ -10,6 +10,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import DEFAULT_CONTENT_TYPE, ByteRange, ErasurePlacement, Inode, LocalPlacement
 from callfs.storage.erasure.stripes import Stripes
+from callfs.web import response_headers
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.parameters import parse_integer_or_none
 from callfs.web.rest.files import download
@@ -115,6 +116,7 @@ class ShardResource:
         captures={"index": "The index of the shard."},
         headers=download.READ_HEADERS,
         returns=BYTES,
+        sends=response_headers.CONTENT,
     )
     async def read(self, request: Request) -> Response:
         """
