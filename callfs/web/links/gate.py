@@ -22,7 +22,6 @@ from callfs.errors import (
     PermissionDenied,
 )
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.links.shared import SharedLinks
 from callfs.fs.types import FoundLink
 from callfs.model import UNLIMITED_USES
 from callfs.telemetry.metrics import LinkConsumption, Metrics
@@ -87,6 +86,7 @@ class LinkGate:
     """
 
     def __init__(self, filesystem: Filesystem, limits: LinkLimits, metrics: Metrics, base_path: str) -> None:
+        self._filesystem = filesystem
         self._links = filesystem.links
         self._limits = limits
         self._metrics = metrics
@@ -103,7 +103,8 @@ class LinkGate:
             return _error_page(request, error)
 
     async def _open(self, request: Request, handler: Handler) -> Response:
-        found = await self._find_link(request, admit(request, self._links, self._limits, is_embedded(request)))
+        lookup = admit(request, self._filesystem, self._limits, is_embedded(request))
+        found = await self._find_link(request, lookup)
         shows_page = wants_page(request)
         if not self._links.is_unlocked(found, link_cookie(request)):
             if shows_page:
@@ -149,8 +150,11 @@ class LinkGate:
             raise
 
 
-async def admit(request: Request, links: SharedLinks, limits: LinkLimits, is_embedded: bool = False) -> FoundLink:
+async def admit(
+    request: Request, filesystem: Filesystem, limits: LinkLimits, is_embedded: bool = False
+) -> FoundLink:
     """Look up a request's link under the rate limit, which can exempt an unlocked link with unlimited uses."""
+    links = filesystem.links
 
     def is_exempt(found: FoundLink) -> bool:
         return found.link.terms.max_uses == UNLIMITED_USES and links.is_unlocked(found, link_cookie(request))

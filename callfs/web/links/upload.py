@@ -91,7 +91,7 @@ class LinkUploadResource:
             return await self._store(request)
 
     async def _store(self, request: Request) -> LinkUpload:
-        found = await admit(request, self._links, self._limits)
+        found = await admit(request, self._filesystem, self._limits)
         directory = "" if found.inode.path == paths.ROOT else found.inode.path
         request.audit.path, request.audit.link_of = directory + request.path, found.link.created_by
         if found.link.terms.kind is not LinkKind.UPLOAD:
