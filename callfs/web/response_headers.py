@@ -13,14 +13,14 @@ LOCATION = Parameter("Location", "The URL of the new resource, or the target of 
 COOKIE = Parameter("Set-Cookie", "Sets or deletes the cookie that authorizes further requests.")
 WARNING = Parameter("X-CallFS-Warning", "A percent-encoded warning about the result.")
 
-_ETAG = Parameter("ETag", "The entity tag of the content, including its quotes.")
-VALIDATORS = (_ETAG, Parameter("Last-Modified", "The HTTP date for conditional requests."))
+ETAG = Parameter("ETag", "The entity tag of the content, including its quotes.")
+VALIDATORS = (ETAG, Parameter("Last-Modified", "The HTTP date for conditional requests."))
 _DIGEST = Parameter("Repr-Digest", "The SHA-256 of the whole file, if it is known.")
 _TYPE = Parameter("X-CallFS-Type", "The type of the entry.", Literal["file", "directory"])
 _MTIME = Parameter("X-CallFS-MTime", "The modification time.", DateTime)
 _COUNT = Parameter("X-CallFS-Count", "The number of entries in the listing.", Count)
 _TOLERANCE = Parameter("X-CallFS-Erasure-Tolerance", "How many nodes an erasure-coded file can lose.", Count)
-_READERS = Parameter("X-CallFS-Readers", "The outcome of the request header of the same name.")
+READERS = Parameter("X-CallFS-Readers", "The outcome of the request header of the same name.")
 _RANGE = Parameter("Content-Range", "The range in the body, unless there are several, and the file's size.")
 _RETRY = Parameter("Retry-After", "The number of seconds to wait before a retry.", Count)
 
@@ -43,8 +43,7 @@ ENTRY = (
     Parameter("X-CallFS-Lost", "Present if the file is known to have no intact content.", Literal["true"]),
 )
 LISTING = (_TYPE, _COUNT, Parameter("X-CallFS-Recursive", "Whether the listing is recursive.", bool))
-
-WRITTEN = (LOCATION, *VALIDATORS, _DIGEST, _MTIME, _TOLERANCE, _READERS)
+WRITTEN = (LOCATION, *VALIDATORS, _MTIME, _TOLERANCE, READERS)
 RETAINED = (
     Parameter("X-CallFS-Version", "The version under which the history keeps the entry."),
     Parameter("X-CallFS-Retained-At", "When the entry entered the history.", DateTime),
@@ -52,19 +51,6 @@ RETAINED = (
     Parameter(
         "X-CallFS-Retained-Unless-Full", "The shortages that can purge it earlier: disk, and possibly quota."
     ),
-)
-TUS = Parameter("Tus-Resumable", "The version of the tus protocol.")
-UPLOAD = (
-    TUS,
-    _ETAG,
-    _READERS,
-    Parameter("Upload-Offset", "The number of bytes received.", Count),
-    Parameter("Upload-Length", "The total size in bytes.", Count),
-    Parameter("Upload-Defer-Length", "Present while the total size is unknown.", Literal["1"]),
-    Parameter("Upload-Metadata", "As sent at the upload's creation."),
-    Parameter("Upload-Concat", "As sent at the upload's creation."),
-    Parameter("Upload-Expires", "The HTTP date at which an idle upload is deleted."),
-    Parameter("X-CallFS-Path", "The percent-encoded path of the file, once it exists."),
 )
 
 BY_STATUS = {

@@ -1,8 +1,10 @@
 """Real responses and webhook messages have the headers, codes and fields that the OpenAPI description declares."""
 
 import json
+import time
 from contextlib import closing
 
+import jwt
 import pytest
 from jsonschema import validate
 
@@ -102,6 +104,20 @@ def test_links_and_uploads(api):
     api("redeemLink", 410, token=token)
     api("unlockBelowLink", 200, b"password=p", token=link(path="/d", kind="download", password="p"), path="f")
     api("uploadByLink", 201, b"x", token=link(path="/d", kind="upload"), path="g")
+
+
+def test_tokens(api):
+    key = api("createKey", 201, {"signing": True}).json()
+    api.client.key = key["key"]
+    claims = {"path": "/d/", "ops": ["create", "replace"], "max_size": 1, "exp": int(time.time()) + 600}
+    token = api("createToken", 200, claims).json()["token"]
+    api.client.key = None
+    for name, statuses in (("putFileWithToken", (201, 200)), ("createFileWithToken", (201, 409))):
+        for status in statuses:
+            api(name, status, b"x", token=token, path=f"d/{name}")
+        api(name, 403, b"x", token=token, path="other")
+    api.client.key = jwt.encode(claims | {"exp": int(time.time()) - 1}, key["key"], headers={"kid": key["id"]})
+    assert api("readFile", 401, path="d/f").code == "TOKEN_EXPIRED"
 
 
 def test_webhook_messages(api):

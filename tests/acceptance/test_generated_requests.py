@@ -21,6 +21,8 @@ NOT_CHECKED = {
 
 WEBSOCKETS = "/v1/files/ws/{path}"
 """Without an upgrade it is the path of a file, and described as such."""
+PREFIXED = "^/t/"
+"""The key in the header would override the token. ``test_described_messages.py`` covers these."""
 
 
 # A request with a mistake may be refused for another reason first, such as 410 for a link that has expired.
@@ -54,6 +56,7 @@ def test_description_holds(start_daemon: StartDaemon) -> None:
     options = {
         "--url": daemon.origin,
         "--exclude-path": WEBSOCKETS,
+        "--exclude-path-regex": PREFIXED,
         "--exclude-checks": ",".join(NOT_CHECKED),
         "--phases": "examples,fuzzing" + (",coverage,stateful" if TIMES else sized("", ",coverage")),
         "--max-examples": str(5 * TIMES if TIMES else sized(2, 5)),

@@ -12,4 +12,5 @@ The REST API, with one resource class for each group of routes. Each module also
 - ``status``: ``/v1/status`` and ``/v1/nodes``
 - ``system``: ``/health``, ``/metrics`` and ``/v1/endpoints``
 - ``openapi``: ``/v1/openapi.json``, which is generated from the declarations of all routes
+- ``token_operations``: its operations below ``/t/{token}``
 """

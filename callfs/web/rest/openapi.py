@@ -18,6 +18,7 @@ from callfs.web.messages import Request, Response
 from callfs.web.query import Parameter
 from callfs.web.responses import small_response
 from callfs.web.rest import webhook_messages
+from callfs.web.rest.token_operations import token_writes
 from callfs.web.routing import PATH, Access, Operation, RouteEntry, entries_of, route
 from callfs.web.schemas import BYTES, OCTET_STREAM, SCHEMA_REFERENCE, documented, parse_docstring
 from callfs.web.semantics.representation import JSON
@@ -27,7 +28,7 @@ Schema = dict[str, Any]
 
 _MEANINGS = {
     400: "The request is invalid; the message has details.",
-    401: "The credentials are missing or invalid.",
+    401: "The credentials are missing, invalid or expired.",
     403: "The credentials do not permit this.",
     404: "The resource does not exist.",
     409: "The request conflicts with the current state.",
@@ -36,14 +37,14 @@ _MEANINGS = {
     413: "The body is too large.",
     415: "The body's type is not accepted, or the file has no thumbnail.",
     416: "None of the requested ranges overlaps the file.",
-    423: "The resource is temporarily locked.",
+    423: "The resource is temporarily locked, or a resumable upload needs a new token.",
     429: "There were too many requests.",
     460: "The body does not match Upload-Checksum and was discarded.",
     503: "Nothing was changed. Retry later, unless the file's content is lost.",
     504: "The change may or may not have been applied; check before retrying.",
     507: "There is not enough free space or quota. Nothing was stored.",
 }
-_TUS_STATUS = {"CHECKSUM_MISMATCH": 460}
+_TUS_STATUS = {"CHECKSUM_MISMATCH": 460, "TOKEN_EXPIRED": 423}
 """The codes that can have another status on a resumable upload."""
 _CODES = [code for code in STATUS if code != "CONTENT_MOVED"]  # the file system layer handles that one
 ERRORS = {
@@ -54,6 +55,11 @@ ERRORS = {
 _INTRODUCTION = (
     "Files and directories over HTTP. Every error is JSON with a stable code; every response has an X-Request-ID. "
     "In the paths of files and directories, slashes are part of the parameter and need not be encoded."
+)
+_BEARER = (
+    "An API key, or a token: a JWT from POST /v1/tokens or from your own back end. A token can only read, list and "
+    "upload, through /v1/files, /v1/directories and /v1/uploads. Instead of in this header, it can be sent in the "
+    "prefix /t/{token} before these paths."
 )
 _TAGS = ("files", "uploads", "directories", "history", "links", "changes", "users", "sign-in", "system")
 _PATH_DESCRIPTION = "The percent-encoded path. A slash separates names even if it is encoded."
@@ -101,7 +107,7 @@ class OpenAPIResource:
         return small_response(request, self._body, JSON)
 
 
-def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
+def document(rows: Sequence[RouteEntry], external_url: str) -> Schema:
     """
     Build the OpenAPI description.
 
@@ -111,7 +117,7 @@ def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
     """
     schemas = _Schemas()
     paths: Schema = {}
-    for row in sorted(rows, key=lambda row: row.pattern):
+    for row in sorted((*rows, *token_writes(rows)), key=lambda row: row.pattern):
         operations = _operations(row)
         for method in () if row.access is Access.INTERNAL else row.methods:
             if method not in operations:
@@ -139,7 +145,7 @@ def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
         "webhooks": webhooks,
         "components": {
             "schemas": dict(sorted(schemas.named.items())),
-            "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer", "description": "An API key."}},
+            "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer", "description": _BEARER}},
             "responses": errors,
             "headers": dict(sorted(schemas.headers.items())),
         },

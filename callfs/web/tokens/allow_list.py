@@ -41,10 +41,10 @@ _RULES: Mapping[str, Mapping[str, Rule]] = {
 }
 
 # Content-Range has no effect: the routes refuse it, or only compare it with Upload-Offset.
-_OPTIONS = (
+OPTIONS = (
     write_options.TYPE + write_options.CHECKS + write_options.ETAGS + write_options.MTIME + write_options.RANGE
 )
-_REFUSED_HEADERS = {"upload-concat", *(each.name.lower() for each in write_options.ALL if each not in _OPTIONS)}
+_REFUSED_HEADERS = {"upload-concat", *(each.name.lower() for each in write_options.ALL if each not in OPTIONS)}
 _REFUSED_PREFIXES = tuple(name for name in _REFUSED_HEADERS if name.endswith("-"))
 
 

@@ -63,6 +63,19 @@ _APPEND_HEADERS = (
         "sha1, sha256 or sha512, followed by a space and the base64-encoded checksum of the body.",
     ),
 )
+_VERSION = Parameter("Tus-Resumable", "The version of the tus protocol.")
+_PROGRESS_HEADERS = (
+    _VERSION,
+    response_headers.ETAG,
+    response_headers.READERS,
+    Parameter("Upload-Offset", "The number of bytes received.", Count),
+    Parameter("Upload-Length", "The total size in bytes.", Count),
+    Parameter("Upload-Defer-Length", "Present while the total size is unknown.", Literal["1"]),
+    Parameter("Upload-Metadata", "As sent at the upload's creation."),
+    Parameter("Upload-Concat", "As sent at the upload's creation."),
+    Parameter("Upload-Expires", "The HTTP date at which an idle upload is deleted."),
+    Parameter("X-CallFS-Path", "The percent-encoded path of the file, once it exists."),
+)
 
 
 class Uploads(Struct):
@@ -97,7 +110,7 @@ class UploadResource:
         errors=(*_ERRORS, 429),
         headers=_CREATE_HEADERS,
         body=BYTES,
-        sends=(response_headers.LOCATION, *response_headers.UPLOAD),
+        sends=(response_headers.LOCATION, *_PROGRESS_HEADERS),
     )
     async def create(self, request: Request) -> Response:
         """
@@ -114,7 +127,7 @@ class UploadResource:
         methods=("GET",),
         parameters=(Parameter("all", "List the uploads of all users. For administrators only.", bool),),
     )
-    @Operation("listUploads", "uploads", errors=(400, 403), sends=(response_headers.TUS,))
+    @Operation("listUploads", "uploads", errors=(400, 403), sends=(_VERSION,))
     async def list_uploads(self, request: Request) -> Uploads:
         """List the caller's unfinished resumable uploads on this node, and their S3 multipart uploads."""
         uploads = await self._local.describe(request.principal, parse_boolean("all", request.query("all")))
@@ -128,7 +141,7 @@ class UploadResource:
         summary="Get the progress of an upload",
         description="Cancels any append in progress. The offset reaches the total size only once the file exists.",
         errors=(404, 412, 423),
-        sends=response_headers.UPLOAD,
+        sends=_PROGRESS_HEADERS,
     )
     @Operation(
         "addToUpload",
@@ -140,7 +153,7 @@ class UploadResource:
         errors=(*_ERRORS, 409),
         headers=_APPEND_HEADERS,
         body=BYTES,
-        sends=response_headers.UPLOAD,
+        sends=_PROGRESS_HEADERS,
     )
     @Operation(
         "endUpload",
@@ -149,7 +162,7 @@ class UploadResource:
         method="DELETE",
         summary="Terminate an upload and delete its data",
         errors=(404, 412, 423),
-        sends=(response_headers.TUS,),
+        sends=(_VERSION,),
     )
     @Operation(
         "useUpload",
@@ -160,7 +173,7 @@ class UploadResource:
         errors=(*_ERRORS, 409),
         headers=(Parameter(_OVERRIDE, "The method to use.", Literal["PATCH", "HEAD", "DELETE"]),),
         body=BYTES,
-        sends=response_headers.UPLOAD,
+        sends=_PROGRESS_HEADERS,
     )
     async def handle(self, request: Request) -> Response:
         """Report an upload's progress, append to it, or terminate it (tus 1.0)."""

@@ -25,3 +25,14 @@ check(missing.error?.code, "FILE_NOT_FOUND");
 // Fields that have a default are optional.
 const link = await client.POST("/v1/links/generate", { body: { path: entries[0].path, expiry_seconds: 60 } });
 check(typeof link.data?.url, "string");
+
+const signing = await client.POST("/v1/keys", { body: { signing: true } });
+const signed = await client.POST("/v1/tokens", {
+  headers: { Authorization: `Bearer ${signing.data?.key}` },
+  body: { path: "/typescript/", ops: ["create"], exp: Math.floor(Date.now() / 1000) + 600, max_size: file.size },
+});
+const written = await createClient<paths>({ baseUrl: base }).PUT("/t/{token}/v1/files/{path}", {
+  params: { path: { token: signed.data?.token ?? "", path: "typescript/b/c" } },
+  ...content,
+});
+check(written.data?.path, "/typescript/b/c");

@@ -1,14 +1,27 @@
 """Uses the client from openapi-python-client: ``transfer.py BASE KEY NAME...``."""
 
 import sys
+import time
 from base64 import b64encode
 from io import BytesIO
 
-from call_fs_client import AuthenticatedClient
+from call_fs_client import AuthenticatedClient, Client
 from call_fs_client.api.directories import list_directory
-from call_fs_client.api.files import change_file, create_file, head_file, put_file, read_file
+from call_fs_client.api.files import change_file, create_file, head_file, put_file, put_file_with_token, read_file
 from call_fs_client.api.uploads import add_to_upload, begin_upload
-from call_fs_client.models import Change, DirectoryPage, Error, ErrorCode
+from call_fs_client.api.users import create_key, create_token
+from call_fs_client.models import (
+    Change,
+    DirectoryPage,
+    Error,
+    ErrorCode,
+    KeyOrder,
+    NewKey,
+    NewToken,
+    TokenClaims,
+    TokenClaimsOpsItem,
+    WrittenFile,
+)
 from call_fs_client.types import File
 
 CONTENT = bytes(range(256))
@@ -50,3 +63,16 @@ metadata = f"path {b64encode(b'/python/resumed').decode()}"
 begun = begin_upload.sync_detailed(client=client, upload_length=len(CONTENT), upload_metadata=metadata)
 add_to_upload.sync(begun.headers["Location"].rpartition("/")[2], client=client, upload_offset=0, body=body())
 assert download("python/resumed") == CONTENT
+
+signing = create_key.sync(client=client, body=KeyOrder(signing=True))
+assert isinstance(signing, NewKey), signing
+assert isinstance(signing.key, str)
+claims = TokenClaims("/python/", list(TokenClaimsOpsItem), int(time.time()) + 600, max_size=len(CONTENT))
+token = create_token.sync(client=AuthenticatedClient(base, signing.key), body=claims)
+assert isinstance(token, NewToken), token
+written = put_file_with_token.sync(token.token, "python/b/c", client=Client(base), body=body())
+assert written == WrittenFile("/python/b/c"), written
+client = AuthenticatedClient(base, token.token)
+assert put_file.sync_detailed("python/b/c", client=client, body=body()).status_code == 200
+assert isinstance(list_directory.sync("python/b", client=client), DirectoryPage)
+assert download("/python/b/c") == CONTENT

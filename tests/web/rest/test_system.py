@@ -90,7 +90,8 @@ class TestDescription(RouteCase):
         """Every method of every route has its operation, with an id of its own."""
         described = await self.described()
         found = {(pattern, method.upper()) for pattern, item in described["paths"].items() for method in item}
-        assert found == {(row.pattern, method) for row in TABLE for method in row.methods}
+        prefixed = {("/t/{token}/v1/files/{path}", method) for method in ("PUT", "POST")}
+        assert found == prefixed | {(row.pattern, method) for row in TABLE for method in row.methods}
         ids = [operation["operationId"] for item in described["paths"].values() for operation in item.values()]
         assert len(ids) == len(set(ids))
 
