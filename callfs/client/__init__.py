@@ -23,6 +23,7 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 ``readers.py``           The intents that say who should read a result
 ``older_servers.py``     The fallback for servers that ignore intents
 ``links.py``             The methods for share links
+``thumbnails.py``        :class:`Thumbnail` and its method
 ``tokens.py``            :class:`Token` and the method that signs one
 ``names.py``             :func:`safe_join`, for untrusted names
 ``values.py``            Return values, such as :class:`Entry`, :class:`Stored` and :class:`Link`
@@ -122,6 +123,7 @@ from callfs.client.policies import Policy, PolicyPreview
 from callfs.client.servers import connect
 from callfs.client.sign_in import Invitation, Login, Session
 from callfs.client.sync_state import SyncState
+from callfs.client.thumbnails import Thumbnail
 from callfs.client.tokens import Token
 from callfs.client.usage import HistoryUsage, Usage, UsageByUser
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
@@ -224,6 +226,7 @@ __all__ = [
     "SkippedMessage",
     "Stored",
     "SyncState",
+    "Thumbnail",
     "Token",
     "TokenExpired",
     "Unavailable",

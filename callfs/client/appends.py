@@ -72,21 +72,22 @@ def _replace(
     private: bool = False,
     tags: Mapping[str, str] | None = None,
     metadata: Mapping[str, str] | None = None,
+    headers: Mapping[str, str] | None = None,
 ) -> None:
-    """Replace one version of a file by the content before its position. Tags and metadata add to the old ones."""
-    body, headers = part_of(content, 0, content.tell()), {}
+    """Replace one version of a file by the content before its position. The mappings add to the old ones."""
+    body, attributes = part_of(content, 0, content.tell()), encode_stored_headers(headers or {})
     conditions = write_conditions(False, None)
     if old is not None:
         conditions = write_conditions(True, old.etag)
         content_type = content_type or old.content_type
         tags = {**old.tags, **(tags or {})}
         metadata = {key.lower(): value for key, value in {**old.metadata, **(metadata or {})}.items()}
-        headers = encode_stored_headers(old.headers)
-    headers |= client._attribute_headers(tags, metadata)
+        attributes = encode_stored_headers(old.headers) | attributes
+    attributes |= client._attribute_headers(tags, metadata)
     is_uncertain = False
 
     def send(target: str, conditions: Mapping[str, str]) -> Stored:
-        return client._write(target, body, content_type or content_type_of(path), {**conditions, **headers})
+        return client._write(target, body, content_type or content_type_of(path), {**conditions, **attributes})
 
     def should_repeat(error: CallFSError) -> bool:
         nonlocal is_uncertain

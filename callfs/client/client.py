@@ -11,6 +11,7 @@ from callfs.client.shares import ShareMethods
 from callfs.client.sign_in import SignInMethods
 from callfs.client.status import StatusMethods
 from callfs.client.sync_state import SyncMethods
+from callfs.client.thumbnails import ThumbnailMethods
 from callfs.client.tokens import TokenMethods
 from callfs.client.usage import UsageMethods
 from callfs.client.webhooks import WebhookMethods
@@ -28,6 +29,7 @@ class Client(
     UsageMethods,
     StatusMethods,
     SyncMethods,
+    ThumbnailMethods,
     TokenMethods,
 ):
     """

@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterator, Mapping
 from functools import partial
 
-from callfs.client import older_servers, resumed_uploads
+from callfs.client import older_servers
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import path_target
 from callfs.client.bodies import CHUNK_BYTES, Body, Progress, content_type_of
@@ -133,9 +133,7 @@ class CopyMethods(WriteMethods):
             conditions = write_conditions(overwrite, None)
             if entry.is_private if private is None else private:
                 token = hashlib.sha256(os.fsencode(f"{server.url}{source}:{path}")).hexdigest()[:16]
-                stored = self._store(path, conditions, send, PRIVATE, token, if_private)
+                self._store(path, conditions, send, PRIVATE, token, if_private)
             else:
-                stored = send(path, conditions)
-        if entry.headers and entry.size >= resumed_uploads.MIN_RESUMABLE_BYTES:  # such an upload ignores them
-            self.change(path, headers=entry.headers, if_match=stored.etag)
+                send(path, conditions)
         return entry

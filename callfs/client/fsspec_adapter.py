@@ -49,7 +49,7 @@ _log = logging.getLogger("callfs.client")
 
 _GENERIC_OPTIONS = {"anon", "asynchronous", "listings_expiry_time", "loop", "max_paths", "use_listings_cache"}
 """Options that libraries pass to any file system, and that mean nothing here. pandas retries with ``anon``."""
-_WRITE_OPTIONS = {"content_type", "metadata", "private", "tags"}
+_WRITE_OPTIONS = {"content_type", "headers", "metadata", "private", "tags"}
 
 
 class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
@@ -59,9 +59,10 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
     A path has the form ``SERVER/PATH``. The server ``default`` is that of :func:`callfs.client.connect` without a
     name. Further options are defaults for writes.
 
-    Writes accept ``private``, ``content_type``, ``tags`` and ``metadata``. A file opens in the mode ``r``, ``w``,
-    ``x`` or ``a``. Nothing is written if it is never closed, or is closed while an exception is being handled. An
-    append rewrites the whole file, and concurrent appends are all kept.
+    Writes accept ``private``, ``content_type``, ``tags``, ``metadata`` and ``headers``.
+
+    A file opens in the mode ``r``, ``w``, ``x`` or ``a``. Nothing is written if it is never closed, or is closed
+    while an exception is being handled. An append rewrites the whole file, and concurrent appends are all kept.
 
     Paths are not percent-encoded. A path with ``*``, ``?`` or ``[`` is a pattern, except for the part that names an
     existing entry. A recursive operation fails at an unreadable directory.

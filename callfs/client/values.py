@@ -17,7 +17,7 @@ OTHERS_MAY_READ = 0o004
 READERS_HEADER = "X-CallFS-Readers"
 TAGS_HEADER = "X-CallFS-Tags"
 METADATA_PREFIX = "X-CallFS-Meta-"
-_STORED_HEADERS = frozenset(("cache-control", "content-disposition", "content-encoding", "content-language"))
+STORED_HEADERS = frozenset(("cache-control", "content-disposition", "content-encoding", "content-language"))
 _SHA256 = "sha-256=:"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
@@ -247,17 +247,19 @@ def _from_headers(path: str, headers: Mapping[str, str]) -> Entry:
         metadata={
             name[len(prefix) :].lower(): value for name, value in headers.items() if name.lower().startswith(prefix)
         },
-        headers={} if is_directory else _stored_headers({name: _text(value) for name, value in headers.items()}),
+        headers={}
+        if is_directory
+        else _stored_headers({name: header_text(value) for name, value in headers.items()}),
     )
 
 
 def _stored_headers(headers: Mapping[str, str]) -> dict[str, str]:
     """Select the stored headers, except the value that a file without one is served with."""
-    found = {name.lower(): value for name, value in headers.items() if name.lower() in _STORED_HEADERS}
+    found = {name.lower(): value for name, value in headers.items() if name.lower() in STORED_HEADERS}
     return {name: value for name, value in found.items() if (name, value) != ("cache-control", "no-cache")}
 
 
-def _text(value: str) -> str:
+def header_text(value: str) -> str:
     """Return the text in a header's value, which is taken for Latin-1 if it is not UTF-8."""
     try:
         return value.encode("latin-1").decode()

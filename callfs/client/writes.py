@@ -32,10 +32,12 @@ from callfs.client.readers import DIRECTORY, KEEP, LOCAL, PRIVATE, check_intent
 from callfs.client.values import (
     METADATA_PREFIX,
     READERS_HEADER,
+    STORED_HEADERS,
     TAGS_HEADER,
     Stored,
     UnfinishedUpload,
     from_microseconds,
+    header_text,
     parse_upload,
 )
 
@@ -59,6 +61,7 @@ class WriteMethods(FileMethods):
         if_private: ServerPath | None = None,
         tags: Mapping[str, str] | None = None,
         metadata: Mapping[str, str] | None = None,
+        headers: Mapping[str, str] | None = None,
         progress: Progress | None = None,
     ) -> Stored:
         """
@@ -80,16 +83,20 @@ class WriteMethods(FileMethods):
             :class:`~callfs.client.PreconditionFailed` is raised. Servers before 0.3.0 do not check this.
         :param tags: the file's tags. They replace those of an existing file, as ``metadata`` does.
         :param metadata: the file's user metadata. Keys and values must be ASCII.
+        :param headers: response headers to serve with the file: ``Cache-Control``, ``Content-Disposition``,
+            ``Content-Encoding`` and ``Content-Language``. A resumable upload, which is used for streams from 16 MiB
+            and local files from 32 MiB, sets them just after the content, and then needs the level ``write``.
         :param progress: called with the number of bytes just sent.
         """
         path = path_text(path)
         if isinstance(content, Download):  # as a seekable file, it would be downloaded twice
             content = iter(content.read1, b"")
         body, media_type = body_of(content, progress), content_type or content_type_of(path)
-        headers = self._attribute_headers(tags, metadata) | private_headers(if_private)
+        attributes = encode_stored_headers(headers or {})
+        attributes |= self._attribute_headers(tags, metadata) | private_headers(if_private)
 
         def send(path: str, conditions: Mapping[str, str]) -> Stored:
-            return self._write(path, body, media_type, {**conditions, **headers})
+            return self._write(path, body, media_type, {**conditions, **attributes})
 
         conditions = write_conditions(overwrite, if_match)
         return self._store(path, conditions, send, _intent(private, readers), os.urandom(8).hex(), if_private)
@@ -122,7 +129,8 @@ class WriteMethods(FileMethods):
             metadata = {"path": path, "filetype": media_type, "overwrite": "true"}
             sent = piped_uploads.send(self._send_once, self._retries, body, path_target(path), metadata, headers)
             if isinstance(sent, Stored):
-                return self._ensure_mtime(path, self._verify(path, sent, body), mtime)
+                stored = self._ensure_headers(self._verify(path, sent, body), headers)
+                return self._ensure_mtime(path, stored, mtime)
             body = sent
         headers["Content-Type"] = media_type
         if body.repeatable:
@@ -140,6 +148,16 @@ class WriteMethods(FileMethods):
             # If another client has already replaced the file, leave the mtime of its content alone.
             with suppress(PreconditionFailed):
                 self.change(path, mtime=mtime, if_match=stored.etag)
+        return stored
+
+    def _ensure_headers(self, stored: Stored, sent: Mapping[str, str]) -> Stored:
+        """Set the stored headers after a resumable upload, for which the server ignores them."""
+        if headers := {name: header_text(value) for name, value in sent.items() if name in STORED_HEADERS}:
+            try:
+                self.change(stored.path, headers=headers, if_match=stored.etag)
+            except CallFSError as error:
+                error.add_note(f"{stored.path} was written, but its headers could not be set")
+                raise
         return stored
 
     def _store(
@@ -182,6 +200,7 @@ class WriteMethods(FileMethods):
         if_private: ServerPath | None = None,
         tags: Mapping[str, str] | None = None,
         metadata: Mapping[str, str] | None = None,
+        headers: Mapping[str, str] | None = None,
         progress: Progress | None = None,
     ) -> Stored:
         """
@@ -195,11 +214,12 @@ class WriteMethods(FileMethods):
         """
         path = path_text(path)
         media_type, conditions = content_type or content_type_of(path), write_conditions(overwrite, None)
-        headers = self._attribute_headers(tags, metadata) | private_headers(if_private)
+        attributes = encode_stored_headers(headers or {})
+        attributes |= self._attribute_headers(tags, metadata) | private_headers(if_private)
         with Path(source).open("rb") as file:
 
             def send(path: str, conditions: Mapping[str, str]) -> Stored:
-                return self._upload(file, path, media_type, {**conditions, **headers}, progress)
+                return self._upload(file, path, media_type, {**conditions, **attributes}, progress)
 
             # Every attempt uses the same temporary name, so that it can resume the previous one.
             token = hashlib.sha256(os.fsencode(f"{os.uname().nodename}:{os.path.abspath(source)}:{path}"))
@@ -242,9 +262,12 @@ class WriteMethods(FileMethods):
             metadata = {"path": path, "overwrite": overwrite, "filetype": media_type}
             metadata |= {"mtime": mtime.isoformat()} if mtime else {}
             uploader = resumed_uploads.Uploader(self.url, self._send_once, self._retries, progress)
-            # Fall back to a single request if the server does not support resumable uploads.
-            with suppress(NotFound):
-                return uploader.send(source, rest, size, path_target(path), metadata, conditions)
+            try:
+                stored = uploader.send(source, rest, size, path_target(path), metadata, conditions)
+            except NotFound:
+                pass  # the server does not support resumable uploads, so fall back to a single request
+            else:
+                return self._ensure_headers(stored, conditions)
         return self._write(path, body, media_type, conditions, mtime)
 
     def _verify(self, path: str, stored: Stored, body: Body) -> Stored:
@@ -278,8 +301,16 @@ def _intent(private: bool, readers: str | None) -> str | None:
 
 
 def encode_stored_headers(headers: Mapping[str, str]) -> dict[str, str]:
-    """Return the request headers that store an entry's ``headers`` again."""
-    return {name: value.encode().decode("latin-1") for name, value in headers.items()}
+    """Return the request headers that store these ``headers`` with a file."""
+    for name, value in headers.items():
+        if name.lower() not in STORED_HEADERS:
+            raise ValueError(
+                f"the header {name!r} cannot be stored; use {', '.join(sorted(STORED_HEADERS))}, or the arguments "
+                "content_type and metadata"
+            )
+        if not isinstance(value, str):
+            raise TypeError(f"the header {name!r} must be a string, not {type(value).__name__}")
+    return {name.lower(): value.encode().decode("latin-1") for name, value in headers.items()}
 
 
 def write_conditions(overwrite: bool, etag: str | None) -> dict[str, str]:

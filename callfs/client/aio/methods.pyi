@@ -3,7 +3,7 @@ import builtins
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, Literal
 
 from callfs.client.accounts import Account, Key, Me, NewUser
 from callfs.client.aio.streams import AsyncContent, AsyncDownload, AsyncWatch
@@ -18,6 +18,7 @@ from callfs.client.moves import Moved
 from callfs.client.policies import Policy, PolicyPreview, PolicyValue
 from callfs.client.sign_in import Invitation, Login, Session
 from callfs.client.sync_state import SyncState
+from callfs.client.thumbnails import Thumbnail
 from callfs.client.tokens import Token
 from callfs.client.usage import Usage, UsageByUser
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
@@ -242,6 +243,14 @@ class AsyncMethods:
     async def sync_state(self, path: ServerPath) -> SyncState | None: ...
     async def test_notification(self) -> builtins.list[dict[str, Any]]: ...
     async def test_webhook(self, webhook_id: str) -> WebhookTest: ...
+    async def thumbnail(
+        self,
+        path: ServerPath,
+        size: int = ...,
+        *,
+        fit: Literal["square"] | None = ...,
+        format: Literal["webp"] | None = ...,
+    ) -> Thumbnail: ...
     def token(
         self,
         path: ServerPath,
@@ -268,6 +277,7 @@ class AsyncMethods:
         if_private: ServerPath | None = ...,
         tags: Mapping[str, str] | None = ...,
         metadata: Mapping[str, str] | None = ...,
+        headers: Mapping[str, str] | None = ...,
         progress: Progress | None = ...,
     ) -> Stored: ...
     async def uploads(self, *, all_users: bool = ...) -> Sequence[UnfinishedUpload]: ...
@@ -297,5 +307,6 @@ class AsyncMethods:
         if_private: ServerPath | None = ...,
         tags: Mapping[str, str] | None = ...,
         metadata: Mapping[str, str] | None = ...,
+        headers: Mapping[str, str] | None = ...,
         progress: Progress | None = ...,
     ) -> Stored: ...
