@@ -22,7 +22,8 @@ _OPERATIONS = ("read", "list", "create", "replace")
 _HOUR_SECONDS = 3600
 _MAX_SECONDS = 7 * 24 * _HOUR_SECONDS
 _MAX_LENGTH = 4096
-_MEDIA_TYPE = r"\*/\*|[a-z0-9!#$&^_.+-]+/(\*|[a-z0-9!#$&^_.+-]+)"
+_TYPE_NAME = r"[a-z0-9][a-z0-9!#$&^_.+-]*"
+_MEDIA_TYPE = rf"\*/\*|{_TYPE_NAME}/(\*|{_TYPE_NAME})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,8 +136,8 @@ def _media_types(types: Iterable[str]) -> list[str]:
 
 
 def _count(name: str, value: int | None) -> int | None:
-    if value is not None and (type(value) is not int or not 0 <= value < 2**63):
-        raise ValueError(f"{name} must be an integer of at least 0, not {value!r}")
+    if value is not None and (type(value) is not int or not 0 <= value <= 2**53):
+        raise ValueError(f"{name} must be an integer from 0 to 2**53, not {value!r}")
     return value
 
 
