@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import venv
+from datetime import UTC, datetime
 from importlib.metadata import distribution
 
 import click
@@ -56,12 +57,12 @@ SESSION = """
 0 rm /d/moved
 0 trash ls /d | moved
 0 trash restore /d/moved
-0 rollback /d --to 1s --dry-run
+0 rollback /d --to {now} --dry-run
 0 trash empty /d --yes
 0 policy unset /d --all
 0 upload list
 3 upload delete 0123
-2 watch /d --cursor nonsense | cursor
+1 watch /d --cursor nonsense | cursor
 0 user add zoe --group team --password | cfs_
 2 user add yan --group 'a b' | no user was added
 0 user set zoe --quota 1GiB | zoe
@@ -78,14 +79,14 @@ SESSION = """
 0 user remove zoe
 0 key create --s3 | AWS_SECRET_ACCESS_KEY
 0 key create --ssh id.pub | SHA256:
-2 key create --ssh id | this is a private key
+1 key create --ssh id | this is a private key
 0 key list | SHA256:
 3 key revoke 0123456789abcdef
 0 webhook add {hook} --path /d
 0 webhook list | /d
 0 webhook test {hook}
 0 webhook enable {hook}
-1 webhook skip {hook}
+5 webhook skip {hook} | no failed message
 0 webhook remove {hook}
 1 status | Action is needed
 1 status --json | "verdict"
@@ -138,7 +139,7 @@ def wheels(tmp_path_factory):
 @pytest.fixture(scope="module")
 def light(wheels):
     light = Installation(wheels[0].parent)
-    status, output = light.shell(block("start/install", "+client").strip())
+    status, output = light.shell(block("install", "+client").strip())
     assert status == 0, output
     (light.directory / "config.yaml").write_text("owner: an application, not a node\n")
     (light.directory / "id.pub").write_text(public_line())
@@ -191,7 +192,9 @@ def test_every_command_for_a_login_works(light, node, receiver):
     assert [leaf for leaf in expected if not any(f"{line} ".startswith(f"{leaf} ") for _, line, _ in STEPS)] == []
     wrong = []
     for expected_status, line, text in STEPS:
-        status, output = light.shell(f"callfs {line.format(hook=receiver.heartbeat_url)}")
+        status, output = light.shell(
+            f"callfs {line.format(hook=receiver.heartbeat_url, now=datetime.now(UTC).isoformat())}"
+        )
         if status != expected_status or text not in output or "server's libraries" in output:
             wrong.append(f"{line}: {status}: {output}")
     assert not wrong, "\n".join(wrong)
@@ -279,7 +282,7 @@ def test_ssh_keys_are_parsed_alike_without_cryptography():
         rsa.generate_private_key(65537, 2048),
     )
     for key in keys:
-        line = public_line("my laptop", key)
+        line = public_line("my laptop", key.public_key())
         for text in (line, f"{line[:48]}\n{line[48:]}"):
             assert parse_public_key(text, only_form=True) == parse_public_key(text)
         with pytest.raises(BadRequest, match="damaged"):
