@@ -13,7 +13,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run check test test-core test-system compile-tests test-full test-variant coverage costs select-core servers \
+.PHONY: help run example check test test-core test-system compile-tests test-full test-variant coverage costs select-core servers \
   compile-system-tests lint bandit format types docs screenshot \
   hooks bench simulate simulate-mutants mutants fuzz soak deb test-deb test-image package-tools clean
 
@@ -23,6 +23,16 @@ help: ## list the targets
 run: $(VENV)/.run-installed ## install CallFS, start a development node and print how to connect
 	@test -e $(DEV)/config.yaml || $(BIN)/callfs config init --directory $(DEV) >/dev/null
 	@exec $(BIN)/callfs serve $(DEV)
+
+EXAMPLE := etc/example
+
+example: $(VENV)/.example-installed $(EXAMPLE)/node_modules/.package-lock.json ## start the example application with its own node: [OPTIONS=--help]
+	@cd $(EXAMPLE) && npm run --silent build
+	@exec $(BIN)/python $(EXAMPLE)/run.py $(OPTIONS)
+
+$(EXAMPLE)/node_modules/.package-lock.json: $(EXAMPLE)/package-lock.json
+	@etc/dev/require npm
+	cd $(EXAMPLE) && npm ci --no-audit --no-fund --loglevel=error
 
 # The tests are limited by the CPU. The extra workers fill the gaps while others wait for an election or a timeout.
 WORKERS ?= $(shell expr 2 '*' $$(nproc))
@@ -290,6 +300,10 @@ UV_INSTALL := $(UV) pip install --python $(BIN)/python --config-settings-package
 $(VENV)/.run-installed: setup.cfg $(VENV)/constraints.txt
 	$(INSTALL) -e .
 	@touch $@
+
+$(VENV)/.example-installed: setup.cfg $(VENV)/constraints.txt
+	$(INSTALL) -e '.[example]'
+	@touch $(VENV)/.run-installed $@
 
 $(VENV)/.test-installed: setup.cfg $(VENV)/constraints.txt
 	@echo "Installing the test tools into $(VENV). This takes a minute or two."

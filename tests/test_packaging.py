@@ -30,7 +30,9 @@ from tests.support.daemon import Daemon
 SOURCE = Path(callfs.__file__).resolve().parents[1]
 IN_THE_WHEEL = ("callfs", "twisted")
 IN_THE_SDIST = (*IN_THE_WHEEL, "docs", "etc")
-NOT_SOURCE = shutil.ignore_patterns(".*", "__pycache__", "build", "_build", "dist", "*.egg-info", "dropin.cache")
+NOT_SOURCE = shutil.ignore_patterns(
+    ".*", "__pycache__", "build", "_build", "dist", "node_modules", "*.egg-info", "dropin.cache"
+)
 LEFT_BY_ANOTHER_VERSION = "callfs/metadata/sqlite/schema/9999_later.sql"
 INSTALLED_VERSION = "99.0"
 BUILD = "import sys; from setuptools import build_meta; getattr(build_meta, 'build_' + sys.argv[1])(sys.argv[2])"

@@ -20,7 +20,7 @@ TYPE_OPTIONS = "--allowJs --checkJs --strict --noEmit --pretty false --target es
 def scripts(root):
     found = (path for top in ("callfs", "tests", "benchmarks", "docs", "etc") for path in (root / top).rglob("*js"))
     names = (path.relative_to(root) for path in found if path.suffix in (".js", ".cjs", ".mjs"))
-    return {str(name) for name in names if {"vendor", "_build"}.isdisjoint(name.parts)}
+    return {str(name) for name in names if {"vendor", "_build", "build", "node_modules"}.isdisjoint(name.parts)}
 
 
 def run(root, *command):

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+import shutil
 
 import pytest
 
 from tests.support.manual import block, blocks, shown
+from tests.support.npm import node_modules
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -43,15 +45,19 @@ def test_a_login_needs_a_name_of_the_certificate(https_node):
 
 
 def test_application_backend(server):
-    setup, store, refused, link, changes = blocks("application")
-    server.run(setup)
-    for each in (store, changes):
-        assert server.run(each) == shown("application", each)
-    assert server.attempt(refused)
-    assert server.output.startswith(shown("application", refused))
-    for version in ("http1.1", "http2"):
-        server.write(".curlrc", version)
-        assert server.run(link * 5) == shown("application", link) * 5
+    server.configure(block("application", "strict_paths"))
+    server.run("systemctl restart callfs")
+    server.wait_for("curl -fsS $BASE/health/ready")
+    server.run(block("application", "--signing"))
+    shutil.copytree(node_modules("9.0.3", "jsonwebtoken"), server.path("node_modules"))
+    server.write("sign.mjs", block("application", "jwt.sign"))
+    use = block("application", "node sign.mjs")
+    assert server.run(use) == shown("application", use)
+
+    server.run("callfs cp /home/app/eve/invoice.txt /home/app/eve/old.txt; callfs rm /home/app/eve/old.txt")
+    assert "old.txt" in server.run("callfs trash ls /home/app")
+    server.run(block("application", "--permanent"))
+    assert "eve" not in server.run("callfs trash ls /home/app; callfs ls /home/app")
 
 
 def check_backup_target(node):

@@ -1,0 +1,91 @@
+// The page gets tokens from app.py, and transfers the files directly to and from CallFS.
+import Uppy from "@uppy/core";
+import Dashboard from "@uppy/dashboard";
+import Tus from "@uppy/tus";
+import "@uppy/core/css/style.css";
+import "@uppy/dashboard/css/style.css";
+
+const HOUR_MS = 3_600_000;
+const find = (selector) => document.querySelector(selector);
+const report = (error) => find("#errors").append(`${error.message}\n`);
+const megabytes = (bytes) => `${(bytes / 1e6).toFixed(1)} MB`;
+
+// Strings become text nodes, so a file's name is never parsed as HTML.
+function element(tag, properties, ...children) {
+  const node = Object.assign(document.createElement(tag), properties);
+  node.append(...children);
+  return node;
+}
+
+class Refusal extends Error {}
+
+async function api(method, route, query = {}) {
+  const response = await fetch(`/api/${route}?${new URLSearchParams(query)}`, { method });
+  if (response.ok) return response.json();
+  if (response.status < 500) throw new Refusal((await response.json()).detail);
+  throw new Error("The server failed. Try again.");
+}
+
+function preview(directoryUrl, file) {
+  // CallFS ignores v. It keeps the browser from showing a cached, earlier file of the same name.
+  const url = `${directoryUrl}${encodeURIComponent(file.name)}?v=${encodeURIComponent(file.etag)}`;
+  if (file.type?.startsWith("video/")) return element("video", { src: url, controls: true, preload: "metadata" });
+  if (file.tags.preview === "none") return element("a", { href: url }, "No preview");
+  const src = `${url}&thumbnail=320&fit=square&format=webp`;
+  return element("a", { href: url }, element("img", { src, alt: file.name }));
+}
+
+function tile(directoryUrl, file) {
+  const onclick = () => api("DELETE", "file", { name: file.name }).then(showGallery).catch(report);
+  const caption = element("figcaption", {}, element("span", {}, file.name), element("button", { onclick }, "Delete"));
+  return element("figure", {}, preview(directoryUrl, file), caption);
+}
+
+async function showGallery() {
+  const gallery = await api("GET", "gallery");
+  find("h1").textContent = `Gallery of ${gallery.customer}`;
+  find("#usage").textContent = `${megabytes(gallery.usage.bytes)} of ${megabytes(gallery.usage.quota)} used`;
+  find("#gallery").replaceChildren(...gallery.files.map((file) => tile(gallery.url, file)));
+  return gallery;
+}
+
+function reason(error, response) {
+  try {
+    return JSON.parse(response.body.xhr.responseText).message;
+  } catch {
+    return (error.causingError ?? error).message; // CallFS has not answered
+  }
+}
+
+function showUploader({ endpoint, directory }) {
+  const uppy = new Uppy({ autoProceed: true, meta: { directory } });
+  uppy.use(Tus, {
+    endpoint,
+    allowedMetaFields: ["directory", "name", "type"],
+    chunkSize: 8 * 1024 * 1024,
+    limit: 4,
+    removeFingerprintOnSuccess: true,
+    async onBeforeRequest(request, file) {
+      const token = await api("POST", "upload-token", { name: file.name });
+      request.setHeader("Authorization", `Bearer ${token}`);
+    },
+    onShouldRetry(error, _attempt, _options, next) {
+      const isFull = error.originalResponse?.getStatus() === 507;
+      return !isFull && !(error.causingError instanceof Refusal) && next(error);
+    },
+  });
+  const note = "Pictures, videos and PDFs. To resume an upload after a reload, add the same file again.";
+  uppy.use(Dashboard, { target: "#uploader", inline: true, width: "100%", height: 280, note });
+  uppy.on("upload", () => find("#errors").replaceChildren());
+  uppy.on("upload-error", (file, error, response) => report({ message: `${file.name}: ${reason(error, response)}` }));
+  uppy.on("complete", ({ successful }) => {
+    uppy.removeFiles(successful.map((file) => file.id));
+    showGallery().catch(report);
+  });
+}
+
+for (const button of document.querySelectorAll("header button")) {
+  button.onclick = () => api("PUT", "session", { name: button.value }).then(() => location.reload(), report);
+}
+showGallery().then((gallery) => showUploader(gallery.upload), report);
+setInterval(() => showGallery().catch(report), 3 * HOUR_MS); // before the gallery's token expires

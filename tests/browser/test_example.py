@@ -1,0 +1,288 @@
+"""The example application as ``make example`` starts it. Its page and its node have different origins."""
+
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import closing, suppress
+from itertools import product
+from pathlib import Path
+
+import jwt
+import pytest
+from playwright.sync_api import expect
+
+from callfs.client import Client
+from tests.browser.samples import picture
+from tests.browser.test_other_origin import ACTIVE, RED, assert_plays, red_pdf, shows
+from tests.support import http
+from tests.support.browser import wait_for
+from tests.support.forking import REPOSITORY
+from tests.support.manual import block
+from tests.support.ports import free_port
+from tests.support.procfs import process_tree
+from tests.support.route_table import declared_routes
+from tests.support.waiting import eventually
+
+SHOWS_PDF = True
+ALICE = "/home/app/alice"
+CHUNK = 8 * 1024 * 1024
+LOADED = "[...document.querySelectorAll('#gallery img')].filter(each => each.complete).length"
+
+
+class Example:
+    def __init__(self, data):
+        self.data, self.port, self.node_port = data, free_port(), free_port()
+        self.url, self.node_url = f"http://127.0.0.1:{self.port}", f"http://127.0.0.1:{self.node_port}"
+
+    def start(self):
+        command = block("application", "make example").split()
+        command += [f"VENV={sys.prefix}", f"--assume-old={sys.prefix}/.example-installed"]
+        command += [f"OPTIONS=--data {self.data} --port {self.port} --node-port {self.node_port}"]
+        self.process = subprocess.Popen(command, cwd=REPOSITORY)
+        eventually(self._is_ready, within_seconds=100, what="the example")
+        self.key = (self.data / "signing-key").read_text()
+
+    def _is_ready(self):
+        assert self.process.poll() is None, "the example has ended; 'make test-system' installs what it needs"
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port)) == 0
+
+    def close(self):
+        """Stop the example, which must leave no process behind."""
+        if self.process.poll() is None:
+            processes = process_tree(self.process.pid)
+            self.process.terminate()
+            self.process.wait(30)
+            eventually(lambda: not any(map(command_line, processes)), what="the end of all processes")
+
+
+def command_line(pid):
+    with suppress(FileNotFoundError, ProcessLookupError):
+        return Path(f"/proc/{pid}/cmdline").read_bytes()
+    return b""
+
+
+@pytest.fixture(scope="module")
+def example(tmp_path_factory, needs_tools):
+    with closing(Example(tmp_path_factory.mktemp("example"))) as running:
+        running.start()
+        yield running
+
+
+@pytest.fixture
+def files(example):
+    with Client(example.node_url, example.key) as client:
+        yield client
+        for entry in list(client.list(ALICE)):
+            client.remove(entry.path)
+
+
+@pytest.fixture
+def page(blank, example, files):
+    blank.goto(example.url)
+    blank.get_by_role("button", name="alice").click()
+    expect(blank.locator("h1")).to_have_text("Gallery of alice")
+    return blank
+
+
+def add(page, file):
+    page.locator("input[type=file]").first.set_input_files(file)
+
+
+def upload(page, name, content_type, content):
+    add(page, {"name": name, "mimeType": content_type, "buffer": content})
+
+
+def gallery_url(page, example):
+    return page.request.get(f"{example.url}/api/gallery").json()["url"]
+
+
+def test_200_pictures_load_once(page, example, files):
+    for number in range(200):
+        files.write(f"{ALICE}/{number}.png", picture(40 + number, 40), content_type="image/png")
+
+    def visit(cookie):
+        """Open a new tab, and return the node's responses by URL."""
+        page.context.add_cookies([{"name": "changing", "value": cookie, "url": example.url}])
+        with page.context.new_page() as tab:
+            responses, session = [], page.context.new_cdp_session(tab)
+            session.on("Network.responseReceived", lambda event: responses.append(event["response"]))
+            session.send("Network.enable")
+            tab.goto(example.url)
+            tab.wait_for_function(f"{LOADED} === 200", timeout=80_000)
+            sizes = "all => all.map(each => [each.naturalWidth, each.naturalHeight])"
+            assert tab.locator("#gallery img").evaluate_all(sizes) == [[40, 40]] * 200
+        found = {each["url"]: each for each in responses if each["url"].startswith(example.node_url)}
+        assert [(each["status"], each["mimeType"]) for each in found.values()] == [(200, "image/webp")] * 200
+        return found
+
+    first, second = visit("1"), visit("2")
+    assert not any(each["fromDiskCache"] for each in first.values())
+    if first.keys() != second.keys():  # a new hour has begun, and with it a new token
+        second = visit("3")
+    assert all(each["fromDiskCache"] for each in second.values())
+
+
+def test_upload_delete_and_upload_again(page, files):
+    name = "<img src=x onerror=alert(1)> & #1? 100% é.png"
+    for size in (50, 60):
+        upload(page, name, "image/png", picture(size, size))
+        expect(page.locator("#gallery img")).to_have_js_property("naturalWidth", size)
+        expect(page.locator("figcaption span")).to_have_text(name)
+        page.get_by_role("button", name="Delete").click()
+        expect(page.locator("figure")).to_have_count(0)
+    assert len(list(files.history(f"{ALICE}/{name}"))) == 2
+
+
+@pytest.fixture
+def film(tmp_path):
+    path = tmp_path / "film.mp4"
+    path.write_bytes(os.urandom(CHUNK + 1000))
+    return path
+
+
+def record_tus(page):
+    """Return a list that receives the method, status and resulting offset of each tus request."""
+    seen = []
+
+    def record(response):
+        if "/v1/uploads" in response.url:
+            seen.append((response.request.method, response.status, int(response.headers.get("upload-offset", 0))))
+
+    page.on("response", record)
+    return seen
+
+
+def upload_first_chunk(page, film):
+    """Return the held request for the second chunk's token."""
+    asked = []
+
+    def hold_third(route):
+        asked.append(route)
+        if len(asked) != 3:
+            route.continue_()
+
+    page.route("**/api/upload-token?*", hold_third)
+    add(page, film)
+    wait_for(page, lambda: len(asked) == 3)
+    return asked[2]
+
+
+def test_resume_after_a_reload(page, files, film):
+    upload_first_chunk(page, film)
+    page.reload()
+    seen = record_tus(page)
+    add(page, film)
+    expect(page.locator("figure")).to_have_count(1)
+    assert seen == [("HEAD", 200, CHUNK), ("PATCH", 204, CHUNK + 1000)]
+    assert files.read(f"{ALICE}/film.mp4") == film.read_bytes()
+
+
+def test_resume_after_an_expired_token(page, example, files, film):
+    held = upload_first_chunk(page, film)
+    token = jwt.decode_complete(held.fetch().json(), example.key, ["HS256"])
+    claims = token["payload"] | {"exp": token["payload"]["exp"] - 301}
+    seen = record_tus(page)
+    held.fulfill(body=json.dumps(jwt.encode(claims, example.key, headers=token["header"])))
+    expect(page.locator("figure")).to_have_count(1)
+    assert seen[-3:] == [("PATCH", 423, 0), ("HEAD", 200, CHUNK), ("PATCH", 204, CHUNK + 1000)]
+    assert files.read(f"{ALICE}/film.mp4") == film.read_bytes()
+
+
+def test_a_video_plays_and_seeks(page, video):
+    with page.expect_response("**/a.webm?*") as loaded:
+        upload(page, "a.webm", "video/webm", video)
+    assert loaded.value.status == 206
+    assert_plays(page)
+    seek = """player => new Promise(resolve => {
+      player.pause();
+      player.onseeked = () => resolve(player.currentTime);
+      player.currentTime = 0.5;
+    })"""
+    assert page.locator("video").evaluate(seek) == 0.5
+
+
+def test_refusals_are_shown(page, files, film):
+    files.write(f"{ALICE}/a.png", picture(), content_type="image/png")
+    os.truncate(film, 500_000_001)
+    add(page, film)
+    expect(page.locator("#errors")).to_contain_text(re.compile(r"film\.mp4: .*quota"))
+    for name, content_type, reason in (
+        ("a.png", "image/png", "exists"),
+        ("a.svg", "image/svg+xml", "type"),
+        ("a\\b.png", "image/png", "must not contain"),
+    ):
+        page.reload()
+        upload(page, name, content_type, b"other")
+        expect(page.locator("#errors")).to_contain_text(reason)
+    assert [(entry.name, entry.size) for entry in files.list(ALICE)] == [("a.png", len(picture()))]
+
+
+def test_stored_scripts_do_not_run(page, example, files):
+    url = gallery_url(page, example)
+    with page.context.browser.new_page() as tab:
+        for number, (content_type, text) in enumerate(ACTIVE.items()):
+            files.write(f"{ALICE}/{number}", text.encode(), content_type=content_type)
+            assert tab.goto(f"{url}{number}").status == 200
+            assert tab.evaluate("[document.documentElement.id, origin]") == ["inert", "null"]
+
+
+def test_a_pdf_can_be_framed(page):
+    upload(page, "a.pdf", "application/pdf", red_pdf())
+    url = page.locator("figure a").get_attribute("href")
+    page.set_content(f"<iframe src='{url}' width=380 height=330></iframe>")
+    wait_for(page, lambda: shows(page.locator("iframe"), RED))
+
+
+def test_a_customer_reaches_nothing_of_another(page, example, files):
+    files.write("/home/app/bob/cv.txt", b"secret")
+    api = f"{example.url}/api"
+    assert page.request.post(f"{api}/upload-token?name=../bob/new.png").status == 400
+    assert page.request.delete(f"{api}/file?name=../bob/cv.txt").status == 400
+    tokens = gallery_url(page, example).split("/")[4], page.request.post(f"{api}/upload-token?name=cv.txt").json()
+    routes = [route for route in declared_routes() if "{path}" in route.pattern]
+    paths = ("home/app/bob/", "home/app/bob/cv.txt", "home/app/alice/..%2Fbob%2Fcv.txt")
+    with closing(http.Client(("127.0.0.1", example.node_port), None)) as client:
+        for token, route, path in product(tokens, routes, paths):
+            target = re.sub(r"\{\w+\}", "x", route.pattern.replace("{path}", path))
+            for method in set(route.methods) - {"OPTIONS"}:
+                assert client.request(method, f"/t/{token}{target}").status in (400, 401, 403), (method, target)
+    assert files.read("/home/app/bob/cv.txt") == b"secret"
+
+    page.context.clear_cookies()
+    for method, route in (("GET", "gallery"), ("POST", "upload-token"), ("DELETE", "file")):
+        assert page.request.fetch(f"{api}/{route}?name=cv.txt", method=method).status == 401
+
+
+def test_the_worker_resumes_after_a_restart(page, example, files):
+    def upload_damaged(name):
+        files.write(f"{ALICE}/{name}", name.encode(), content_type="image/png")
+
+    def wait_for_tag(name):
+        eventually(lambda: files.stat(f"{ALICE}/{name}").tags == {"preview": "none"}, within_seconds=30)
+
+    upload_damaged("a.png")
+    wait_for_tag("a.png")
+    page.reload()
+    expect(page.locator("figure a")).to_have_text("No preview")
+    files.change(f"{ALICE}/a.png", tags={"preview": None})
+    eventually(lambda: not files.changes(ALICE, (example.data / "cursor").read_text(), rescan=True).changes)
+
+    processes = process_tree(example.process.pid)
+    (worker,) = [pid for pid in processes if b"worker.py" in command_line(pid)]
+    os.kill(worker, signal.SIGSTOP)
+    upload_damaged("b.png")
+    os.kill(worker, signal.SIGKILL)
+    assert example.process.wait(30) != 0
+    example.start()
+    wait_for_tag("b.png")
+    assert not files.stat(f"{ALICE}/a.png").tags, "the worker started over"
+
+
+def test_the_fixture(needs_tools, tmp_path):
+    command = [sys.executable, "-m", "pytest", "-q", f"--basetemp={tmp_path}", "etc/example"]
+    subprocess.run(command, cwd=REPOSITORY, check=True)
