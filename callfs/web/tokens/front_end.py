@@ -134,17 +134,16 @@ class TokenFrontEnd(RestFrontEnd):
 
     def finish(self, incoming: Incoming, response: Response) -> Response:
         """Remove the figures from an error about space, because they can include other customers' files."""
-        if (
-            response.status == 507
-            and isinstance(response.body, bytes)
-            and response.body
-            and incoming.audit.sub is not None
-        ):
+        if response.status == 507 and incoming.audit.sub is not None and response.body:
             error: CallFSError = InsufficientStorage("the server has too little free space for the file")
-            if msgspec.json.decode(response.body)["code"] == QuotaExceeded.code:
+            if msgspec.json.decode(cast(bytes, response.body))["code"] == QuotaExceeded.code:
                 error = QuotaExceeded("the file does not fit within the quota; unfinished uploads count too")
             response = replace(response, body=error_response(error).body)
         return super().finish(incoming, response)
+
+    def credential_headers(self, head: RequestHead) -> str:
+        """Omit ``Cookie`` under the prefix, where a changing cookie would only defeat the browser's cache."""
+        return "Authorization" if head.path.startswith(PREFIX) else super().credential_headers(head)
 
     def error_response(self, error: CallFSError, head: RequestHead, request_id: str) -> Response:
         """Return the response that the request would get without the prefix."""

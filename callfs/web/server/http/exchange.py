@@ -264,10 +264,8 @@ class Exchange:
         try_send_immediately(self._transport, self._head_of(response))
 
     def _head_of(self, response: Response) -> ResponseHead:
-        front_end = self._front_end
-        return head_of(
-            response, self.request_id, self.head.method, front_end.id_header, front_end.credential_headers
-        )
+        credentials = self._front_end.credential_headers(self.head)
+        return head_of(response, self.request_id, self.head.method, self._front_end.id_header, credentials)
 
     async def _release(self, response: Response) -> None:
         try:

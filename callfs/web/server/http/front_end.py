@@ -118,14 +118,12 @@ class FrontEnd(ABC):
     :cvar shortcuts: see :class:`callfs.web.application.Application`.
     :cvar vocabulary: the methods and headers that the protocol adds to HTTP.
     :cvar id_header: the name of a header that repeats ``X-Request-ID`` in HTTP/1 responses, if any.
-    :cvar credential_headers: the request headers that can identify the caller, as a value of ``Vary``.
     """
 
     routes: tuple[RouteEntry, ...] = ()
     shortcuts: tuple[str, ...] = ()
     vocabulary = Vocabulary()
     id_header = b""
-    credential_headers = CREDENTIAL_HEADERS
 
     @abstractmethod
     def claims(self, head: RequestHead) -> bool:
@@ -153,6 +151,10 @@ class FrontEnd(ABC):
     def is_served_before_ready(self, head: RequestHead) -> bool:
         """Return whether a request is handled while the node is still starting. Other requests wait."""
         return False
+
+    def credential_headers(self, head: RequestHead) -> str:
+        """Return the headers that can identify the caller at a request's URL, as a value of ``Vary``."""
+        return CREDENTIAL_HEADERS
 
     def finish(self, incoming: Incoming, response: Response) -> Response:
         """Return a response or error response with the headers that all responses need, such as those of CORS."""
