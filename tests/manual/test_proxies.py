@@ -88,6 +88,7 @@ def test_proxy(machine, proxy, source):
             url = tus.begun(client, 1, path="/later")
             machine.run("systemctl stop callfs")
             assert tus.look(client, url).status == 423
+            assert client.request("HEAD", "/t/a.b.c/v1/uploads/1").status == 423
     client.close()
 
 

@@ -51,7 +51,7 @@ server {
         proxy_pass http://$NODE;
     }""")
 _NGINX_UPLOADS = Template("""\
-    location /v1/uploads {
+    location ~ ^(/t/[^/]+)?/v1/uploads {
         proxy_pass http://$NODE;
         error_page 502 503 504 =423 @later;
     }
