@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import lru_cache
 
 # A list of known types, because a prefix would also match XML (image/svg+xml) and playlists, which load other URLs.
@@ -12,11 +13,12 @@ _SUBTYPES = {
     "video": "3gpp matroska mp4 mpeg ogg quicktime webm x-m4v x-matroska",
 }
 _PASSIVE = frozenset(f"{kind}/{name}" for kind, names in _SUBTYPES.items() for name in names.split())
+_CODECS = re.compile(r'; ?codecs="[A-Za-z0-9., -]*"\Z')  # without a slash, no entry can be a media type
 
 
 @lru_cache(maxsize=256)
 def is_passive(content_type: str | None) -> bool:
     """Return whether a ``Content-Type`` is passive. A list never is, because browsers use its last entry."""
-    if content_type is None or "," in content_type:
+    if content_type is None or "," in _CODECS.sub("", content_type):
         return False
     return content_type.partition(";")[0].strip(" \t").lower() in _PASSIVE

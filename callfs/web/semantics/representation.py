@@ -46,6 +46,7 @@ _NAME = r"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
 _QUOTED = r'"(?:[\t !#-\[\]-~]|\\[\t -~])*"'
 # Whitespace can match in only one way, which prevents catastrophic backtracking.
 _MEDIA_TYPE = re.compile(rf"{_NAME}/{_NAME}(?:[ \t]*;(?:[ \t]*{_NAME}=(?:{_NAME}|{_QUOTED}))?)*[ \t]*", re.ASCII)
+_UNQUOTED_CODECS = re.compile(r"(?<=codecs=)[A-Za-z0-9.-]+(?:, ?[A-Za-z0-9.-]+)+\Z")
 _ATTR_CHARS = "!#$&+-.^_`|~"  # RFC 8187 attr-char, apart from letters and digits
 _PATH_CHARS = "/-._~!$&'()*+,;=:@"  # the characters that RFC 3986 allows in a path
 _NEEDS_QUOTING = re.compile(f"[^A-Za-z0-9{re.escape(_PATH_CHARS)}]")
@@ -197,6 +198,9 @@ def content_type_to_store(text: str | None) -> str | None:
     :raises BadRequest: the media type could not be served later.
     """
     media_type = storable_content_type(text)
+    if media_type is None and text is not None:
+        # Browsers give their recordings a type such as video/webm;codecs=vp8,opus, which lacks the quotes.
+        media_type = storable_content_type(_UNQUOTED_CODECS.sub(r'"\g<0>"', text))
     if media_type is None and text is not None and "/" in text:
         raise BadRequest(
             f"the content type must be a media type of at most {MAX_CONTENT_TYPE_CHARACTERS} ASCII characters, "

@@ -165,6 +165,15 @@ def test_size_and_type_are_limited(app):
     assert eve.put(new, headers={"Content-Type": "text/csv; charset=utf-8"}).status == 200
 
 
+def test_a_browser_can_upload_its_recording(app):
+    eve, recorded = app.holder(types=["video/*"]), "video/webm;codecs=vp8,opus"
+    assert tus.create(eve, 0, path=app.eve + "new", filetype=recorded).status == 201
+    assert eve.put(app.own, headers={"Content-Type": recorded}).status == 200
+    assert eve.get(app.own)["Content-Type"] == 'video/webm;codecs="vp8,opus"'
+    assert eve.put(app.own, headers={"Content-Type": "video/webm;codecs=vp8,text/html"}).status == 400
+    assert eve.put(app.own, headers={"Content-Type": 'video/webm;codecs="vp8,text/html"'}).status == 415
+
+
 def test_a_full_quota_reveals_no_usage(app):
     assert (
         app.daemon.client("carol").request("PATCH", "/v1/policy" + app.top, b'{"quota": {"bytes": 100}}').status
