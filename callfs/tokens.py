@@ -54,9 +54,12 @@ class TokenLimits(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         for op in ops:
             if self.allows(op, path):
                 return
+        covered = f"the contents of {self.path}"
+        if not self.path.endswith("/"):
+            covered = f"the single file {self.path}; the path of a token for a directory ends with a slash"
         raise PermissionDenied(
             f"this request needs {' or '.join(ops)} on {path}, but the token allows only "
-            f"{', '.join(self.ops)} on {self.path}"
+            f"{', '.join(self.ops)} on {covered}"
         )
 
     def accepts_type(self, content_type: str | None) -> bool:

@@ -10,7 +10,7 @@ import base64
 import hmac
 import re
 from functools import lru_cache
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, get_args
 
 import msgspec
 from msgspec import Meta
@@ -49,7 +49,7 @@ class Claims(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     def limits(self) -> TokenLimits:
         """Return the limits that the claims state, or raise :class:`BadRequest`."""
         if self.path != paths.ROOT and not _is_canonical(self.path.removesuffix("/")):
-            raise BadRequest("path must be a valid path that starts with /, without empty, '.' or '..' segments")
+            raise BadRequest("path must start with /, and have no empty, '.' or '..' segments")
         if self.max_size is None and ("create" in self.ops or "replace" in self.ops):
             raise BadRequest("create and replace require max_size, the maximum size of a file in bytes")
         types = None if self.types is None else tuple(each.lower() for each in self.types)
@@ -74,8 +74,8 @@ def _is_canonical(path: str) -> bool:
         return True  # the length of a token limits that of its path
     try:
         return path != paths.ROOT and paths.canonical(path) == path
-    except InvalidPath:
-        return False
+    except InvalidPath as error:
+        raise BadRequest(error.message) from None
 
 
 class _Header(msgspec.Struct, frozen=True):
@@ -108,7 +108,8 @@ class UnverifiedToken(NamedTuple):
         try:
             return _decode_claims(_from_base64(self.message.partition(".")[2])).limits()
         except (BadRequest, ValueError, RecursionError) as error:
-            raise AuthenticationFailed(f"the token's claims are invalid: {error}") from None
+            hint = f"; the operations are {', '.join(get_args(Op))}" if "$.ops" in str(error) else ""
+            raise AuthenticationFailed(f"the token's claims are invalid: {error}{hint}") from None
 
 
 def looks_like_token(credential: str) -> bool:

@@ -50,5 +50,7 @@ def _describe_types(token: TokenLimits, content_type: str | None) -> str:
         return f"the upload declares no type, but the token allows only {allowed}"
     message = f"the upload has the type {content_type}, but the token allows only {allowed}"
     if "*" in allowed:
-        message += "; a wildcard matches only pictures, audio, video and PDF, and never SVG"
+        message += (
+            "; a wildcard matches only media that browsers display without scripts, so list other types by name"
+        )
     return message
