@@ -229,6 +229,14 @@ $(TOOLS)/.installed: etc/dev/release-requirements.txt
 	$(TOOLS)/bin/pip install --quiet -r $<
 	@touch $@
 
+.PHONY: light-wheel
+light-wheel: | $(VENV)/bin/python ## build the wheel with only the clients' requirements in dist/
+	@set -e; work=$$(mktemp -d); trap 'rm -rf "$$work"' EXIT; \
+	  debian/copy-source "$$work/source"; \
+	  $(BIN)/pip wheel --quiet --no-deps --wheel-dir "$$work" "$$work/source"; \
+	  $(BIN)/python etc/dev/light_wheel.py "$$work"/*.whl; \
+	  mkdir -p dist; mv "$$work"/*+client-*.whl dist/; ls dist/*+client-*.whl
+
 check-release:
 	$(PYTHON) etc/dev/check_release.py $${TAG:+--tag "$$TAG"}
 
