@@ -8,6 +8,8 @@ import mimetypes
 from collections.abc import Callable, Iterable, Iterator
 from typing import BinaryIO
 
+from callfs.client import calls
+
 CHUNK_BYTES = 256 * 1024
 DEFAULT_CONTENT_TYPE = "application/octet-stream"
 
@@ -108,8 +110,9 @@ def body_of(content: Content, progress: Progress | None = None) -> Body:
     file: BinaryIO = content  # type: ignore[assignment]
     if not (hasattr(file, "seekable") and file.seekable()):
         return Body(lambda: iter(lambda: file.read(CHUNK_BYTES), b""), None, repeatable=False, progress=progress)
-    start = file.tell()
-    size = file.seek(0, io.SEEK_END) - start
+    with calls.moving_file():
+        start = file.tell()
+        size = file.seek(0, io.SEEK_END) - start
     return part_of(file, start, size, progress)
 
 
@@ -125,12 +128,19 @@ def _split(view: memoryview) -> Iterator[bytes]:
 
 def _read_range(file: BinaryIO, start: int, size: int) -> Iterator[bytes]:
     """Yield exactly ``size`` bytes from offset ``start``, even if the file grows in the meantime."""
-    file.seek(start)
-    while size and (chunk := file.read(min(size, CHUNK_BYTES))):
+    with calls.moving_file():
+        file.seek(start)
+    while size and (chunk := read_chunk(file.read, min(size, CHUNK_BYTES))):
         size -= len(chunk)
         yield chunk
     if size:
         raise EOFError("the file was truncated while it was being uploaded")
+
+
+def read_chunk(read: Callable[[int], bytes], size: int = CHUNK_BYTES) -> bytes:
+    """Read from a seekable file of the caller."""
+    with calls.moving_file():
+        return read(size)
 
 
 def content_type_of(path: str) -> str:

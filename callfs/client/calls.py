@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from typing import Any
@@ -23,10 +24,12 @@ class Call:
     One call, which may use several threads.
 
     :ivar is_page_ended: whether a listing has reached the last item that it has received.
+    :ivar unfinished: the ends of the :func:`moving_file` blocks that were running when the call was canceled.
     """
 
     def __init__(self) -> None:
         self.is_page_ended = False
+        self.unfinished: list[Future[None]] = []
         self._is_canceled = False
         self._interrupts: list[Callable[[], object]] = []
         # It keeps an interrupt from reaching a socket that has since been closed or given to another call.
@@ -68,6 +71,24 @@ def interruptible(interrupt: Callable[[], object]) -> AbstractContextManager[Non
     """
     call = current.get()
     return nullcontext() if call is None else call.waiting(interrupt)
+
+
+@contextmanager
+def moving_file() -> Iterator[None]:
+    """
+    Mark a block that moves the position of the caller's file. A cancellation waits for it, and prevents the next.
+
+    The caller may rewind the file and write it again. A late move would make that write skip the file's start.
+    """
+    if (call := current.get()) is None:
+        yield
+        return
+    end: Future[None] = Future()
+    try:
+        with call.waiting(lambda: call.unfinished.append(end)):
+            yield
+    finally:
+        end.set_result(None)
 
 
 @contextmanager

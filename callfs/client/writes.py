@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 from urllib.parse import quote, urlencode
@@ -18,7 +19,17 @@ from urllib.parse import quote, urlencode
 from callfs.client import older_servers, piped_uploads, resumed_uploads
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import path_target
-from callfs.client.bodies import CHUNK_BYTES, Body, Content, Progress, Rest, body_of, content_type_of, part_of
+from callfs.client.bodies import (
+    CHUNK_BYTES,
+    Body,
+    Content,
+    Progress,
+    Rest,
+    body_of,
+    content_type_of,
+    part_of,
+    read_chunk,
+)
 from callfs.client.connections import Request
 from callfs.client.downloads import Download
 from callfs.client.errors import (
@@ -90,7 +101,7 @@ class WriteMethods(FileMethods):
         """
         path = path_text(path)
         if isinstance(content, Download):  # as a seekable file, it would be downloaded twice
-            content = iter(content.read1, b"")
+            content = iter(partial(read_chunk, content.read1), b"")
         body, media_type = body_of(content, progress), content_type or content_type_of(path)
         attributes = encode_stored_headers(headers or {})
         attributes |= self._attribute_headers(tags, metadata) | private_headers(if_private)

@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import io
 import random
 import subprocess
 import sys
@@ -234,6 +235,36 @@ async def test_canceled_transfers_keep_the_old_files(client, files, home, tmp_pa
         CONTENT[1:],
         [local],
     )
+
+
+@pytest.mark.parametrize("step", ["seek", "read", "read1"])
+@in_loop
+async def test_a_canceled_write_leaves_its_file_to_a_retry(client, files, home, step):
+    files.write(f"{home}/source", CONTENT)
+    entered, resumed = threading.Event(), threading.Event()
+    with files.open(f"{home}/source") if step == "read1" else io.BytesIO(CONTENT) as file:
+        file.read(10)  # a download now has a block that it can read without its connection
+        file.seek(0)
+
+        def stall_once(*arguments):
+            delattr(file, step)
+            entered.set()
+            resumed.wait()
+            return getattr(file, step)(*arguments)
+
+        async def write_and_retry():
+            with suppress(asyncio.CancelledError):
+                await client.write(f"{home}/f", file)
+            file.seek(0)
+            await client.write(f"{home}/f", file)
+
+        setattr(file, step, stall_once)
+        task = asyncio.create_task(write_and_retry())
+        await until(entered.is_set)
+        task.cancel()
+        asyncio.get_running_loop().call_soon(resumed.set)  # after the task has received the cancellation
+        await task
+    assert files.stat(f"{home}/f").size == len(CONTENT)
 
 
 def test_the_blocking_client_does_not_import_asyncio():

@@ -45,16 +45,18 @@ class Threads:
         self._executors: dict[Pool, ThreadPoolExecutor] = {}
 
     async def run(self, function: Callable[[], T], pool: Pool = Pool.REQUESTS) -> T:
-        """Return the result of a function. A cancellation returns at once, while the thread cleans up."""
+        """Return the result of a function. A cancellation does not wait for the thread to clean up."""
         call, context = _TaskCall(), copy_context()
         context.run(calls.current.set, call)
         job = self._executor(Pool.UNLIMITED if _is_in_callback.get() else pool).submit(context.run, function)
         job.add_done_callback(lambda _: call.finish())
         try:
             await call.serve()
-        except BaseException:
+        except BaseException as error:
             call.cancel()
             job.cancel()
+            if isinstance(error, asyncio.CancelledError):
+                await call.release_files()
             raise
         return job.result()
 
@@ -98,6 +100,13 @@ class _TaskCall(calls.Call):
                 reply.set_exception(error)
             finally:
                 _is_in_callback.reset(token)
+
+    async def release_files(self) -> None:
+        """Wait until the canceled call has stopped using the caller's files. That takes at most one read."""
+        for end in map(asyncio.wrap_future, self.unfinished):
+            while not end.done():
+                with suppress(asyncio.CancelledError):  # AnyIO repeats a cancellation at every wait
+                    await asyncio.shield(end)
 
     def ask(self, callback: Callable[[], Any]) -> Any:
         """Have the task run a callback, and wait for its result."""
