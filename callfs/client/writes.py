@@ -164,10 +164,13 @@ class WriteMethods(FileMethods):
     def _ensure_headers(self, stored: Stored, sent: Mapping[str, str]) -> Stored:
         """Set the stored headers after a resumable upload, for which the server ignores them."""
         if headers := {name: header_text(value) for name, value in sent.items() if name in STORED_HEADERS}:
+            outcome = f"{stored.path} was written, but its headers could not be set"
             try:
                 self.change(stored.path, headers=headers, if_match=stored.etag)
+            except PreconditionFailed as error:  # to the caller, this error would mean that nothing was written
+                raise CallFSError(f"{outcome}, because it has since been replaced, moved or deleted") from error
             except CallFSError as error:
-                error.add_note(f"{stored.path} was written, but its headers could not be set")
+                error.add_note(outcome)
                 raise
         return stored
 

@@ -3,7 +3,16 @@
 import pytest
 from PIL import Image
 
-from callfs.client import BadRequest, Client, ContentDamaged, NotAFile, PermissionDenied, UnsupportedMediaType
+from callfs.client import (
+    BadRequest,
+    CallFSError,
+    Client,
+    ContentDamaged,
+    NotAFile,
+    PermissionDenied,
+    PreconditionFailed,
+    UnsupportedMediaType,
+)
 from callfs.client.fsspec_adapter import CallFSFileSystem
 from tests.cli.servers import Reply, played
 from tests.support.daemon import Daemon
@@ -136,3 +145,17 @@ def test_headers_that_cannot_be_set_are_reported(files, home, resumable):
     with Client(files.url, key.key) as limited, pytest.raises(PermissionDenied, match="was written, but"):
         limited.write(f"{home}/f", iter([b"resumable"]), headers=HEADERS)
     files.revoke_key(key.id)
+
+
+def test_a_write_that_took_effect_reports_no_failed_precondition(files, home, resumable, monkeypatch):
+    old, change = files.write(f"{home}/f", b"old"), files.change
+
+    def change_after_another_write(path, **options):
+        files.write(path, files.read(path) + b" and more")
+        change(path, **options)
+
+    monkeypatch.setattr(files, "change", change_after_another_write)
+    with pytest.raises(CallFSError, match="was written, but") as raised:
+        files.write(f"{home}/f", iter([b"resumable"]), if_match=old.etag, headers=HEADERS)
+    assert not isinstance(raised.value, PreconditionFailed)
+    assert (files.read(f"{home}/f"), files.stat(f"{home}/f").headers) == (b"resumable and more", {})
