@@ -40,6 +40,8 @@ def process(files: Client, path: str) -> None:
                 files.thumbnail(path, 320, fit="square", format="webp")
             except UnsupportedMediaType:
                 files.change(path, tags={"preview": "none"}, if_match=entry.etag)
+            except Unavailable as error:  # one unreadable file must not hold up the others
+                print(f"no thumbnail for {path}: {error}", file=sys.stderr)
     except (ConnectionFailed, Unavailable):
         raise  # the client has retried for a minute; the next start continues from the saved cursor
     except CallFSError as error:
