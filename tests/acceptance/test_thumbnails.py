@@ -220,9 +220,9 @@ class TestImages:
         path = alice.stored(f"{home}/picture", plain())
         for query in ("thumbnail=321", "thumbnail=", "thumbnail=320&archive=zip"):
             assert alice.get(path, query).refused(400, "BAD_REQUEST")
-        for query in ("thumbnail=320&fit=cover", "thumbnail=320&format=", "fit=square", "format=webp"):
+        for query in ("thumbnail=320&fit=cover", "thumbnail=320&format="):
             assert alice.get(path, query).refused(400, "BAD_REQUEST")
-        assert alice.get(path, "format=raw").body == plain()
+        assert alice.get(path, "fit=square&format=webp").body == plain()
         assert alice.get(home, "thumbnail=320").refused(400, "NOT_A_FILE")
         assert alice.get(f"{home}/missing", "thumbnail=320").refused(404, "FILE_NOT_FOUND")
 

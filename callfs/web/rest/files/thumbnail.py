@@ -28,15 +28,12 @@ _SIZES = {str(size): size for size in SIZES} | {SQUARE: SMALL}
 
 def is_thumbnail_request(request: Request) -> bool:
     """Return whether a request asks for a thumbnail."""
-    given = request.parameters
-    # Without a size, other values of these common names are ignored, like any parameter of another program.
-    return THUMBNAIL.name in given or given.get(_FIT.name) == SQUARE or given.get(_FORMAT.name) == "webp"
+    # Without a size, fit and format are ignored, as in every release. Image proxies add parameters of these names.
+    return THUMBNAIL.name in request.parameters
 
 
 def _variant_of(request: Request) -> Variant:
-    name = request.query(THUMBNAIL.name)
-    if name is None:
-        raise BadRequest(f"fit and format apply to thumbnails; add a size, such as thumbnail={SMALL}")
+    name = request.parameters[THUMBNAIL.name]
     if name not in _SIZES:
         raise BadRequest(f"thumbnail must be one of {', '.join(_SIZES)}")
     is_square = _FIT.of(request) is not None
