@@ -300,7 +300,8 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     :param key_id: the stored key or session that was used, or ``None`` for a key in the configuration.
     :param level: the highest level that the key allows.
     :param scope: the path to which the key is limited.
-    :param token: the further limits of a token that the key has signed. Decisions do not check them.
+    :param token: the further limits of a token that the key has signed. Decisions do not check them, and no
+        key can sign before format 6.
     """
 
     user: str

@@ -15,8 +15,9 @@ import hashlib
 import hmac
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from callfs.auth import token_format
@@ -116,7 +117,7 @@ class FailureMetrics(Protocol):
         """Count a request with an invalid key."""
 
 
-class _VerifiedToken(NamedTuple):
+class _VerifiedToken(Struct, frozen=True):
     """
     The result of verifying a token.
 

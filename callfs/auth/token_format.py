@@ -6,11 +6,11 @@ PyJWT is not used here, because its decoder would cost a large part of a small d
 
 from __future__ import annotations
 
-import base64
 import hmac
 import re
+from binascii import a2b_base64, b2a_base64
 from functools import lru_cache
-from typing import Annotated, Any, Literal, NamedTuple, get_args
+from typing import Annotated, Any, Literal, get_args
 
 import msgspec
 from msgspec import Meta
@@ -27,6 +27,7 @@ _SECOND = 1_000_000
 _LARGEST = 2**53
 _NAME = r"[a-z0-9][a-z0-9!#$&^_.+-]*"
 _TYPE = re.compile(rf"\*/\*|{_NAME}/(?:\*|{_NAME})")
+_TO_URL, _FROM_URL = bytes.maketrans(b"+/", b"-_"), bytes.maketrans(b"-_", b"+/")
 
 _Count = Annotated[int, Meta(ge=0, le=_LARGEST)]
 _UnixTime = _Count | Annotated[float, Meta(ge=0, le=_LARGEST)]
@@ -53,7 +54,7 @@ class Claims(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         if self.max_size is None and ("create" in self.ops or "replace" in self.ops):
             raise BadRequest("create and replace require max_size, the maximum size of a file in bytes")
         types = None if self.types is None else tuple(each.lower() for each in self.types)
-        if not all(map(_TYPE.fullmatch, types or ())):
+        if types and not all(map(_TYPE.fullmatch, types)):
             raise BadRequest("types must be media types without parameters, such as image/png or image/*")
         if self.nbf is not None and self.nbf > self.exp:
             raise BadRequest("nbf must not be later than exp")
@@ -88,7 +89,7 @@ _decode_header = msgspec.json.Decoder(_Header).decode
 _decode_claims = msgspec.json.Decoder(Claims).decode
 
 
-class UnverifiedToken(NamedTuple):
+class UnverifiedToken(msgspec.Struct, frozen=True):
     """
     A token whose signature has not been checked.
 
@@ -173,8 +174,8 @@ def _signer_for(key: str) -> hmac.HMAC:
 
 
 def _to_base64(data: bytes) -> str:
-    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+    return b2a_base64(data).translate(_TO_URL, b"=\n").decode()
 
 
 def _from_base64(text: str) -> bytes:
-    return base64.urlsafe_b64decode(text + "==")
+    return a2b_base64(text.encode().translate(_FROM_URL) + b"==")

@@ -11,15 +11,14 @@ from callfs.tokens import TokenLimits
 _ANY = ("*",)
 
 
-def restrict_to_token(token: TokenLimits, path: str, spec: WriteSpec) -> WriteSpec:
+def restrict_to_token(token: TokenLimits, spec: WriteSpec) -> WriteSpec:
     """
-    Return the options of a write with a token. The caller limits the size.
+    Return the options of a write with a token. The caller checks the path and limits the size.
 
     A missing operation becomes a precondition, so that the command enforces it atomically.
 
     :raises callfs.errors.CallFSError: the token does not permit the write.
     """
-    token.check_permitted(path, "create", "replace")
     if not token.accepts_type(spec.content_type):
         raise UnsupportedMediaType(_describe_types(token, spec.content_type))
     conditions = spec.preconditions

@@ -288,7 +288,7 @@ class LocalUploads:
             content_id=new_content_id(self._token_bytes),
         )
         if token is not None:
-            spec = restrict_to_token(token, path, spec)
+            spec = restrict_to_token(token, spec)
         return UploadPlan(
             **asdict(spec),
             user=request.principal.user,

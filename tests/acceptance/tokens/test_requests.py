@@ -248,7 +248,8 @@ def test_the_header_wins_and_cookies_are_ignored(token_daemon):
     cookie = {"Cookie": app.owner.request("POST", "/v1/session")["Set-Cookie"].partition(";")[0]}
     assert Holder(token_daemon, None).get(app.foreign, headers=cookie).status == 200
     assert valid.get(app.foreign, headers=cookie).status == 403
-    assert Holder(token_daemon, app.key, in_url=True).get(app.own, headers=cookie).status == 401
+    key_in_url = Holder(token_daemon, app.key, in_url=True).get(app.own, headers=cookie)
+    assert (key_in_url.status, "must be a JWT" in key_in_url.json()["message"]) == (401, True)
 
 
 def test_files_and_thumbnails_are_cached_privately(app):

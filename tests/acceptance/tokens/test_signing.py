@@ -1,6 +1,7 @@
 """Signing keys, the format of tokens, and POST /v1/tokens."""
 
 import hashlib
+import hmac
 import signal
 import time
 
@@ -21,6 +22,8 @@ def test_forged_tokens_are_refused(app):
     ordinary = signing_key(app.owner, signing=False)
     s3 = post_json(app.owner, "/v1/keys", s3=True).json()
     valid, wider = sign(app.key, app.eve), sign(app.key, "/")
+    signature = hmac.digest(app.key.encode(), valid.encode(), "sha256")
+    four_parts = f"{valid}.{jwt.utils.base64url_encode(signature).decode()}"
     digest = hashlib.sha256(app.key.encode())
     assert Holder(app.daemon, valid, app.in_url).get(app.own).status == 200
     for token in (
@@ -31,6 +34,8 @@ def test_forged_tokens_are_refused(app):
         wider.rpartition(".")[0] + "." + valid.rpartition(".")[2],
         valid.rpartition(".")[0] + ".",
         valid + "A",
+        valid + "é",
+        four_parts,
         sign(app.key, app.eve, secret=digest.digest()),
         sign(app.key, app.eve, secret=digest.hexdigest()),
         sign(app.key, app.eve, secret=derive_secret(KEY_SECRET.encode(), key_id(app.key))),
@@ -142,6 +147,7 @@ def test_only_guesses_are_throttled(start_daemon):
     assert app.owner.request("DELETE", f"/v1/keys/{key_id(old_key)}").status == 204
     assert {app.holder(key=old_key).get(app.own).status for _ in range(200)} == {401}
     statuses = [forged.get(app.own).status for _ in range(200)]
+    assert 429 in {app.holder(header={"kid": "0" * 16}).get(app.own).status for _ in range(10)}
     assert statuses[0] == 401
     assert 429 in statuses
     assert app.holder(sub="new").get(app.own).status == 200

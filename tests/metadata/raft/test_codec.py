@@ -47,7 +47,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "106c4ce7fd63867b1cbce584a38c356f3155c057029c5a55411ff8c07f2e5c9d"
+WIRE_FORMAT = "83b760637af3969165c82025ad4ddf18e1dd75c0990913cc2c9a523bb7ac623d"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

@@ -236,7 +236,7 @@ class FileResource:
         elif request.parameters and not parse_boolean("overwrite", request.query("overwrite"), default=True):
             spec = replace(spec, preconditions=replace(spec.preconditions, if_none_match=conditional.ANY))
         if (token := request.principal.token) is not None:
-            spec = restrict_to_token(token, path, spec)
+            spec = restrict_to_token(token, spec)
             content = write_options.source_of(request, min(self._max_upload_bytes, token.max_size))
             response = self._write_response(await session.write(path, spec, content), spec)
             return json_response(request, WrittenFile(path), response.status, response.headers)
