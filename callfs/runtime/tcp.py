@@ -113,7 +113,7 @@ async def wait_until_acked(transport: Any, clock: IReactorTime) -> bool:
     # A peer can receive everything and disconnect between two polls, which may also cancel the wait.
     with _watch_delivery(transport) as is_delivered:
         try:
-            return await _poll_until_acked(transport, clock) or is_delivered()
+            return await _poll_until_acked(transport, clock, is_delivered)
         except CancelledError:
             if is_delivered():
                 return True
@@ -139,11 +139,13 @@ def _watch_delivery(transport: Any) -> Iterator[Callable[[], bool]]:
         yield lambda: (bytes_acked(duplicate) or 0) >= written
 
 
-async def _poll_until_acked(transport: Any, clock: IReactorTime) -> bool:
+async def _poll_until_acked(transport: Any, clock: IReactorTime, is_delivered: Callable[[], bool]) -> bool:
     pause_seconds = _INITIAL_POLL_SECONDS
     while True:
         await deferLater(clock, pause_seconds)
         queued = unacked_bytes(transport)
+        if is_delivered():  # other streams can keep the queue from ever becoming empty
+            return True
         if not queued:
             return queued == 0
         pause_seconds = min(2 * pause_seconds, _MAX_POLL_SECONDS)

@@ -47,7 +47,7 @@ from callfs.web.server.http2.session import (
 from callfs.web.server.http2.windows import ReceiveWindows
 from callfs.web.server.streams.flood import MAX_LATE_RESETS, MAX_OVERHEAD_FRAMES, MAX_RESETS, FloodGuard
 from callfs.web.server.streams.request import request_head
-from callfs.web.server.streams.stream import MAX_STREAMS, ResetReason, Stream
+from callfs.web.server.streams.stream import ResetReason, Stream, has_room
 
 GOAWAY_GRACE_SECONDS = 1.0
 """The delay between the first GOAWAY and the final one. Requests that arrive in between are still served."""
@@ -229,7 +229,7 @@ class HTTP2Connection(Protocol):
     def _request_received(self, event: RequestReceived) -> Stream | None:
         stream_id, has_body = event.stream_id, event.has_body
         # After GOAWAY, the client retries the request on another connection, so serving it would execute it twice.
-        if self._final_goaway_sent or len(self._streams) >= MAX_STREAMS:
+        if self._final_goaway_sent or not has_room(self._streams.values()):
             self.reset(stream_id, ResetReason.REFUSED)
             self._count_reset()
             return None

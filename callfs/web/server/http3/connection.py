@@ -39,7 +39,7 @@ from callfs.web.server.http3.library import HeadersTooLong, ServerH3Connection
 from callfs.web.server.http3.quic import ServerQuicConnection, delivered, unsent_bytes
 from callfs.web.server.streams.flood import MAX_LATE_RESETS, MAX_RESETS, FloodGuard
 from callfs.web.server.streams.request import request_head
-from callfs.web.server.streams.stream import MAX_STREAMS, ResetReason, Stream
+from callfs.web.server.streams.stream import ResetReason, Stream, has_room
 
 MAX_LARGE_WINDOW_STREAMS = 8
 GOAWAY_GRACE_SECONDS = 1.0
@@ -258,7 +258,7 @@ class HTTP3Connection:
 
     def _new_stream(self, stream_id: int, *, has_body: bool) -> Stream | None:
         sender = self._quic.sender(stream_id)
-        if len(self._streams) >= MAX_STREAMS or sender is None or self._has_too_many_resets:
+        if not has_room(self._streams.values()) or sender is None or self._has_too_many_resets:
             self.reset(stream_id, ResetReason.REFUSED)
             self._count_reset()
             return None

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import enum
 from collections import deque
+from collections.abc import Collection
 from typing import NoReturn, Protocol
 
 from twisted.internet.defer import Deferred
@@ -36,7 +37,10 @@ from callfs.web.server.http.request_head import RequestHead
 from callfs.web.server.http.response_body import SMALL_BODY_BYTES, ResponseHead, head_of, try_send_immediately
 
 MAX_STREAMS = 100
-"""The maximum number of concurrent requests. Each counts until its exchange ends, even if the client reset it."""
+"""The maximum number of concurrent requests. One that the client has reset counts until its exchange ends."""
+
+MAX_ANSWERED_STREAMS = 1000
+"""The maximum number of further exchanges that have sent their response, and wait for its acknowledgment."""
 
 MAX_QUEUED_BYTES = 256 * 1024
 """The amount of queued response data at which the route has to wait."""
@@ -353,6 +357,11 @@ class Stream:
         """Whether the exchange has ended and nothing remains to be sent."""
         return self._closed and self._exchange is None
 
+    @property
+    def is_answered(self) -> bool:
+        """Whether the stream was closed after its whole response, so that the client no longer counts it."""
+        return self._closed and self._fully_sent
+
     # Output scheduling.
 
     def send_queued(self) -> bool:
@@ -430,3 +439,9 @@ class Stream:
         self._write_timer.close()
         if not self._sending_done.called:
             self._sending_done.callback(None)
+
+
+def has_room(streams: Collection[Stream]) -> bool:
+    """Return whether a connection with these streams accepts another (RFC 9113, section 5.1.2)."""
+    excess = len(streams) - MAX_STREAMS
+    return excess < 0 or excess < min(MAX_ANSWERED_STREAMS, sum(stream.is_answered for stream in streams))

@@ -17,6 +17,8 @@ from twisted.internet.defer import Deferred
 
 from callfs.web.messages import Request, Response
 from callfs.web.server.http.context import SiteSettings
+from callfs.web.server.http2 import connection
+from callfs.web.server.streams import stream
 from tests.support import multiplexed
 from tests.support.http import Answer
 from tests.support.http2 import HTTP2Wire
@@ -395,6 +397,29 @@ class LimitTests(SiteCase):
         for waiting in stubborn:
             waiting.callback(None)
         assert error == ErrorCodes.REFUSED_STREAM
+        await self.settled()
+
+    async def test_answered_requests_have_their_own_limit(self):
+        """The client has closed their streams, although the server has not seen its acknowledgment yet."""
+        self.patch(connection, "wait_until_acked", lambda *_: waits.append(Deferred()) or waits[-1])
+        self.patch(stream, "MAX_ANSWERED_STREAMS", 20)
+        waits = []
+
+        async def counted(request):
+            return Response(body=b"x", on_finish=lambda whole: None)
+
+        await self.serve(counted, secure=True)
+
+        def client(wire):
+            assert {wire.request("GET", FILE, KEY, None).status for _ in range(120)} == {200}
+            refused = wire.begin("GET", FILE, KEY)
+            while wire.replies[refused].reset is None and not wire.replies[refused].ended:
+                wire.receive()
+            return wire.replies[refused].reset
+
+        assert await self.talk_http_2(client) == ErrorCodes.REFUSED_STREAM
+        for each in waits:
+            each.callback(True)
         await self.settled()
 
     async def test_max_connections(self) -> None:
