@@ -21,7 +21,6 @@ from callfs.cli.json_report import json_report
 from callfs.cli.keys import command_keys, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.store_job import run_with_store
-from callfs.config.rules import has_peers
 from callfs.offline.backup.retention import DEFAULT_KEEP
 from callfs.offline.generation import (
     CLUSTER,
@@ -175,8 +174,6 @@ def backup(
     loaded = load_configuration(config_path(), warn=False)
     config, keep, settings = loaded.config, keep or (1 if given else DEFAULT_KEEP), None
     if include_settings:
-        if cluster or has_peers(config):
-            raise click.UsageError("--include-settings is for a single node; use --include-secrets")
         # A restore must not take the rules of a backup by hand for those of the timer.
         saved_keep = keep if is_scheduled(directory) else 0
         settings = SettingsOrder(loaded, directory.absolute(), saved_keep, is_offsite=bool(offsite))
