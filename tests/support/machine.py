@@ -71,6 +71,9 @@ trap 'echo "$BASH_COMMAND" >> /run/failed' ERR
 echo ready
 """
 
+# The trap does not see the failure of "! A", or that of A in "A && B".
+_CHECK_STATUS = '[ $? = 0 ] || [ -s /run/failed ] || echo "the last command" >> /run/failed'
+
 
 class Machine:
     """
@@ -138,7 +141,7 @@ class Machine:
         """Run commands, and return those that failed. Of a console session, run the lines after the prompts."""
         if script.startswith("$ "):
             script = "\n".join(line[2:] for line in script.splitlines() if line.startswith("$ "))
-        for name, text in {"script": f"{script}\n:\n", "typed": typed, "failed": ""}.items():
+        for name, text in {"script": f"{script}\n{_CHECK_STATUS}\n", "typed": typed, "failed": ""}.items():
             self.write(f"/run/{name}", text)
         # Background jobs keep writing to the files of the command that started them.
         done = self._send("rm -f /run/{out,err}; . /run/script </run/typed >/run/out 2>/run/err; echo done")
