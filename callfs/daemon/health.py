@@ -24,8 +24,9 @@ from callfs.jobs.health.backups import check_scheduled_backup
 from callfs.jobs.health.encryption import check_encryption
 from callfs.jobs.health.eviction import ReadPolicy, check_eviction
 from callfs.jobs.health.inspector import LOCAL_SECONDS, Check, SecretRejected, SelfReport, run_checks
-from callfs.jobs.health.last_backup import LastBackup, read_backups, record_directory
+from callfs.jobs.health.last_backup import LastBackup, has_timer, read_backups, record_directory
 from callfs.jobs.health.machine import check_machine, machine_id
+from callfs.jobs.health.planned import is_catching_up
 from callfs.jobs.health.store import check_checksums
 from callfs.jobs.notifications.notifier import SenderState
 from callfs.metadata.storage.encryption import encryption_of
@@ -60,6 +61,7 @@ class NodeReports:
     :param readiness: the check behind ``/health/ready``.
     :param acme: returns the state of automatic HTTPS, if that is enabled.
     :param eviction_policy: ``None`` unless the store is in Redis.
+    :param stopped_at: returns the time at which this node's previous run ended, if it is known.
     :ivar loaded: the configuration in effect. The service sets it at startup and after each reload.
     """
 
@@ -74,7 +76,10 @@ class NodeReports:
         readiness: Callable[[], Awaitable[Parts]],
         acme: Callable[[], AcmeState | None] = lambda: None,
         eviction_policy: ReadPolicy | None = None,
+        stopped_at: Callable[[], int | None] = lambda: None,
     ) -> None:
+        self._stopped_at = stopped_at
+        self._started_at = context.now()
         self._eviction_policy = eviction_policy
         self._acme = acme
         self.loaded = LoadedConfig(config, {})
@@ -92,11 +97,15 @@ class NodeReports:
         """Return the report of this node. With ``cached``, it may reuse recent results."""
         context, config, found = self._context, self.loaded.config, []
         backups: list[LastBackup] | None = None
+        catching_up = False
 
         async def find_backups() -> list[Finding]:
-            nonlocal backups
+            nonlocal backups, catching_up
             if record_directory(config) is not None:
                 backups = await self._run_blocking(read_backups, config, context.metadata.store_id)
+                max_age = config.integrity.max_backup_age
+                if is_catching_up(backups, self._stopped_at(), self._started_at, context.now(), max_age):
+                    catching_up = await self._run_blocking(has_timer, config)
                 return await self._run_blocking(check_scheduled_backup, config)
             return []
 
@@ -107,7 +116,9 @@ class NodeReports:
             )
             found += context.alarms.findings()
         encoded = [EncodedFinding.of(each) for each in found]
-        return SelfReport(context.settings.instance_id, __version__, context.now(), encoded, self._machine, backups)
+        return SelfReport(
+            context.settings.instance_id, __version__, context.now(), encoded, self._machine, backups, catching_up
+        )
 
     async def _recent(self, subject: Subject, check: Callable[[], Check], max_age_seconds: float) -> list[Finding]:
         """Return the last result of a check if it is recent. Otherwise run the check."""

@@ -64,6 +64,7 @@ from callfs.fs.users import Users
 from callfs.fs.webhooks.addresses import AddressGuard
 from callfs.fs.webhooks.registry import Webhooks
 from callfs.fs.webhooks.sender import Sender
+from callfs.jobs.bucket_hold import BucketHolds, HoldPublisher
 from callfs.jobs.charges import ChargeJob
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.departures import Departures
@@ -71,6 +72,7 @@ from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, M
 from callfs.jobs.guarded_store import guarded_store
 from callfs.jobs.health.acknowledgments import acknowledge
 from callfs.jobs.health.inspector import Inspector, StatusWatch
+from callfs.jobs.health.last_backup import record_directory
 from callfs.jobs.lifecycle import LifecycleJob
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.maintenance_lease import MaintenanceLease
@@ -421,6 +423,7 @@ def build(
         keys=keyring,
     )
     node_keys = NodeKeys(config, storage, disk, bucket, ThreadRunner(reactor, pools.queries), processes)
+    bucket_holds = BucketHolds(config, store, ThreadRunner(reactor, pools.queries), wall_clock)
     janitor = Janitor(
         metadata=store,
         backends=backends,
@@ -432,6 +435,7 @@ def build(
         earliest=storage.earliest,
         alarms=storage.alarms,
         is_rewound=storage.is_rewound,
+        held_from=bucket_holds.held_from,
         lease=maintenance,
         slow_reader=partial(extra_connection, raw_store, metrics, reactor) if is_postgres else None,
     )
@@ -547,6 +551,7 @@ def build(
         readiness,
         lambda: renewal.state if renewal else None,
         getattr(raw_store, "eviction_policy", None),
+        lambda: clock_watch.last_run_at,
     )
     inspector = Inspector(
         storage, reports, monitor.raft_status, config.metadata_store.type, config.integrity.max_backup_age
@@ -578,6 +583,8 @@ def build(
             storage, raw_store, disk, bucket, scrubber, janitor, processes, status_watch.assess_soon
         )
         jobs.add("the rewind watch", rewind_watch)
+    if bucket is not None and record_directory(config) is not None:
+        jobs.add("the holds of backups", HoldPublisher(storage, bucket_holds))
     jobs.add("the janitor", janitor)
     jobs.add("the reconciler", reconciler)
     jobs.add("the scrubber", scrubber)

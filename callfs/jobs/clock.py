@@ -108,6 +108,7 @@ class ClockWatch(PeriodicService):
     The job that sets a node's clock. :meth:`check` must succeed once before anything can expire.
 
     :ivar may_be_behind: whether another node may have a later time, so that this node's heartbeats look older.
+    :ivar last_run_at: the time of this node's last heartbeat before this start.
     """
 
     def __init__(self, context: StorageContext, clock: NodeClock) -> None:
@@ -129,14 +130,14 @@ class ClockWatch(PeriodicService):
         """The system time of that step, which may have been in an earlier run."""
         self._is_ordinary = False
         """Whether the only doubt is about a single node's downtime of up to :data:`MAX_DOWNTIME`."""
-        self._last_run_at: int | None = None
+        self.last_run_at: int | None = None
 
     @returns_deferred
     async def note_last_run(self) -> None:
         """Remember this node's last heartbeat. Call this before the node registers again."""
         for node in await self._context.metadata.instances():
             if node.id == self._context.settings.instance_id:
-                self._last_run_at = node.last_seen_at
+                self.last_run_at = node.last_seen_at
 
     async def _run(self) -> None:
         with suppress(MetadataUnavailable):  # the store logs its own outages, and the last judgement stands
@@ -200,8 +201,8 @@ class ClockWatch(PeriodicService):
         self._saved = saved = None if stored is None else stored.value
         self._own, self._own_since, self._jumped_at = system - uptime, uptime, system
         known = [node.last_seen_at for node in others]
-        if self._last_run_at is not None and _is_accepted(self._last_run_at, saved):
-            known.append(self._last_run_at)
+        if self.last_run_at is not None and _is_accepted(self.last_run_at, saved):
+            known.append(self.last_run_at)
         is_ordinary = not others
         if saved is not None:
             known.append(saved.seen_at)

@@ -166,6 +166,8 @@ class Inventory(FileFinder):
     :ivar earlier_check: returns the result if another process has found the export to be intact.
     :ivar files: the files of all nodes.
     :ivar in_s3: the number of files that are :meth:`is_only_in_s3`.
+    :ivar elsewhere: the number of files that are :meth:`is_elsewhere`.
+    :ivar uses_s3: whether any copy or shard was in the bucket.
     :ivar has_blobs: whether the node's disk had any referenced blobs.
     :ivar marked: the paths of the files whose copy or shard on the node is marked as damaged.
     :ivar instances: the registered nodes.
@@ -184,6 +186,8 @@ class Inventory(FileFinder):
         self.earlier_check: Callable[[], IntactExport | None] = lambda: None
         self.files = Total("file")
         self.in_s3 = 0
+        self.elsewhere = 0
+        self.uses_s3 = False
         self.has_blobs = False
         self.marked: list[str] = []
         self.instances: list[Instance] = []
@@ -202,6 +206,16 @@ class Inventory(FileFinder):
         if self._placement.instance_id == CLUSTER:
             return {each.placement for each in file.content.stored_blobs()} == {S3Placement()}
         return needs_bucket(file.content)
+
+    def is_elsewhere(self, file: File) -> bool:
+        """Return whether this is the backup of one node, and lacks a file that the nodes' disks had."""
+        if self._placement.instance_id == CLUSTER or file.content.placement in (INLINE, self._placement):
+            return False
+        return len(self.own_blobs(file)) < blobs_needed(file.content) and not needs_bucket(file.content)
+
+    def has_gap(self, counts_s3: bool) -> bool:
+        """Return whether the backup lacks files on other nodes or, if those count, files that are only in S3."""
+        return bool(self.elsewhere or (counts_s3 and self.in_s3))
 
     def stored_files(self, includes_s3: bool) -> Iterator[File]:
         """Yield the files whose content belongs among the blobs of a cluster backup."""
@@ -245,6 +259,8 @@ class Inventory(FileFinder):
         for file in filter(None, map(self.file_of, records)):
             self.files.add(file.content.size)
             self.in_s3 += self.is_only_in_s3(file)
+            self.elsewhere += self.is_elsewhere(file)
+            self.uses_s3 |= any(isinstance(each.placement, S3Placement) for each in file.content.stored_blobs())
             for each in self.own_blobs(file):
                 self.has_blobs = True
                 if each.id in damaged_ids(file.inode):

@@ -90,6 +90,7 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     :param follows_at: the latest ``at`` of the backups that existed before this one. An unnumbered backup is newer
         than this one only if it is later than both timestamps, which can happen after a rollback.
     :param includes_s3: whether the content that was only in S3 was saved too, named by its SHA-256.
+    :param excludes_s3: whether the owner has chosen to omit that content.
     :param metadata_crc32: the CRC-32 of the metadata, if all of its records and inline files proved to be intact.
         While it matches, they need not be verified again.
     :param periods: the calendar rules of the rotation that follows this backup.
@@ -102,6 +103,7 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     sequence: int = 0
     follows_at: int = 0
     includes_s3: bool = False
+    excludes_s3: bool = False
     version: int = NODE_VERSION
     metadata_crc32: int | None = None
     periods: Periods = Periods()

@@ -7,10 +7,14 @@ from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from callfs.runtime.quantities import count_text
 from callfs.storage.finding_codes import SUMMARIES, Code, Subject
 from callfs.storage.finding_codes import Verdict as Verdict
+
+PLANNED = "planned"
+"""The variant of a problem that follows from a planned change. It needs no action, but is not resolved either."""
 
 _SEVERITIES = {
     Verdict.UNAVAILABLE: "critical",
@@ -75,6 +79,10 @@ class Finding(msgspec.Struct, frozen=True):
     def line(self) -> str:
         """The text and the next step, as the commands print them."""
         return "; ".join(filter(None, (self.text, self.next_step)))
+
+    def as_planned(self, reason: str) -> Finding:
+        """Return this finding with the same verdict, but with the reason why it needs no action."""
+        return replace(self, next_step=f"wait: {reason}", alarm="", is_advisory=True, variant=PLANNED)
 
     def identity_json(self) -> dict[str, Any]:
         """Return the code and the subject as fields of a JSON report."""

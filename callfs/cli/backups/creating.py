@@ -32,8 +32,10 @@ from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_command_disk, build_peer_clients, build_shared_bucket
-from callfs.errors import ServiceUnavailable
+from callfs.errors import CallFSError, ServiceUnavailable
 from callfs.jobs.backup_lease import RENEW_SECONDS
+from callfs.jobs.bucket_hold import BucketHolds
+from callfs.jobs.health.arrays import is_on_other_disk
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.backup import space
 from callfs.offline.backup.cluster import ClusterBackup
@@ -73,15 +75,22 @@ async def create_backup(
     """Create a backup, remove old ones, and send it off-site."""
     jobs, is_cluster = ThreadRunner(reactor, pool), order.instance_id == CLUSTER
     attempt = partial(_back_up_cluster if is_cluster else _back_up_node, store, reactor, pool, config, order)
+    holds, started_at = BucketHolds(config, store, jobs, wall_clock), wall_clock()
+    has_bucket, hold_error = config.backend.s3_bucket_name is not None, None
     try:
         confirm_directory(order.keys, config.backend.localfs_root_path)
         identity = None if is_cluster else _identity(config)
         await store.open(expected_id=None if identity is None else identity.store_id)
+        if has_bucket:
+            hold_error = await _error_of(holds.add(started_at))
         created, removed = await _making_room(attempt, jobs, config, order)
         record(lost=sorted(created.lost))
+        needs_bucket = bool(created.builder.inventory.in_s3) and not order.include_s3
         if not created.lost:
             last = record_success(config, created.generation, created.builder.inventory)
             await record_in_store(config, store, order.directory, last)
+            if has_bucket:
+                await _error_of(holds.complete(started_at, needs_bucket))  # otherwise the holds expire
         if not (is_cluster and created.lost):
             removed += await jobs.run(rotate, config, order, created.generation)
         record(removed_backups=removed)
@@ -89,7 +98,7 @@ async def create_backup(
         record_exception(config, order.directory, error)
         await record_in_store(config, store, order.directory, error)
         raise
-    failure = _shortfall(created, is_cluster, removed)
+    failure = _shortfall(created, is_cluster, removed, hold_error if needs_bucket else None)
     if failure is not None:
         record_exception(config, order.directory, failure)
         await record_in_store(config, store, order.directory, failure)
@@ -114,12 +123,28 @@ async def create_backup(
         raise failure
 
 
-def _shortfall(created: _Created, is_cluster: bool, removed: int) -> CommandFailed | None:
+async def _error_of(step: Awaitable[None]) -> Exception | None:
+    """Run a step whose failure must not prevent the backup."""
+    try:
+        await step
+    except (OSError, CallFSError) as error:
+        return error
+    return None
+
+
+def _shortfall(
+    created: _Created, is_cluster: bool, removed: int, hold_error: Exception | None
+) -> CommandFailed | None:
     """Return the error for a backup that lacks something."""
     if created.lost:
         return _incomplete(len(created.lost), is_cluster, removed)
     if (cause := created.builder.settings_error) is not None:
         return CommandFailed(f"the files were backed up, but not the settings: {format_error(cause)}")
+    if hold_error is not None:
+        return CommandFailed(
+            "the backup was made, but the objects that it needs in the bucket could not be protected from garbage "
+            f"collection: {format_error(hold_error)}. Fix that, or add --include-s3"
+        )
     return None
 
 
@@ -250,6 +275,7 @@ async def _back_up_cluster(
         is_rewound=never_rewound,
     )
     builder = ClusterBackup(context, order.directory, set_lease, bool(order.include_s3))
+    builder.shares_node_backup = is_on_other_disk(order.directory, config.data_paths())
     order.configure(builder)
     try:
         clients.configure_tls(config)

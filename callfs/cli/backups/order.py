@@ -40,3 +40,4 @@ class Order:
         """Pass the options on to the builder of the backup."""
         builder.secrets, builder.verify_every, builder.periods = self.secrets, self.verify_every, self.periods
         builder.settings = self.settings
+        builder.excludes_s3 = self.include_s3 is False

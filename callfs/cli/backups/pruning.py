@@ -8,6 +8,7 @@ import click
 
 from callfs.backends.localfs.backup_hold import BackupInProgress
 from callfs.cli.backups.order import Order
+from callfs.cli.backups.recording import is_scheduled
 from callfs.cli.backups.report import report_exposures
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import record, record_error
@@ -19,6 +20,7 @@ from callfs.offline.backup import space
 from callfs.offline.backup.rotation import prune_backups
 from callfs.offline.backup.unfinished import UnfinishedBackup
 from callfs.offline.generation import (
+    CLUSTER,
     NoBackup,
     read_identity,
     read_manifest,
@@ -29,7 +31,7 @@ from callfs.runtime.disk_space import describe_free_space
 
 def rotate(config: Config, order: Order, created: Path) -> int:
     """Apply the rules after a new backup, and return the number of removed ones."""
-    removed = _remove(order, created, read_manifest(created).store_id, [])
+    removed = _remove(config, order, created, read_manifest(created).store_id, [])
     if read_manifest(created).key:
         report_exposures(order.directory, order.keys)
     _check_room(config, order)
@@ -43,7 +45,7 @@ def prune(config: Config, order: Order) -> int:
     if (root := config.backend.localfs_root_path) is not None:
         store_id = read_identity(root).store_id
     # The newest backup may lack content, unlike a recorded one.
-    return _remove(order, None, store_id, [Path(each.destination) for each in read_backups(config)])
+    return _remove(config, order, None, store_id, [Path(each.destination) for each in read_backups(config)])
 
 
 def run_prune(config: Config, order: Order) -> int:
@@ -77,7 +79,8 @@ def advise_after_pruning(order: Order, needed: int = 0) -> space.Advice:
     return space.advise(directory, order.instance_id, needed, held)
 
 
-def _remove(order: Order, created: Path | None, store_id: str | None, spared: list[Path]) -> int:
+def _remove(config: Config, order: Order, created: Path | None, store_id: str | None, spared: list[Path]) -> int:
+    has_grown = order.instance_id == CLUSTER and is_scheduled(order.directory)
     removed = prune_backups(
         order.directory,
         order.keep,
@@ -87,6 +90,7 @@ def _remove(order: Order, created: Path | None, store_id: str | None, spared: li
         periods=order.periods,
         spared=spared,
         excludes_s3=order.include_s3 is False,
+        continued=config.instance_discovery.instance_id if has_grown else None,
         report=TERMINAL,
         keys=order.keys,
     )

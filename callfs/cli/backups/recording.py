@@ -69,6 +69,8 @@ def record_success(config: Config, generation: Path, inventory: Inventory) -> La
         scope="cluster" if about.instance_id == CLUSTER else "node",
         destination=str(generation.absolute()),
         omits_s3=bool(inventory.in_s3) and not about.includes_s3,
+        s3_choice="include" if about.includes_s3 else "exclude" if about.excludes_s3 else "default",
+        files_elsewhere=inventory.elsewhere,
     )
     try:
         record_backup(config, last, is_scheduled=is_scheduled(generation.parent))

@@ -11,6 +11,7 @@ from callfs.cli.json_report import record
 from callfs.cli.output import count_text
 from callfs.daemon.process import wall_clock
 from callfs.encryption.keys import Keyring
+from callfs.jobs.health.coverage import CHOOSE_S3
 from callfs.model import LocalPlacement, Placement
 from callfs.offline.backup.cluster import ClusterBackup
 from callfs.offline.backup.node import BackupBuilder
@@ -48,6 +49,8 @@ def _report_saved(generation: Path, builder: UnfinishedBackup) -> None:
     if inventory.in_s3 and not about.includes_s3:
         files = count_text(inventory.in_s3, "file")
         click.echo(f"The content of {files} is stored only in S3 and is not in the backup; see --include-s3.")
+        if not about.excludes_s3:
+            click.echo(f"Warning: this backup is incomplete; {CHOOSE_S3}.", err=True)
     for path in inventory.damaged:
         click.echo(f"damaged (inline): {path}", err=True)
     others = other_store_warnings(generation.parent, about.store_id)

@@ -8,6 +8,8 @@ the daemon is down, the commands run the checks of the machine in their own proc
 - ``stored_backups``: the backups that diskless nodes have made
 - ``last_backup``: the record that a verified backup leaves on its node
 - ``backups``: the age of the last backup of the whole store
+- ``coverage``: what the newest backup cannot restore
+- ``planned``: the findings that need no action because they follow from a planned change
 - ``failed_backup``: the finding of a backup job that has just failed
 - ``arrays``: the state of btrfs, md and ZFS arrays
 - ``acme``: the state of automatic HTTPS

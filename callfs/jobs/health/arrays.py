@@ -85,9 +85,12 @@ def check_btrfs(state: Path) -> Finding:
     used = [each for each in state.glob("allocation/*/*/total_bytes") if _read(each) != "0"]
     profiles = {each.parent.name for each in used}
     mirrored = {each.parents[1].name for each in used if each.parent.name not in _UNMIRRORED_PROFILES}
+    partial = None
     if mirrored & {"data", "mixed"} and profiles & _UNMIRRORED_PROFILES:
         step = "run btrfs scrub, and then btrfs balance with -dconvert and -mconvert"
-        return _degraded(Code.ARRAY_PARTLY_MIRRORED, subject, "some of its chunks are on only one device", step)
+        partial = _degraded(Code.ARRAY_PARTLY_MIRRORED, subject, "some of its chunks are on only one device", step)
+        if _read(state / "exclusive_operation") != "balance":
+            return partial
     # A disk that fails while it is mounted does not count as missing.
     counters = [line.split() for each in devices for line in _read(each / "error_stats").splitlines()]
     if errors := sorted({name for name, count in counters if count != "0"}):
@@ -95,6 +98,8 @@ def check_btrfs(state: Path) -> Finding:
         # The counters outlast a repair and a reboot, so the array may be healthy.
         text = f"its devices have had errors ({', '.join(errors)})"
         return Finding(Code.ARRAY_ERRORS, subject, text, step, Verdict.AT_RISK, alarm="array", is_advisory=True)
+    if partial is not None:
+        return partial.as_planned("a balance is running")
     text = f"all {len(devices)} devices are present"
     if profiles & _UNMIRRORED_PROFILES:
         return Finding(Code.ARRAY_NOT_MIRRORED, subject, f"{text}, but its data is not mirrored")

@@ -1,11 +1,13 @@
-"""Judges the age of the last verified backup from the records of all nodes."""
+"""Judges the age and the gaps of the last verified backup from the records of all nodes."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection
 
 from callfs.config.schema import Config
+from callfs.jobs.bucket_hold import hold_duration
+from callfs.jobs.health.coverage import BucketUse, Records, find_gaps, newest_of
 from callfs.jobs.health.last_backup import FAILURE_FILE, LastBackup, read_scheduled_failure, record_directory
 from callfs.runtime.quantities import count_text
 from callfs.storage.finding_codes import Code, Kind, about
@@ -17,12 +19,14 @@ _OTHER_TOOL = "if another tool protects the data, set integrity.max_backup_age t
 _CHECK_JOB = "check the job that makes the backups (journalctl -u callfs-backup)"
 _AGAIN = "then run the backup again (systemctl start callfs-backup)"
 
-Records = Mapping[str, Sequence[LastBackup]]
-"""The recorded backups by node."""
-
 
 def check_backups(
-    records: Records, disks: Collection[str], now: int, max_age_seconds: float, is_required: bool
+    records: Records,
+    disks: Collection[str],
+    now: int,
+    max_age_seconds: float,
+    is_required: bool,
+    bucket: BucketUse | None = None,
 ) -> tuple[Finding, int | None]:
     """
     Return the finding about backups, and the time of the last one that covers the whole store.
@@ -30,6 +34,7 @@ def check_backups(
     :param disks: the nodes that have a disk. Those that are missing from ``records`` have not reported.
     :param max_age_seconds: the age at which a backup is overdue, or 0 if a missing backup is never a problem.
     :param is_required: whether the store lacks redundancy, so that it needs a backup on another disk.
+    :param bucket: the store's use of S3, if that is known.
     """
 
     def problem(code: Code, text: str, step: str, variant: str = "", recorded: str = "") -> Finding:
@@ -62,14 +67,27 @@ def check_backups(
         last = known if known is not None and now - known.at > max_age_seconds * 1_000_000 > 0 else None
     step = f"run callfs backup{' --cluster' * (len(disks) > 1)} regularly, with a destination on another disk"
     scope = "cluster" if len(disks) > 1 else "node"
+    gap = None
+    if (gaps := find_gaps(records, disks, bucket)) and (newest := newest_of(records)):
+        kinds, texts, steps = zip(*gaps, strict=True)
+        text = f"{_describe(newest, now)}, and does not cover the whole store: {'; '.join(texts)}"
+        if newest.failure:
+            text += f"; a later one failed: {newest.failure}"
+        gap = problem(Code.BACKUP_INCOMPLETE, text, "; also ".join(dict.fromkeys(steps)), "+".join(kinds))
+    if gap is not None and (last is None or gaps[0].kind == "nodes"):
+        return gap, whole_at
     if last is None:
         text = "no verified backup of the whole store is recorded"
         if is_required:
             return problem(Code.BACKUP_MISSING, text, f"{step}; {_OTHER_TOOL}", scope), None
         return Finding(Code.BACKUP_MISSING, _SUBJECT, text, step), None
-    text = f"the last verified backup is {_age_text(now - last.at)} old ({time_text(last.at)}, {last.destination})"
+    text = _describe(last, now)
     if whole_at != last.at:
         text += ", and does not cover the whole store" + ": it lacks the content that is only in S3" * last.omits_s3
+    if last.omits_s3 and last.s3_choice and max_age_seconds:
+        text += f"; the bucket keeps its objects until {time_text(last.at + hold_duration(max_age_seconds))}"
+    if last.scope == "node" and len(disks) > 1:
+        text += "; each node has its own, so a file that changed between them may be in none (see --cluster)"
     # In a cluster, the node whose backup has failed need not be the one with the oldest backup.
     latest = [last, *filter(None, (covering(records, [node]) for node in disks))]
     for each in latest:
@@ -78,6 +96,8 @@ def check_backups(
             step = f"{each.remedy or _CHECK_JOB}; {_AGAIN}"
             variant = _variant(each.cause, each.remedy, os.path.dirname(each.destination))
             return problem(Code.BACKUP_FAILED, text, step, variant, each.remedy), whole_at
+    if gap is not None and not now - last.at > max_age_seconds * 1_000_000 > 0:
+        return gap, whole_at
     if now - last.at > max_age_seconds * 1_000_000:
         code = Code.BACKUP_OVERDUE if max_age_seconds else Code.OK
         return problem(code, text, f"{_CHECK_JOB}, or raise integrity.max_backup_age"), whole_at
@@ -127,6 +147,10 @@ def covering(records: Records, disks: Collection[str]) -> LastBackup | None:
     if not all(by_disk):
         return None
     return min((max(found, key=lambda each: each.at) for found in by_disk), key=lambda each: each.at)
+
+
+def _describe(last: LastBackup, now: int) -> str:
+    return f"the last verified backup is {_age_text(now - last.at)} old ({time_text(last.at)}, {last.destination})"
 
 
 def _age_text(age: int) -> str:

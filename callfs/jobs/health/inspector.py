@@ -25,15 +25,18 @@ from callfs.config.schema import IntegrityConfig
 from callfs.errors import CallFSError, PeerUnavailable
 from callfs.jobs.health import redundancy
 from callfs.jobs.health.backups import check_backups, covering
+from callfs.jobs.health.coverage import BucketUse
 from callfs.jobs.health.early_purges import check_early_purges
 from callfs.jobs.health.last_backup import LastBackup
 from callfs.jobs.health.levels import check_levels
+from callfs.jobs.health.planned import excuse_catch_up, excuse_stop
 from callfs.jobs.health.store import (
     RetentionWatch,
     check_heartbeat,
     check_responding,
     describe_history,
     node_subject,
+    read_bucket_use,
     rejects_secret,
     unreachable,
 )
@@ -41,6 +44,7 @@ from callfs.jobs.health.stored_backups import read_stored_backups
 from callfs.jobs.health.sync_targets import check_sync_targets
 from callfs.jobs.maintenance.bucket_sweep import read_sweep_alarm
 from callfs.jobs.redundancy.description import describe, describe_nodes
+from callfs.jobs.redundancy.safe_stop import Reservation, read_reservation
 from callfs.jobs.redundancy.status import Status, Survey, read_status
 from callfs.jobs.rewinds.alarm import check_rewind
 from callfs.jobs.services import new_job
@@ -78,6 +82,7 @@ class SelfReport(msgspec.Struct, frozen=True):
     :param findings: empty unless checks were requested.
     :param machine: see :func:`callfs.jobs.health.machine.machine_id`. Versions up to 0.3.0 do not send it.
     :param backups: its recorded backups, or ``None`` if they are unknown or it has no disk to record them on.
+    :param is_catching_up: see :func:`callfs.jobs.health.planned.is_catching_up`.
     """
 
     instance_id: str
@@ -86,6 +91,7 @@ class SelfReport(msgspec.Struct, frozen=True):
     findings: Sequence[EncodedFinding] = ()
     machine: str | None = None
     backups: Sequence[LastBackup] | None = None
+    is_catching_up: bool = False
 
 
 @dataclass
@@ -97,6 +103,7 @@ class _Round:
     :param nodes: the URL of each node, or ``None`` if the store did not return them.
     :param job_alarms: the names of the alarms in this node's report that its jobs have raised.
     :param sweep_alarm: the stored alarm of the bucket's sweep.
+    :param reservation: the stop that is reserved, if any.
     """
 
     in_background: bool
@@ -105,6 +112,7 @@ class _Round:
     nodes: dict[str, str] | None = None
     job_alarms: set[str] = field(default_factory=set)
     sweep_alarm: Finding | None = None
+    reservation: Reservation | None = None
 
 
 class _EncodedAssessment(msgspec.Struct, frozen=True):
@@ -204,6 +212,7 @@ class Inspector:
         self._backups: dict[str, Sequence[LastBackup]] = {}
         self._disks = [self.instance_id] if store_type == "sqlite" else ["any node"]
         self._needs_backup = store_type == "sqlite"
+        self._bucket_use: BucketUse | None = None
         context.alarms.on_change = self._export_alarms
         self._shared = SharedResult(context.diskless_audience, "assessment", _Shared)
 
@@ -260,7 +269,11 @@ class Inspector:
         backup, backup_at = self._check_backups(seen, found)
         if (protected_at := self._protected_at()) is not None:
             found = redundancy.with_backup(found)
-        assessment = Assessment(self.instance_id, self.now(), [*found, backup], backup_at, protected_at)
+        catching_up = [node for node, each in seen.reports.items() if each.is_catching_up]
+        found = excuse_catch_up([*found, backup], catching_up)
+        if survey is not None and seen.reservation is not None:
+            found = excuse_stop(found, seen.reservation, survey, self.now())
+        assessment = Assessment(self.instance_id, self.now(), found, backup_at, protected_at)
         self._export(assessment, seen)
         self.sees_cluster = seen.nodes is not None and survey is not None
         if seen.nodes is not None and survey is not None:
@@ -276,12 +289,14 @@ class Inspector:
         self._backups |= records
         if seen.survey is not None:
             self._disks = list(seen.survey.cluster.topology.zones)
-            self._needs_backup = any(each.verdict is Verdict.NO_REDUNDANCY for each in found)
+            # The stop of a node does not make a backup necessary that was optional before.
+            if seen.reservation is None or self.now() >= seen.reservation.expires_at:
+                self._needs_backup = any(each.verdict is Verdict.NO_REDUNDANCY for each in found)
         if not self._backups and not self._disks:
             text = "not checked: no node has a disk, and no backup is recorded"
             return Finding(Code.BACKUP_MISSING, about(Kind.BACKUP), text), None
         finding, at = check_backups(
-            self._backups, self._disks, self.now(), self._max_backup_age, self._needs_backup
+            self._backups, self._disks, self.now(), self._max_backup_age, self._needs_backup, self._bucket_use
         )
         if not records.keys() >= set(self._disks):
             finding = replace(finding, text=f"not all nodes have reported; as far as is known, {finding.text}")
@@ -343,6 +358,9 @@ class Inspector:
         status = await read_status(self._context, self._raft_status())
         described = describe(status)
         seen.survey = status.survey
+        self._bucket_use = await read_bucket_use(self._context, status.survey)
+        if len(status.survey.cluster.nodes) > 1 and (held := await read_reservation(self._context)) is not None:
+            seen.reservation = held.value
         found = [*redundancy.explain_files(described), *status.cluster_findings()]
         found += redundancy.check_gaps(described)
         found += redundancy.check_topology(described) or _check_single_copies(status)

@@ -20,6 +20,7 @@ from callfs.jobs.health.arrays import is_on_other_disk
 from callfs.runtime.durable_files import replace_durably
 
 Scope = Literal["node", "cluster"]
+S3Choice = Literal["include", "exclude", "default"]
 FAILURE_FILE = ".failed-backup"
 _SCHEDULE_FILE = ".scheduled-backup"
 
@@ -31,6 +32,8 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     :param at: when the backup was made, in microseconds since the epoch.
     :param destination: the absolute path of the backup.
     :param omits_s3: whether the store had content only in S3 that the backup lacks.
+    :param s3_choice: the option for such content. Versions up to 0.5.0 did not record it.
+    :param files_elsewhere: the number of files that it lacks because only other nodes had them.
     :param is_external: whether it is on another disk than the data. :func:`record_backup` determines this.
     :param failure: why the latest attempt at a newer backup in the same directory failed, if it did.
     :param remedy: what to do about the failure, if that is known.
@@ -44,6 +47,8 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     scope: Scope
     destination: str
     omits_s3: bool = False
+    s3_choice: S3Choice | None = None
+    files_elsewhere: int = 0
     is_external: bool = False
     failure: str = ""
     remedy: str = ""
@@ -119,14 +124,20 @@ def record_failure(
         _supersede_failure(config, directory, backups, is_scheduled)
     elif backups is None or is_scheduled:
         name = _scheduled_directory(directory) if backups is None else _name_of(backups)
-        _write(directory / FAILURE_FILE, ScheduledFailure(reason, remedy, name, cause))
+        write_beside_data(directory / FAILURE_FILE, ScheduledFailure(reason, remedy, name, cause))
     if backups is not None and is_scheduled:
         _record_schedule(directory, backups)
 
 
 def _record_schedule(records: Path, backups: Path) -> None:
     if _scheduled_directory(records) != _name_of(backups):
-        _write(records / _SCHEDULE_FILE, _Schedule(_name_of(backups)))
+        write_beside_data(records / _SCHEDULE_FILE, _Schedule(_name_of(backups)))
+
+
+def has_timer(config: Config) -> bool:
+    """Return whether ``callfs-backup.timer`` has made a backup of this node."""
+    directory = record_directory(config)
+    return directory is not None and _scheduled_directory(directory) is not None
 
 
 def _scheduled_directory(records: Path) -> str | None:
@@ -150,7 +161,7 @@ def _preserve_failure(config: Config, records: Path, backups: Path) -> None:
             )
         standing = read_scheduled_failure(config)
         if standing is None or standing.directory is None or _is_named(backups, standing.directory):
-            _write(records / FAILURE_FILE, ScheduledFailure(each.failure, remedy, name, cause))
+            write_beside_data(records / FAILURE_FILE, ScheduledFailure(each.failure, remedy, name, cause))
         _write_record(records, replace(each, failure="", remedy="", cause=""))
 
 
@@ -210,10 +221,11 @@ def read_backups(config: Config, store_id: str | None = None) -> list[LastBackup
 
 
 def _write_record(directory: Path, backup: LastBackup) -> None:
-    _write(directory / _file_name(backup.scope, backup.is_external), backup)
+    write_beside_data(directory / _file_name(backup.scope, backup.is_external), backup)
 
 
-def _write(path: Path, record: msgspec.Struct) -> None:
+def write_beside_data(path: Path, record: msgspec.Struct) -> None:
+    """Replace a record in the :func:`record_directory`, or raise ``OSError``."""
     status = path.parent.stat()
     owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 and status.st_uid != 0 else None
     replace_durably(path, msgspec.json.encode(record), 0o644, owner)

@@ -12,9 +12,14 @@ from callfs.backends.sidecars import CHUNK_BYTES, parse_sidecar
 from callfs.config.schema import Config
 from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.ids import key_number
+from callfs.jobs.health.coverage import BucketUse
+from callfs.jobs.redundancy.status import Survey
 from callfs.metadata.features import Feature
 from callfs.metadata.history.policy import own_history, rule_of
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.storage.policy import own_policy
+from callfs.metadata.storage.stored import S3
+from callfs.metadata.storage.walks import TIERING
 from callfs.model import FIRM_ID, HISTORY_ID, BlobRef, Instance, LocalPlacement, Placement
 from callfs.paths import ROOT
 from callfs.runtime.deferreds import Mutex
@@ -23,6 +28,7 @@ from callfs.storage.cluster_state import ALIVE_SECONDS, read_root
 from callfs.storage.context import MICROSECONDS, StorageContext
 from callfs.storage.finding_codes import Code, Kind, Subject, about
 from callfs.storage.findings import Finding, Verdict, time_text, warning
+from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 
 _CENSUS_SECONDS = 5
 _MAX_SKEW_SECONDS = 5.0
@@ -123,6 +129,25 @@ async def describe_history(store: IMetadataStore, clock: IReactorTime, now: int)
             Finding(Code.HISTORY_DISABLED, about(Kind.HISTORY), f"deleted files are not kept{scope}", step)
         )
     return found
+
+
+async def read_bucket_use(context: StorageContext, survey: Survey) -> BucketUse:
+    """Find out whether content is, or will be, only in S3."""
+    if S3_BACKEND not in context.backends:
+        return BucketUse(is_configured=False, has_only_copies=False)
+    settings = context.settings
+    has_only_copies = any(each.goal.form == S3 and each.goal.replica != LOCAL_BACKEND for each in survey.groups)
+    if not has_only_copies and settings.replica_backend != LOCAL_BACKEND:
+        has_only_copies = settings.default_backend == S3_BACKEND or await _has_tiering(context.metadata)
+    return BucketUse(is_configured=True, has_only_copies=has_only_copies)
+
+
+async def _has_tiering(store: IMetadataStore) -> bool:
+    for walk in await TIERING.read_page(store):
+        # The record outlasts its policy until the next walk.
+        if (directory := await store.get_by_id(walk.name)) is not None and own_policy(directory).s3_after:
+            return True
+    return False
 
 
 def node_subject(node: Instance) -> Subject:

@@ -8,7 +8,7 @@ and shards are kept for ``backend.garbage_delay``.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from itertools import accumulate
 
 from twisted.internet.interfaces import IReactorTime
@@ -32,6 +32,9 @@ MAX_FAILING = 2000
 
 INITIAL_RETRY_SECONDS = 30.0
 MAX_RETRY_SECONDS = 3600.0
+
+HeldFrom = Callable[[int], Awaitable[float]]
+"""See :meth:`callfs.jobs.bucket_hold.BucketHolds.held_from`."""
 
 
 class _Retry:
@@ -69,7 +72,9 @@ class GarbageQueue:
         clock: IReactorTime,
         metrics: Metrics,
         stopping: Callable[[], bool],
+        held_from: HeldFrom | None = None,
     ) -> None:
+        self._held_from = held_from
         self._name = name
         self._backend = backend
         self._metadata = metadata
@@ -98,6 +103,9 @@ class GarbageQueue:
         :param wanted_bytes: the size at which the batch ends early.
         """
         batch = await self._due(due_at)
+        if batch and self._held_from is not None:
+            limit = await self._held_from(due_at)
+            batch = [row for row in batch if row.not_before_at < limit]
         if wanted_bytes is not None:
             totals = list(accumulate(row.blob.size for row in batch))
             batch = batch[: bisect_left(totals, wanted_bytes) + 1]

@@ -22,7 +22,7 @@ from callfs.fs.copies.unfinished import has_temporary_name
 from callfs.fs.deliveries import delete_expired_deliveries
 from callfs.jobs.maintenance.bucket_sweep import BucketSweep
 from callfs.jobs.maintenance.expiry import Expiry
-from callfs.jobs.maintenance.garbage import GarbageQueue
+from callfs.jobs.maintenance.garbage import GarbageQueue, HeldFrom
 from callfs.jobs.maintenance.lineages import delete_unused_lineages
 from callfs.jobs.maintenance.orphans import Sweep
 from callfs.jobs.maintenance.statistics import SlowReader, Statistics
@@ -75,6 +75,7 @@ class Janitor(Service):
     :param earliest: see :meth:`callfs.storage.context.StorageContext.earliest`. It defaults to ``now``.
     :param clock: the clock that schedules the jobs.
     :param is_rewound: see :class:`callfs.storage.context.StorageContext`. No history expires while it holds.
+    :param held_from: limits the garbage collection in the bucket.
     :param lease: the state of the maintenance lease.
     :param slow_reader: provides the store for the statistics, if not ``metadata``.
     """
@@ -94,7 +95,9 @@ class Janitor(Service):
         alarms: Alarms | None = None,
         lease: LeaseState | None = None,
         slow_reader: SlowReader | None = None,
+        held_from: HeldFrom | None = None,
     ) -> None:
+        self._held_from = held_from
         self._earliest = earliest or now
         self._alarms = alarms or Alarms()
         self._metadata = metadata
@@ -282,6 +285,7 @@ class Janitor(Service):
             clock=self._clock,
             metrics=self._metrics,
             stopping=lambda: job.should_stop(),
+            held_from=None if name == LOCAL_BACKEND else self._held_from,
         )
         # A bucket can hold garbage for weeks, because backups refer to it. A disk needs its space back.
         drain = partial(queue.drain, self._now if name == LOCAL_BACKEND else self._earliest)

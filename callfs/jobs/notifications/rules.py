@@ -25,7 +25,7 @@ from callfs.jobs.notifications.legacy_advice import legacy_advice
 from callfs.jobs.notifications.messages import Message, is_about_kind, is_about_node, status_message, topic_of
 from callfs.jobs.notifications.receipts import Receipt
 from callfs.storage.finding_codes import Code, Kind, about
-from callfs.storage.findings import Finding, Verdict, worst_first
+from callfs.storage.findings import PLANNED, Finding, Verdict, worst_first
 
 ROUND_SECONDS = 30.0
 REMINDER_SECONDS = 86400.0
@@ -81,10 +81,11 @@ class Sightings:
         self.problems, self._seconds = worst_first(each for each in findings if each.needs_action), seconds
         for each in self.problems:
             topic = topic_of(each)
-            self._last_seen[topic] = seconds
             for signature in signatures_of(each):
                 self._first_seen.setdefault((topic, signature), seconds)
                 self._signature_seen[topic, signature] = seconds
+        for each in [*self.problems, *(each for each in findings if each.variant == PLANNED)]:
+            self._last_seen[topic_of(each)] = seconds
             if each.verdict is Verdict.UNKNOWN and each.subject.kind is Kind.NODE:
                 self._last_silent[each.subject.name] = seconds
         self._signature_seen = {

@@ -12,7 +12,7 @@ import os
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, suppress
-from functools import partial
+from functools import cached_property, partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -29,7 +29,7 @@ from callfs.model import BlobRef, Inode, LocalPlacement, Placement
 from callfs.offline.backup.unfinished import UnfinishedBackup
 from callfs.offline.blob_tree import BlobTree, Digest, by_digest
 from callfs.offline.catalog import File, blobs_needed
-from callfs.offline.generation import CLUSTER
+from callfs.offline.generation import CLUSTER, history
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.context import StorageContext
@@ -49,6 +49,8 @@ class ClusterBackup(UnfinishedBackup):
     :param context: provides the open store, which may be read-only, and the backends and peers.
     :param directory: the directory that contains all backups.
     :param set_lease: writes the lease. By default it is written to the context's store.
+    :ivar shares_node_backup: whether blobs may be linked from this node's own backup. That backup must not be
+        linked to the data directory.
     :ivar lost: the paths of the files whose content is not in the backup.
     :ivar damaged: the paths and locations of the copies and shards that are marked as damaged or proved to be.
     :ivar unreachable: the locations that did not respond.
@@ -59,6 +61,7 @@ class ClusterBackup(UnfinishedBackup):
     ) -> None:
         super().__init__(directory, None, CLUSTER)
         self.includes_s3 = includes_s3
+        self.shares_node_backup = False
         self.lost: list[str] = []
         self.damaged: list[tuple[str, Placement]] = []
         self.unreachable: set[Placement] = set()
@@ -173,7 +176,12 @@ class ClusterBackup(UnfinishedBackup):
         missing, marked = blobs_needed(inode.blob), damaged_ids(inode)
         candidates = sorted(inode.blob.stored_blobs(), key=lambda blob: (blob.id in marked, self._cost(blob)))
         self.damaged += [(path, blob.placement) for blob in candidates if blob.id in marked]
-        for source in (partial(self._take_previous, bool(marked)), self._fetch, self._take_earlier):
+        for source in (
+            partial(self._take_previous, bool(marked)),
+            self._take_from_node_backup,
+            self._fetch,
+            self._take_earlier,
+        ):
             for blob in list(candidates):
                 # Files with the same content share a blob, which only one of them may add.
                 async with self._digest_locks[blob.sha256[0]]:
@@ -205,6 +213,23 @@ class ClusterBackup(UnfinishedBackup):
 
         is_taken: bool = await self._context.jobs.run(take)
         return is_taken
+
+    @cached_property
+    def _node_backup(self) -> list[BlobTree]:
+        """The last backup of this node alone, if it precedes the first one of the cluster."""
+        if self._earlier:
+            return []
+        context = self._context
+        found = history(self._directory, context.settings.instance_id, context.metadata.store_id)
+        return [self._tree_of(each) for each in list(found)[-1:]]
+
+    async def _take_from_node_backup(self, _path: str, blob: BlobRef) -> bool:
+        """Share a blob with the backups from before the cluster, so that their disk needs no room for another."""
+        if not self.shares_node_backup or not self._node_backup:
+            return False
+        names = (blob.id, blob.sha256.hex())
+        sources = [tree.path(name) for tree in self._node_backup for name in names]
+        return await self._context.jobs.run(self._blobs.add_verified, by_digest(blob), sources) is not None
 
     async def _take_earlier(self, _path: str, blob: BlobRef) -> bool:
         sources = [tree.path(blob.sha256.hex()) for tree in self._earlier[self._has_same_key() :]]

@@ -5,6 +5,9 @@ The backups of one node, or of the cluster, and of one metadata store form a ser
 it, and ``retention`` selects the ones to keep among those with usable metadata. Any other backup is removed, unless
 it is the last one with intact content for a file that the selected ones list. Content is compared by digest, so
 neither a backup's key nor new blob IDs matter. A backup whose keys are unavailable is left alone.
+
+The last complete backup also stays while newer ones omit the content on other nodes or, unless the owner has chosen
+that, the content in S3.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import hmac
 import os
 import shutil
 import sqlite3
+from collections import deque
 from collections.abc import Callable, Collection, Mapping, Set
 from contextlib import closing, suppress
 from pathlib import Path
@@ -143,6 +147,7 @@ def prune_backups(
     periods: Periods | None = None,
     spared: Collection[Path] = (),
     excludes_s3: bool = False,
+    continued: str | None = None,
     report: Reporter = SILENT,
     keys: Keyring | None = None,
 ) -> int:
@@ -156,6 +161,7 @@ def prune_backups(
     :param periods: replaces the latest backup's calendar rules.
     :param spared: backups that stay in any case.
     :param excludes_s3: whether the operator has decided that files that are only in S3 need no backup.
+    :param continued: a node whose earlier backups the series continues, because it has grown into the cluster.
     :raises OSError: a backup could not be removed.
     """
     for leftover in directory.glob("*.going"):
@@ -164,6 +170,10 @@ def prune_backups(
     if not (found := history(directory, instance_id, store_id)):
         return 0
     store_id = list(found.values())[-1].store_id
+    if continued is not None:
+        first_at = min(about.at for about in found.values() if about.store_id == store_id)
+        earlier = history(directory, continued, store_id)
+        found = {generation: about for generation, about in earlier.items() if about.at < first_at} | found
     series, keys_of = {}, {}
     for generation in (each for each, about in found.items() if about.store_id == store_id):
         try:
@@ -174,15 +184,18 @@ def prune_backups(
         return 0
     if periods is not None:
         series = {generation: replace(about, periods=periods) for generation, about in series.items()}
+    wants_s3 = not (excludes_s3 or list(series.values())[-1].excludes_s3)
     # With tiering, every backup is the last one with some file, so none would ever be removed.
-    excludes_s3 = excludes_s3 or not any(each.includes_s3 for each in series.values())
+    excludes_s3 = not wants_s3 or not any(each.includes_s3 for each in series.values())
 
     surveyed: list[Path] = []
+    scanned: dict[Path, Inventory] = {}
     digests = _IntactDigests(any(each.fingerprints for each in series.values()))
 
     def examine(generation: Path, wanted: Collection[bytes]) -> Holdings | None:
         # A blob is read only in the newest backup that has it.
         known = [generation] if generation == created else [] if wanted else surveyed[-1:]
+        inventory = Inventory(generation, found[generation].instance_id, keys_of[generation])
         try:
             reader = ContentReader(known, keys=keys)
             with digests.database:  # a backup that proves to be unusable vouches for nothing
@@ -190,6 +203,7 @@ def prune_backups(
                     generation,
                     found[generation],
                     keys_of[generation],
+                    inventory,
                     wanted,
                     reader,
                     excludes_s3,
@@ -202,10 +216,24 @@ def prune_backups(
             report.warn(f"Warning: {generation} does not count as a backup: {error}")
             return None
         surveyed.append(generation)
+        scanned[generation] = inventory
         return holdings
+
+    def is_complete(generation: Path) -> bool:
+        about = found[generation]
+        if (inventory := scanned.get(generation)) is None:
+            inventory = Inventory(generation, about.instance_id, keys_of[generation])
+            try:
+                deque(inventory.blob_files(), 0)
+            except NoBackup:
+                return False
+        return not inventory.has_gap(wants_s3 and not about.includes_s3)
 
     with closing(digests.database):
         plan = plan_rotation(series, keep, examine)
+    if plan.removed and (complete := next(filter(is_complete, reversed(series)), None)) in plan.removed:
+        plan.removed.remove(complete)
+        report.warn(f"Kept {complete}, because it is the last complete backup.")
     for generation, paths in plan.held.items():
         files = count_text(len(paths), "file")
         report.warn(f"Kept {generation}, because newer backups lack the content of {files}, such as {paths[0]}")
@@ -232,6 +260,7 @@ def _holdings(
     generation: Path,
     about: About,
     keys: BackupKeys,
+    inventory: Inventory,
     wanted: Collection[bytes],
     known: ContentReader,
     excludes_s3: bool,
@@ -244,7 +273,6 @@ def _holdings(
     :param digests: is used and extended only if nothing is wanted, which means that the backup is kept.
     :param is_verified: whether ``known`` is this backup itself.
     """
-    inventory = Inventory(generation, about.instance_id, keys)
     reader = ContentReader([generation], keys=keys.keyring)
     intact, lacking = set(), {}
     if wanted:

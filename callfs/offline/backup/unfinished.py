@@ -66,6 +66,7 @@ class UnfinishedBackup:
     :ivar unread: those among them that were linked from the previous backup after checking only their size.
     :ivar verify_every: the number of backups that together read all unchanged blobs.
     :ivar includes_s3: whether content that is only in S3 is saved too.
+    :ivar excludes_s3: whether the owner has chosen to omit it.
     :ivar secrets: the secrets to save.
     :ivar settings: the request to save the settings too.
     :ivar settings_error: why that has failed, if it has. The backup is completed without them.
@@ -79,6 +80,7 @@ class UnfinishedBackup:
         self.unread = Total("unchanged blob")
         self.verify_every = 1
         self.includes_s3 = False
+        self.excludes_s3 = False
         self.secrets: SavedSecrets | None = None
         self.settings: SettingsOrder | None = None
         self.settings_error: Exception | None = None
@@ -254,6 +256,7 @@ class UnfinishedBackup:
             sequence=1 + max((each.sequence for each in earlier), default=0),
             follows_at=max((each.at for each in earlier), default=0),
             includes_s3=self.includes_s3,
+            excludes_s3=self.excludes_s3,
             version=version_for(self._instance_id, bool(fingerprints)),
             metadata_crc32=None if self.inventory.damaged else self.inventory.crc32,
             periods=self.periods or inherited,
