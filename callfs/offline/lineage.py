@@ -1,0 +1,51 @@
+"""
+Tells a restored store from the one that was backed up. Both have the same store ID, and both may be running.
+
+Each restore of the metadata starts a new *installation*. Its ID is an exported record, so all nodes of a cluster
+share it, and it survives a migration or a conversion.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+from callfs.metadata.export_format import Record, TableRecord
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import RecordKind
+
+ORIGINAL = "original"
+"""The ID of an installation that does not come from a restore."""
+_MAX_ANCESTORS = 100
+
+
+class Lineage(msgspec.Struct, frozen=True):
+    """The ID of an installation, and the IDs of those from which it descends, oldest first."""
+
+    id: str = ORIGINAL
+    ancestors: tuple[str, ...] = ()
+
+
+_LINEAGES = RecordKind("recovery", Lineage)
+_NAME = "lineage"
+LINEAGE_KEY = _LINEAGES.prefix + _NAME
+
+
+async def read_lineage(store: IMetadataStore) -> Lineage:
+    """Return the lineage of an open store."""
+    found = await _LINEAGES.read(store, _NAME)
+    return Lineage() if found is None else found.value
+
+
+def as_new_installation(records: Iterable[Record]) -> Iterator[Record]:
+    """Yield the records of a backup, with the lineage of a new descendant."""
+    parent = Lineage()
+    for record in records:
+        if isinstance(record, TableRecord) and record.key == LINEAGE_KEY:
+            parent = msgspec.msgpack.decode(record.value, type=Lineage)
+        else:
+            yield record
+    child = Lineage(secrets.token_hex(8), (*parent.ancestors, parent.id)[-_MAX_ANCESTORS:])
+    yield TableRecord(key=LINEAGE_KEY, value=msgspec.msgpack.encode(child))
