@@ -64,13 +64,13 @@ from callfs.fs.users import Users
 from callfs.fs.webhooks.addresses import AddressGuard
 from callfs.fs.webhooks.registry import Webhooks
 from callfs.fs.webhooks.sender import Sender
-from callfs.jobs.bucket_hold import BucketHolds, HoldPublisher
 from callfs.jobs.charges import ChargeJob
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.departures import Departures
 from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
 from callfs.jobs.guarded_store import guarded_store
 from callfs.jobs.health.acknowledgments import acknowledge
+from callfs.jobs.health.bucket_hold import BucketHolds, HoldPublisher
 from callfs.jobs.health.inspector import Inspector, StatusWatch
 from callfs.jobs.health.last_backup import record_directory
 from callfs.jobs.lifecycle import LifecycleJob

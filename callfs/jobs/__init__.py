@@ -17,7 +17,6 @@ Each job is a Twisted service that only the main process runs. :func:`callfs.dae
 - ``maintenance/``: garbage collection, expiry, the orphan sweep and the consistency check
 - ``rewinds/``: notices that PostgreSQL or Redis has lost commits
 - ``backup_lease``: pauses garbage collection during a cluster backup
-- ``bucket_hold``: keeps the objects that the newest backup refers to
 - ``encryption/``: counts and rewrites the content under each key, on request
 - ``purge/``: purges history early if space is short
 - ``lifecycle``: applies the lifecycle rules of buckets

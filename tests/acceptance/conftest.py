@@ -179,6 +179,16 @@ def start_daemon(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Sta
         daemon.close()
 
 
+@pytest.fixture(scope="module")
+def new_bucket():
+    """Return a function that provides an empty prefix in an S3 server."""
+    from tests.cli.test_fsck_bucket import Bucket
+    from tests.support.s3 import end_shared_servers
+
+    yield lambda: Bucket(f"{secrets.token_hex(4)}/")
+    end_shared_servers()
+
+
 @pytest.fixture
 def redis(needs_redis: None) -> Iterator[RedisServer]:
     """A Redis server."""

@@ -404,7 +404,7 @@ def test_content_in_the_bucket_with_unencrypted_disks(start_daemon, tmp_path, re
 
 @pytest.mark.moto
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_restore_reports_the_objects_that_a_rewrite_has_deleted(start_daemon, tmp_path, request, kind):
+def test_a_restore_brings_back_the_objects_that_a_rewrite_has_deleted(start_daemon, tmp_path, request, kind):
     request.addfinalizer(end_shared_servers)
     bucket, saved, backups = Bucket(f"rewritten-{kind}/"), tmp_path / "saved.keys", str(tmp_path / "backups")
     node, files = start_daemon(merged(SETTINGS, bucket.settings())), {"/in-s3": marked(5000)}
@@ -419,11 +419,7 @@ def test_a_restore_reports_the_objects_that_a_rewrite_has_deleted(start_daemon, 
     node.terminate()
 
     new = start_daemon(merged(with_key_file(saved), bucket.settings()), start=False)
-    done = command(new, "restore", backups)
-    assert (done.returncode, "in S3: /in-s3" in done.stderr, "--bucket-lost" in done.stderr) == (1, True, True)
-    for file in new.folder.glob("callfs.sqlite3*"):
-        file.unlink()
-    succeeds(new, "restore", backups, "--bucket-lost")
+    assert "Wrote 1 object" in succeeds(new, "restore", backups).stdout
     assert served(new.start(), files) == files
 
 

@@ -82,6 +82,15 @@ def test_btrfs_with_all_devices(tmp_path, change, code, severity):
     assert found.is_advisory == ("(write_errs)" in found.text) == (code == "array_errors")
 
 
+@pytest.mark.parametrize(("operation", "errors"), [("balance", 0), ("balance", 1), ("balance paused", 0)])
+def test_btrfs_that_is_being_mirrored(tmp_path, operation, errors):
+    chunks = {f"allocation/data/{profile}/total_bytes": 16384 for profile in ("single", "raid1")}
+    devices = {"devinfo/1/missing": 0, "devinfo/2/error_stats": f"write_errs {errors}"}
+    build(tmp_path, chunks | devices | {"exclusive_operation": operation})
+    found = check_btrfs(tmp_path)
+    assert (found.is_problem, found.needs_action) == (True, (operation, errors) != ("balance", 0))
+
+
 @pytest.mark.parametrize(
     ("device", "kind", "expected"),
     [

@@ -10,10 +10,11 @@ from functools import partial
 import pytest
 
 from tests.manual.test_proxies import ProxyClient, nginx
-from tests.manual.test_stores import start_s3
+from tests.manual.test_stores import BUCKET, start_s3
 from tests.support.alongside import Alongside
 from tests.support.machine import CONFIG
 from tests.support.manual import block, shown
+from tests.support.share import Share
 from tests.support.waiting import eventually
 
 NGINX_CONFIG = "/etc/nginx/conf.d/callfs.conf"
@@ -152,3 +153,36 @@ def test_replacement_and_failover(new_machine):
     assert {status for status, _ in load.errors()} <= {503, 504}, load.errors()
     load.check_acknowledged_writes()
     check_status(new[1], ["node-4", "node-5", "node-6"])
+
+
+@pytest.mark.timeout(300)
+def test_restore_after_losing_the_database_and_the_bucket(new_machine):
+    """A restricted member of a share has every file and version afterward, and can write again."""
+    database, s3 = new_machine("10.0.0.21"), new_machine("10.0.0.30")
+    create = block("scale-out", "CREATE USER")
+    database.run(block("scale-out", "apt-get install postgresql") + create)
+    url = start_s3(s3, "10.0.0.30")
+    first, second = nodes = configure_nodes(new_machine, 2)
+    start_nodes(nodes)
+    share = Share(first.client())
+    for machine in nodes:
+        share.add_files(machine.client(share.key))
+    first.run("install -d -o callfs /backup")
+
+    backup = block("scale-out", "callfs backup")
+    first.run(backup.replace(" --include-s3", ""))
+    assert second.attempt("callfs status")
+    assert "--include-s3" in second.output
+    first.run(backup)
+    check_status(second, ["node-1", "node-2"])
+
+    for machine in nodes:
+        machine.run(block("scale-out", "systemctl stop"))
+    database.run(f"runuser -u postgres -- dropdb --force callfs\n{create.splitlines()[-1]}")
+    s3.run(f"curl -fsS -X POST {url}/moto-api/reset; curl -fsS -X PUT {url}/{BUCKET}")
+    first.run(block("scale-out", "callfs restore"))
+    start_nodes(nodes)
+    share.check(second.client(share.key))
+    share.add_files(second.client(share.key))
+    first.run(f"{backup}callfs fsck --deep")
+    check_status(second, ["node-1", "node-2"])

@@ -34,7 +34,7 @@ from callfs.model import Preconditions
 from callfs.offline.backup.cluster import ClusterBackup
 from callfs.offline.backup.rotation import prune_backups
 from callfs.offline.backup.search import BackupSearch
-from callfs.offline.generation import CLUSTER, MANIFEST, Periods, name_for, read_manifest
+from callfs.offline.generation import CLUSTER, MANIFEST, Periods, generations, name_for, read_manifest
 from callfs.storage.cluster_state import CACHE_SECONDS, HEARTBEAT_SECONDS
 from callfs.storage.context import StorageContext
 from callfs.tokens import TokenLimits
@@ -448,6 +448,7 @@ class Clients:
         backup = ClusterBackup(StorageContext(**Process(cluster, self._node()).parts), directory, includes_s3=True)
         await self.run(backup.create())
         saved = [each for each in await properties.stored_files() if each.size and each.path not in backup.lost]
+        properties.check_restore_into_a_bucket(generations(directory)[-1], backup.lost)
         victims = self._random.sample(saved, min(3, len(saved)))
         for inode in victims:
             cluster.log(f"let all of {describe(inode)} rot")

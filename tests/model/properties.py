@@ -22,7 +22,11 @@ from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.records import prefix_range
 from callfs.metadata.storage.layout import INDEX_PREFIX, index_record
 from callfs.offline.blob_tree import BlobTree
+from callfs.offline.catalog import Inventory
+from callfs.offline.generation import CLUSTER
+from callfs.offline.keys import confirm_backup
 from callfs.offline.restore.cluster_content import ClusterContent
+from callfs.offline.restore.placement import NewPlacement
 from callfs.storage.placement.assessment import Condition, file_tolerance
 from tests.model.cluster import THRESHOLD
 from tests.model.oracle import (
@@ -326,6 +330,16 @@ class Properties:
         for inode in self.exported:
             for piece in () if inode.path in lost else filter(holder_of, pieces_of(inode.blob)):
                 assert intact_data(piece, disks) is not None, f"the backup does not restore {describe(inode)}"
+
+    def check_restore_into_a_bucket(self, generation, lost):
+        """Check that a complete backup provides every object that nodes without disks need."""
+        keys, placement = self._cluster.keys, NewPlacement((), True, True)
+        content = ClusterContent(generation, keys)
+        for file in Inventory(generation, CLUSTER, confirm_backup(keys, generation)).blob_files():
+            for blob in () if file.path in lost else placement.inode(file.inode).blob.stored_blobs():
+                assert not holder_of(blob), f"{describe(file.inode)} still needs a disk"
+                read = content.find(file, blob)
+                assert read and hashlib.sha256(b"".join(read())).digest() == blob.sha256, describe(file.inode)
 
     async def digests(self):
         """Return the digest of each file according to the metadata."""

@@ -34,8 +34,8 @@ from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_command_disk, build_peer_clients, build_shared_bucket
 from callfs.errors import CallFSError, ServiceUnavailable
 from callfs.jobs.backup_lease import RENEW_SECONDS
-from callfs.jobs.bucket_hold import BucketHolds
 from callfs.jobs.health.arrays import is_on_other_disk
+from callfs.jobs.health.bucket_hold import BucketHolds
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.backup import space
 from callfs.offline.backup.cluster import ClusterBackup

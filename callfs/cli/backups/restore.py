@@ -24,6 +24,7 @@ from callfs.cli.running_daemon import running_pid
 from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
+from callfs.daemon.storage import build_shared_bucket
 from callfs.encryption.key_file import load_keyring
 from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError, KeysUnusable
@@ -45,8 +46,9 @@ from callfs.offline.generation import (
 from callfs.offline.keys import confirm_directory, warn_of_plaintext
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.restore.base import Restore, RestoreOptions
+from callfs.offline.restore.bucket import BucketTarget
 from callfs.offline.restore.cluster import ClusterRestore
-from callfs.offline.restore.node import NodeRestore
+from callfs.offline.restore.node import NodeRestore, changes_shape
 from callfs.offline.salvage.survey import locked_disk
 from callfs.offline.saved_secrets import add_secrets, read_secrets, secret_problems
 from callfs.offline.store_files import has_not_joined, is_made_by_init
@@ -54,6 +56,7 @@ from callfs.paths import ROOT
 from callfs.runtime.file_owner import intended_owner, preserve_ownership, unreadable_files
 from callfs.runtime.quantities import count_text
 from callfs.storage.placement.rules import S3_BACKEND
+from callfs.telemetry.metrics import Metrics
 
 _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=False, force=False, backend="localfs")
 
@@ -92,7 +95,12 @@ class _BackupDirectory(click.Path):
     metavar="ID,...",
     help="Restore a cluster backup onto only these of its nodes, or onto this node alone whatever its ID.",
 )
-@click.option("--bucket-lost", is_flag=True, help="Restore the content that was in S3 to the disks.")
+@click.option(
+    "--bucket-lost",
+    is_flag=True,
+    help="Restore the content that was in S3 to the disks. Without disks, or if the store has its metadata, "
+    "restore it to the configured bucket.",
+)
 @click.option(
     "--secrets/--no-secrets",
     "with_secrets",
@@ -129,6 +137,9 @@ def restore(
 
     With SQLite, or after 'callfs cluster init --no-start', a cluster backup is restored onto this node alone.
     Otherwise, run the same command on every node. Each node gets its own copies and shards.
+
+    The configured bucket gets the objects that it lacks, if the backup has all content. On a node without a data
+    directory, it also gets the content that was on disks.
 
     If the store still has its metadata, or another node has already restored it, that metadata is kept and only the
     missing content that it references is restored. Deleted files do not come back. In any other case the command
@@ -176,9 +187,13 @@ def restore(
             raise CommandFailed(
                 f"the daemon is running, or another CallFS process (pid {pid}); stop it first. Nothing was changed"
             )
-        is_cluster = manifest.instance_id == CLUSTER
+        is_cluster = manifest.instance_id == CLUSTER or changes_shape(config, generation)
+        environment, target = job_environment(reactor, pool), None
+        if (bucket := build_shared_bucket(config, reactor, pool, Metrics(), wall_clock, keys=keys)) is not None:
+            bucket.gate.open_gate()  # the restore claims the bucket before it writes
+            target = BucketTarget(bucket.bucket, bucket.blobs, environment)
         operation = (ClusterRestore if is_cluster else NodeRestore)(
-            store, job_environment(reactor, pool), config, generation, options, keys
+            store, environment, config, generation, options, keys, target
         )
         _confirm_target(config, manifest, keys)
         await operation.verify()
@@ -189,8 +204,12 @@ def restore(
                 TERMINAL.warn("Warning: the backup has no secrets, so its links need the original configuration.")
             config = add_secrets(loaded, generation, TERMINAL, operation.backup_keys)
         _remove_unused_store(config, manifest.store_id)
-        with preserve_ownership(config.data_paths()):
-            await operation.run()
+        try:
+            with preserve_ownership(config.data_paths()):
+                await operation.run()
+        finally:
+            if bucket is not None:
+                await bucket.blobs.close()
         _report_encryption(config, operation, keys)
         problems = [*operation.problems, *_access_problems(config)]
         if config.backend.localfs_root_path is not None and not has_not_joined(config):
@@ -203,7 +222,7 @@ def restore(
         if operation.left_in_s3 and config.backend.s3_bucket_name is not None and not has_not_joined(config):
             storage = select_storage(reactor, pool, config, replace(_CHECK_ONLY, backend=S3_BACKEND), keys)
             if lost := await _count_lost_in_bucket(store, storage, config):
-                problems.append(_bucket_problem(lost, manifest.includes_s3, operation.has_imported))
+                problems.append(_bucket_problem(lost, manifest.includes_s3))
         if operation.has_imported and with_secrets is not False:
             problems += await secret_problems(store, config, generation, operation.backup_keys, wall_clock())
         if problems:
@@ -252,13 +271,11 @@ async def _count_lost_in_bucket(store: IMetadataStore, storage: Storage, config:
     return len(paths)
 
 
-def _bucket_problem(lost: int, is_in_backup: bool, has_imported: bool) -> str:
+def _bucket_problem(lost: int, is_in_backup: bool) -> str:
     if not is_in_backup:
         advice = "This backup does not have it; use a newer backup, or one that was made with --include-s3"
-    elif has_imported:
-        advice = "To take it from the backup, empty the metadata store and run the command again with --bucket-lost"
     else:
-        advice = "To take it from the backup, start the node and use --path"
+        advice = "To take it from the backup, run the command again"
     return (
         f"the bucket lacks the content of {count_text(lost, 'file')}, as listed above. It may have been deleted or "
         f"rewritten since the backup. {advice}"

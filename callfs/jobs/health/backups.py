@@ -6,7 +6,7 @@ import os
 from collections.abc import Collection
 
 from callfs.config.schema import Config
-from callfs.jobs.bucket_hold import hold_duration
+from callfs.jobs.health.bucket_hold import hold_duration
 from callfs.jobs.health.coverage import BucketUse, Records, find_gaps, newest_of
 from callfs.jobs.health.last_backup import FAILURE_FILE, LastBackup, read_scheduled_failure, record_directory
 from callfs.runtime.quantities import count_text

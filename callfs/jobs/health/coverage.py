@@ -17,8 +17,11 @@ Records = Mapping[str, Sequence[LastBackup]]
 """The recorded backups by node."""
 
 _AGAIN = "run the backup again (systemctl start callfs-backup)"
-_FOR_THE_JOB = "for the nightly job, to BACKUP_OPTIONS with systemctl edit callfs-backup"
-CHOOSE_S3 = f"add --include-s3 to the backup, or --exclude-s3 if you protect the bucket separately ({_FOR_THE_JOB})"
+_TO_THE_JOB = "to BACKUP_OPTIONS with systemctl edit callfs-backup"
+CHOOSE_S3 = (
+    "add --include-s3 to the backup, or --exclude-s3 if you protect the bucket separately "
+    f"(for the nightly job, {_TO_THE_JOB})"
+)
 
 
 class BucketUse(NamedTuple):
@@ -58,7 +61,10 @@ def find_gaps(records: Records, disks: Collection[str], bucket: BucketUse | None
     gaps = []
     if newest.scope == "node" and (omitted := _omitted_disks(records, disks)):
         text = f"it covers one node, and omits the content on {', '.join(omitted)}"
-        step = f"add --cluster to the backup of one node ({_FOR_THE_JOB}), stop those of the others, and {_AGAIN}"
+        step = (
+            f"run callfs backup --cluster on one node instead (for the nightly job, add --cluster {_TO_THE_JOB}), "
+            f"and {_AGAIN}"
+        )
         gaps.append(Gap("nodes", text, step))
     elif newest.files_elsewhere and bucket is not None and all(newest in records.get(each, ()) for each in disks):
         text = f"it lacks {count_text(newest.files_elsewhere, 'file')} that other nodes had at the time"

@@ -34,7 +34,7 @@ INITIAL_RETRY_SECONDS = 30.0
 MAX_RETRY_SECONDS = 3600.0
 
 HeldFrom = Callable[[int], Awaitable[float]]
-"""See :meth:`callfs.jobs.bucket_hold.BucketHolds.held_from`."""
+"""See :meth:`callfs.jobs.health.bucket_hold.BucketHolds.held_from`."""
 
 
 class _Retry:

@@ -46,7 +46,9 @@ def check_origin(generation: Path, manifest: About, inventory: Inventory) -> Non
         raise NoBackup(f"{generation / MANIFEST} does not match {METADATA}; one of them is damaged")
     if manifest.instance_id == CLUSTER:
         return
-    if not (generation / BLOBS).exists() and not (generation / IDENTITY).exists():
+    # The blobs in a diskless node's backup come from the bucket.
+    had_disk = any(each.id == manifest.instance_id and each.root_id for each in inventory.instances)
+    if not (generation / IDENTITY).exists() and not (had_disk and (generation / BLOBS).exists()):
         if inventory.has_blobs:
             raise NoBackup(f"{generation} is incomplete: {BLOBS} and {IDENTITY} are missing")
         return

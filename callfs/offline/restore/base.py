@@ -5,20 +5,23 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 
 from callfs.config.schema import Config
 from callfs.encryption.keys import Keyring
-from callfs.errors import Conflict, KeysUnusable
+from callfs.errors import CallFSError, Conflict, KeysUnusable, PeerUnavailable, S3Unusable
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import NO_ENCRYPTION
-from callfs.model import BlobRef, Instance, LocalPlacement, S3Placement
+from callfs.model import BlobRef, Instance, LocalPlacement, Placement, S3Placement
 from callfs.offline.backup.verify import check_origin
-from callfs.offline.catalog import File, Inventory
+from callfs.offline.catalog import File, Inventory, needs_bucket
 from callfs.offline.generation import OLDER_BACKUP_HINT, NoBackup, read_manifest
 from callfs.offline.keys import confirm_backup, confirm_store
+from callfs.offline.lineage import as_new_installation
 from callfs.offline.new_store import NewStore, with_hold
 from callfs.offline.reporting import CommandFailed, Environment
+from callfs.offline.restore.bucket import BucketTarget, Entry
 from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.offline.restore.placement import NewPlacement
 from callfs.offline.restore.target import PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
@@ -33,7 +36,7 @@ class RestoreOptions:
 
     :param deep: whether to verify existing content, and replace it if it is damaged.
     :param nodes: the nodes onto which a cluster backup is restored, if not all of its own.
-    :param is_bucket_lost: whether the content that was in S3 is restored to the disks.
+    :param is_bucket_lost: whether the bucket has lost its content. A new store with disks then gets it on those.
     """
 
     deep: bool = False
@@ -46,6 +49,7 @@ class Restore:
     The base class for the restore of one stopped node.
 
     :param keys: the command's keys.
+    :param bucket: the configured bucket, which gets the objects that it lacks.
     :raises KeysUnusable: a key of the backup is missing or wrong.
     :ivar backup_keys: the confirmed keys of the backup.
     :ivar encryption: the state of the restored store, once that is known.
@@ -61,7 +65,11 @@ class Restore:
         generation: Path,
         options: RestoreOptions,
         keys: Keyring | None = None,
+        bucket: BucketTarget | None = None,
     ) -> None:
+        self._bucket = bucket
+        self._fills_bucket = False
+        self._is_diskless = False
         self._keys = keys or Keyring()
         self.backup_keys = confirm_backup(self._keys, generation)
         self.encryption = NO_ENCRYPTION
@@ -85,7 +93,7 @@ class Restore:
     @property
     def left_in_s3(self) -> int:
         """The number of the verified backup's files that are not restored, because the bucket should have them."""
-        return 0 if self._is_bucket_lost else self._inventory.in_s3
+        return 0 if self._is_bucket_lost or self._fills_bucket else self._inventory.in_s3
 
     def _scan(self) -> Inventory:
         return Inventory(self._generation, self._manifest.instance_id, self.backup_keys)
@@ -104,25 +112,31 @@ class Restore:
 
     def _place_on(self, nodes: Sequence[Instance]) -> None:
         """Choose the nodes of the restored store."""
-        if self._is_bucket_lost or set(nodes) != set(self._inventory.instances):
-            if not any(each.root_id for each in nodes):
-                raise CommandFailed("no node has a data directory to restore the content to. Nothing was changed")
+        self._is_diskless = not any(each.root_id for each in nodes)
+        if self._is_diskless:
+            # Diskless nodes register when they start, and the former ones would be reported as down.
+            self._placement = NewPlacement(nodes if self._config.raft_metadata else (), True, True)
+        elif self._is_bucket_lost or set(nodes) != set(self._inventory.instances):
             self._placement = NewPlacement(nodes, not self._is_bucket_lost, self._has_bucket)
 
     def _own_blobs(self) -> Iterator[tuple[File, BlobRef]]:
         """Yield the blobs that belong on this node's disk according to the backup, each with its file."""
+        return self._blobs_at(LocalPlacement(self._instance_id))
+
+    def _blobs_at(self, placement: Placement) -> Iterator[tuple[File, BlobRef]]:
         for file in self._scan().blob_files():
             inode = file.inode if self._placement is None else self._placement.inode(file.inode)
             assert inode.blob is not None
             for blob in inode.blob.stored_blobs():
-                if blob.placement == LocalPlacement(self._instance_id):
+                if blob.placement == placement:
                     yield file, blob
 
-    async def _live_blobs(self) -> AsyncIterator[list[tuple[File, BlobRef]]]:
-        """Yield pages of the blobs that belong on this node's disk according to the open store."""
-        after = ""
-        while listed := await self._store.list_blobs(after, PAGE_SIZE, self._instance_id):
-            files = [(await self._store.get_by_blob(blob.id), blob) for blob, path in listed if path]
+    async def _live_blobs(self, in_bucket: bool = False) -> AsyncIterator[list[tuple[File, BlobRef]]]:
+        """Yield pages of the blobs that the open store places on this node's disk, or in the bucket."""
+        after, node = "", None if in_bucket else self._instance_id
+        while listed := await self._store.list_blobs(after, PAGE_SIZE, node):
+            blobs = [blob for blob, path in listed if path and isinstance(blob.placement, S3Placement) == in_bucket]
+            files = [(await self._store.get_by_blob(blob.id), blob) for blob in blobs]
             yield [
                 (File(inode, await former_path(self._store, inode.path)), blob) for inode, blob in files if inode
             ]
@@ -132,13 +146,14 @@ class Restore:
         await self._in_thread(target.mark_encrypted, self._manifest.fingerprints | self.encryption.fingerprints)
 
     async def _restore_metadata(self, target: RestoreTarget | None) -> None:
-        """Import the metadata, unless the open store already has it."""
+        """Import the metadata, unless the open store already has it, and restore the bucket's objects."""
         new = NewStore(self._store, self._environment, f"callfs restore {self._generation}")
         try:
             if self._store.store_id == self._manifest.store_id:
                 self.encryption = await confirm_store(self._keys, self._store)
-                await self._check_live_store()
+                await self._repair_live_store()
                 return
+            self._fills_bucket = await self._should_fill_bucket(is_live=False)
             await new.begin(required_feature=self._inventory.reader.required_feature)
         except (Conflict, CommandFailed, KeysUnusable) as error:
             if target is not None:
@@ -146,7 +161,9 @@ class Restore:
             if isinstance(error, KeysUnusable):
                 raise
             raise CommandFailed(UNRELATED_METADATA if isinstance(error, Conflict) else str(error)) from error
-        records = self._scan().records()
+        if self._fills_bucket:  # no daemon uses the store before it is finished, so none finds objects missing
+            await self._fill_bucket(self._saved_objects())
+        records = as_new_installation(self._scan().records())
         if self._placement is not None:
             records = self._placement.records(records)
         has_blobs = target is not None and target.root.has_blobs()
@@ -158,16 +175,80 @@ class Restore:
         self.has_imported = True
         self._report_metadata()
 
-    async def _check_live_store(self) -> None:
-        """Refuse options that change the placement, unless an earlier run has applied them to this store."""
+    async def _repair_live_store(self) -> None:
+        """Restore the bucket. Refuse options that change the placement, unless an earlier run has applied them."""
         advice = "needs an empty metadata store, but this one has its metadata. Nothing was changed"
-        if self._options.nodes and self._options.nodes != {each.id for each in await self._store.instances()}:
+        nodes = await self._store.instances()
+        has_disks = any(each.root_id for each in nodes)
+        if has_disks and self._options.nodes and self._options.nodes != {each.id for each in nodes}:
             raise CommandFailed(f"--nodes {advice}")
-        after = ""
-        while self._options.is_bucket_lost and (page := await self._store.list_blobs(after, PAGE_SIZE)):
-            if any(isinstance(blob.placement, S3Placement) for blob, _ in page):
-                raise CommandFailed(f"--bucket-lost {advice}. To repair the files of a running node, use --path")
-            after = page[-1][0].id
+        self._fills_bucket = await self._should_fill_bucket(is_live=True)
+        if self._fills_bucket:
+            await self._fill_bucket(self._live_blobs(in_bucket=True))
+        if self._options.is_bucket_lost and has_disks and not self._bucket_needed_work:
+            async for page in self._live_blobs(in_bucket=True):
+                if page:
+                    raise CommandFailed(
+                        f"--bucket-lost {advice}. To repair the files of a running node, use --path"
+                    )
+
+    @property
+    def _bucket_needed_work(self) -> bool:
+        """Whether objects were restored, or could not be."""
+        return self._bucket is not None and bool(self._bucket.restored.count or self.problems)
+
+    async def _should_fill_bucket(self, is_live: bool) -> bool:
+        """Decide whether the bucket gets the objects that it lacks. This changes nothing."""
+        inventory, is_lost = self._inventory, self._options.is_bucket_lost
+        if self._bucket is None or (is_lost and not is_live and not self._is_diskless):
+            return False
+        leaves_disks = not is_live and self._is_diskless and any(each.root_id for each in inventory.instances)
+        has_objects = self._manifest.includes_s3 or not inventory.in_s3
+        if not (is_lost or leaves_disks or (has_objects and inventory.uses_s3)):
+            return False
+        try:
+            is_new = await self._bucket.is_new(self._manifest.store_id)
+        except (PeerUnavailable, S3Unusable) as error:
+            if is_lost or leaves_disks or self._is_diskless:
+                raise CommandFailed(f"cannot restore into the bucket: {error} Nothing was changed") from error
+            return False  # the disks can still be restored, and the final check reports the bucket
+        if is_new and not is_lost and (is_live or not has_objects):
+            raise CommandFailed(
+                "the configured bucket is new, and this backup may not have all the content of the former one. "
+                "Configure that one or, if it is lost, add --bucket-lost. Nothing was changed"
+            )
+        return True
+
+    async def _saved_objects(self) -> AsyncIterator[list[Entry]]:
+        entries = self._blobs_at(S3Placement())
+        while page := await self._in_thread(list, islice(entries, PAGE_SIZE)):
+            yield page
+
+    async def _fill_bucket(self, pages: AsyncIterator[list[Entry]]) -> None:
+        """Write the missing objects, and report the files that are unreadable without those that remain so."""
+        bucket, deep, failed = self._bucket, self._options.deep, []
+        assert bucket is not None
+        try:
+            await bucket.claim(self._manifest.store_id, self._manifest.fingerprints | self.encryption.fingerprints)
+            async for page in pages:
+                failed += await bucket.restore(page, self._content, deep, {})
+            # A file may have been tiered or rewritten since the backup.
+            forms = await self._in_thread(self._content.forms_of, [file.content.sha256 for file, _ in failed])
+            failed = await bucket.restore(failed, self._content, deep, forms)
+        except (CallFSError, S3Unusable) as error:
+            raise CommandFailed(
+                f"cannot restore into the bucket: {error} Fix the cause, and run the command again to resume"
+            ) from error
+        if bucket.restored.count:
+            self._report.say(f"Wrote {bucket.restored} to the bucket.")
+        lost = sorted({file.path for file, _ in failed if self._is_diskless or needs_bucket(file.content)})
+        for path in lost:
+            self._report.warn(f"neither in S3 nor intact in the backup: {path}")
+        if lost:
+            self.problems.append(
+                f"the content of {count_text(len(lost), 'file')} was not restored to the bucket, as listed above. "
+                "To take it from another backup, run the command with --bucket-lost and that backup's directory"
+            )
 
     def _report_metadata(self) -> None:
         inventory = self._inventory

@@ -11,7 +11,7 @@ from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Instance
 from callfs.offline.catalog import File, blobs_needed
-from callfs.offline.generation import NoBackup
+from callfs.offline.generation import CLUSTER, NoBackup
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.restore.base import Restore
 from callfs.offline.restore.target import PAGE_SIZE, RestoreTarget
@@ -21,7 +21,7 @@ from callfs.runtime.quantities import count_text
 
 class ClusterRestore(Restore):
     """
-    The restore of one node from a cluster backup.
+    The restore of one node from a cluster backup, or from the backup of a node of another shape.
 
     If the store has its metadata, it determines which blobs the node needs. Otherwise the backup does.
     """
@@ -67,7 +67,8 @@ class ClusterRestore(Restore):
             self._report.say(
                 "The metadata store already has its metadata, which is kept. Deleted files were not restored."
             )
-        if not (self.has_imported or failed or (target is not None and (target.is_new or target.restored.count))):
+        has_written = self._bucket_needed_work or (target is not None and (target.is_new or target.restored.count))
+        if not (self.has_imported or failed or has_written):
             hint = "" if deep or target is None else " To also replace damaged content, use --deep."
             self._report.say(f"Node {self._instance_id} already has all its content.{hint}")
             return
@@ -86,9 +87,20 @@ class ClusterRestore(Restore):
         known = {each.id: each for each in self._inventory.instances}
         # SQLite cannot be shared, and the other nodes of a new cluster join it empty.
         is_sqlite = config.metadata_store.type == "sqlite" and not config.raft_metadata
-        if not names and (is_sqlite or (is_made_by_init(config) and not is_offline)):
+        has_disk = config.backend.localfs_root_path is not None
+        is_new_shape = self._manifest.instance_id != CLUSTER or all(
+            bool(each.root_id) != has_disk for each in known.values()
+        )
+        if self._inventory.elsewhere:
+            raise CommandFailed(
+                f"{self._generation} lacks the content of other nodes, so it can only be restored onto a node like "
+                "its own; check backend.localfs_root_path, or use a backup with --cluster. Nothing was changed"
+            )
+        if not names and (is_sqlite or ((is_new_shape or is_made_by_init(config)) and not is_offline)):
             names = frozenset([own])
-        if names == {own}:
+        if names == {own} and not has_disk:
+            nodes = [Instance(own, None, config.advertise_url, self._manifest.at)]
+        elif names == {own}:
             # The ID must be the same if the restore is resumed.
             root_id = hashlib.sha256(f"{self._manifest.store_id} {own}".encode()).hexdigest()[:32]
             root_id = (known[own].root_id if own in known else None) or root_id

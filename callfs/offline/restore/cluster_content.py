@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -52,6 +54,20 @@ class ClusterContent:
                 forms.setdefault(file.content.sha256, []).append(file.record)
         return forms
 
+    def find(self, owner: File, blob: BlobRef, forms: Iterable[InodeRecord] = ()) -> Callable[[], Chunks] | None:
+        """Find an intact source of a copy or shard, and return a function that reads and verifies it again."""
+        shard = next((each for each in owner.content.shards if each.id == blob.id), None)
+        itself = InodeRecord(inode=replace(owner.inode, blob=blob))
+        for source in (itself, owner.record, *forms):
+            with suppress(ContentUnreadable):
+                read = self._reader.read(source, lambda chunks: deque(chunks, 0))
+                return (
+                    read
+                    if shard is None or source is itself
+                    else partial(_shard_of, read, owner.content, shard.index)
+                )
+        return None
+
     def restore(self, owner: File, blob: BlobRef, target: BlobTree, forms: Iterable[InodeRecord] = ()) -> bool:
         """
         Add a verified and labeled copy or shard to a data directory, and return whether that was possible.
@@ -93,3 +109,8 @@ class ClusterContent:
                 self._reader.read(source, write if source is itself else convert)
                 break
         return is_added
+
+
+def _shard_of(read: Callable[[], Chunks], content: BlobRef, index: int) -> Chunks:
+    for (chunk,) in encode_stripes(read(), content, [index]):
+        yield chunk

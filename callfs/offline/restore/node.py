@@ -10,7 +10,7 @@ from callfs.config.schema import Config
 from callfs.encryption.keys import Keyring
 from callfs.model import BlobRef, LocalPlacement
 from callfs.offline.catalog import File, FileBlob
-from callfs.offline.generation import BLOBS, About, NoBackup, read_identity
+from callfs.offline.generation import IDENTITY, About, NoBackup, read_identity
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.restore.base import Restore
 from callfs.offline.restore.target import NOTHING_RESTORED, PAGE_SIZE, RestoreTarget
@@ -48,7 +48,7 @@ class NodeRestore(Restore):
             elif self.has_imported:
                 self._report.say(f"Restored the metadata from {self._generation}.")
                 self._report.say(f"Recovered the metadata of {self._inventory.files}.")
-            else:
+            elif not self._bucket_needed_work:
                 raise self._nothing_restored()
 
     async def _restore_by_id(self, target: RestoreTarget) -> None:
@@ -99,7 +99,9 @@ class NodeRestore(Restore):
 
     def _report_result(self, target: RestoreTarget) -> None:
         say, generation = self._report.say, self._generation
-        if not (self.has_imported or target.is_new or target.restored.count or target.lost):
+        if not (
+            self.has_imported or target.is_new or target.restored.count or target.lost or self._bucket_needed_work
+        ):
             raise self._nothing_restored()
         if not target.lost:
             say(f"Restored {generation}.")
@@ -118,22 +120,19 @@ class NodeRestore(Restore):
             )
 
 
+def changes_shape(config: Config, generation: Path) -> bool:
+    """Return whether a node's backup is restored from a disk to a diskless node, or the reverse."""
+    return (generation / IDENTITY).exists() != (config.backend.localfs_root_path is not None)
+
+
 def _target(config: Config, generation: Path, manifest: About, keys: Keyring) -> RestoreTarget | None:
     """Return the data directory to restore to, or ``None`` for a node without one."""
     instance_id = config.instance_discovery.instance_id
     root = config.backend.localfs_root_path
-    had_disk = (generation / BLOBS).exists() or (generation / "identity.json").exists()
-    is_diskless = root is None and not had_disk and not config.raft_metadata  # such a node may have any name
+    is_diskless = root is None and not config.raft_metadata  # such a node may have any name
     if manifest.instance_id != instance_id and not is_diskless:
         raise NoBackup(
             f"{generation} is a backup of node {manifest.instance_id}, but this node is {instance_id}; set "
             f"instance_discovery.instance_id to {manifest.instance_id}, or specify a backup of this node"
         )
-    if not had_disk:
-        return None
-    if root is None:
-        raise NoBackup(
-            f"{generation} contains files, but backend.localfs_root_path is empty, so there is no data directory "
-            "to restore them to"
-        )
-    return RestoreTarget(root, read_identity(generation), keys)
+    return None if root is None else RestoreTarget(root, read_identity(generation), keys)

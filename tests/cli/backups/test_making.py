@@ -309,7 +309,19 @@ def test_the_last_intact_inline_file_is_kept(node, damaged):
 def test_tiered_files_do_not_stop_the_rotation(node):
     node.backup()
     node.placement = S3Placement()
-    assert prune_backups(node.backups, 1, node.name, created=node.backup()[1]) == 1
+    assert prune_backups(node.backups, 1, node.name, created=node.backup()[1], excludes_s3=True) == 1
+
+
+@pytest.mark.parametrize("placement", [S3Placement(), LocalPlacement("other")])
+def test_the_last_complete_backup_stays_until_there_is_another(node, placement):
+    node.backup()
+    complete, own = node.backup()[1], node.placement
+    node.placement = placement
+    for _ in range(3):
+        prune_backups(node.backups, 1, node.name, created=(newest := node.backup()[1]))
+        assert set(node.backups.iterdir()) == {complete, newest}
+    node.placement = own
+    assert prune_backups(node.backups, 1, node.name, created=node.backup()[1]) == 2
 
 
 def test_a_backup_that_includes_s3_is_kept_unless_s3_is_excluded(node):

@@ -13,6 +13,7 @@ from callfs.jobs.health.last_backup import LastBackup
 from callfs.jobs.purge.purge_pause import PurgePause
 from callfs.jobs.redundancy.drain import drain_batch, forget_instance, mark_draining
 from callfs.jobs.redundancy.lost_nodes import LostNodes
+from callfs.jobs.redundancy.safe_stop import check_stop
 from callfs.jobs.redundancy.walker import Walker
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.storage.topology import NodeReport
@@ -48,14 +49,15 @@ class AdviceCase(NodesCase):
         return SimpleNamespace(raft=raft, connected=up)
 
     async def assess(self):
+        return await self.inspector().assess()
+
+    def inspector(self):
         async def report(node):
             self.network.check(node)
             return SelfReport(node, "", **{"at": self.now()} | self.reported[node])
 
         reports = SimpleNamespace(own=lambda *_: report(NODE), of_peer=lambda node, *_: report(node.id))
-        return await Inspector(
-            self.context_of(metrics=Metrics()), reports, self.raft_status, "sqlite", 3600
-        ).assess()
+        return Inspector(self.context_of(metrics=Metrics()), reports, self.raft_status, "sqlite", 3600)
 
     async def advises(self, *pieces):
         steps = "\n".join(each.next_step for each in (await self.assess()).findings)
@@ -88,6 +90,33 @@ class TestAdvice(AdviceCase):
         self.network.down = set()
         await self.reconcile()
         await self.has_ended()
+
+    async def test_a_reserved_stop_needs_no_action(self):
+        async def codes():
+            return {each.code for each in (await inspector.assess()).findings if each.needs_action}
+
+        self.voters = NODES
+        self.back_up()
+        inspector = self.inspector()
+        assert await check_stop(self.context_of(), self.raft_status(), SECOND, 60) == []
+        self.network.down = {SECOND}
+        assert await codes() == set()
+        assert (await inspector.assess()).as_json()["verdict"] != "safe"
+        for self.network.down in ({THIRD}, {SECOND, THIRD}):
+            assert "node_unreachable" in await codes()
+        self.network.down = {SECOND}
+        await self.advance(61)
+        assert {"node_unreachable", "raft_below_target"} <= await codes()
+
+    @follows_advice("callfs.jobs.health.coverage", "--cluster on one node")
+    async def test_a_cluster_with_the_backup_of_one_node(self):
+        self.voters = NODES
+        self.back_up(scope="node")
+        (problem,) = (each for each in (await self.assess()).findings if each.needs_action)
+        assert (problem.code, SECOND in problem.text) == ("backup_incomplete", True)
+        await self.advises("--cluster on one node")
+        self.back_up()
+        assert not (await self.assess()).needs_action
 
     async def drain(self, node):
         await mark_draining(self.context_of(), node, True)

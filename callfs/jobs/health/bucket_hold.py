@@ -23,7 +23,6 @@ from callfs.errors import MetadataUnavailable
 from callfs.jobs.health.last_backup import record_directory, write_beside_data
 from callfs.jobs.services import new_job
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
 from callfs.runtime.periodic_job import PeriodicService, RunSkipped
@@ -76,7 +75,7 @@ class BucketHolds:
 
     async def publish(self) -> None:
         """Copy this node's holds into the store, for the node that collects the garbage."""
-        if self._file is None or not self._store.supports(Feature.FORMAT_3):
+        if self._file is None:
             return
         own = await self._jobs.run(_read_file, self._file)
         if own is not None and own != await self._read_stored():
@@ -84,8 +83,10 @@ class BucketHolds:
 
     async def held_from(self, now: int) -> float:
         """Return the due time from which garbage must stay. Call this after reading the garbage."""
-        await self.publish()
-        times = [at async for each in _HOLDS.read_all(self._store) for at in each.value.times]
+        by_node = {each.name: each.value async for each in _HOLDS.read_all(self._store)}
+        if self._file is not None and (own := await self._jobs.run(_read_file, self._file)) is not None:
+            by_node[self._name] = own
+        times = (at for each in by_node.values() for at in each.times)
         return min((at for at in times if now - at < self._duration), default=math.inf)
 
     async def _read_own(self) -> _Holds:

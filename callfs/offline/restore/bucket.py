@@ -1,0 +1,128 @@
+"""The bucket that a backup is restored to. Objects get their former IDs, so a repeated restore skips them."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred, DeferredList, succeed
+from twisted.python.failure import Failure
+
+from callfs.backends.crc_hasher import CrcHasher, hasher_for
+from callfs.backends.interfaces import BlobDamaged, BlobMissing, IBlobBackend
+from callfs.crc_digests import nonce_of
+from callfs.encryption.keys import Fingerprints
+from callfs.errors import ContentLost
+from callfs.metadata.export_format import InodeRecord
+from callfs.metadata.storage.stored import damaged_ids, written_at
+from callfs.model import BlobRef
+from callfs.offline.catalog import File
+from callfs.offline.content import Chunks
+from callfs.offline.reporting import CommandFailed, Environment, Total
+from callfs.offline.restore.cluster_content import ClusterContent
+from callfs.runtime.written_file import set_written_path
+from callfs.storage.content.copy_blob import iter_chunks
+
+if TYPE_CHECKING:
+    from callfs.backends.s3.backend import S3Backend
+
+Entry = tuple[File, BlobRef]
+
+_CONCURRENT_OBJECTS = 8
+_LARGE_BYTES = 64 << 20
+"""Larger objects are uploaded one at a time, because each buffers several parts."""
+
+
+class BucketTarget:
+    """
+    The configured bucket.
+
+    :param blobs: the objects of ``backend``, with encryption.
+    :ivar restored: the objects that were written.
+    """
+
+    def __init__(self, backend: S3Backend, blobs: IBlobBackend, environment: Environment) -> None:
+        self.restored = Total("object")
+        self._backend = backend
+        self._blobs = blobs
+        self._in_thread = environment.in_thread
+
+    async def is_new(self, store_id: str) -> bool:
+        """
+        Return whether no store has claimed the prefix. This changes nothing.
+
+        :raises CommandFailed: another store has.
+        :raises callfs.errors.S3Unusable: the bucket cannot be read.
+        :raises callfs.errors.PeerUnavailable: S3 is unavailable.
+        """
+        if (owner := await self._backend.owner()) not in (None, store_id):
+            raise CommandFailed(
+                f"the bucket's prefix belongs to another metadata store, {owner}; configure the bucket of this "
+                "backup, or a new backend.s3_key_prefix. Nothing was changed"
+            )
+        return owner is None
+
+    async def claim(self, store_id: str, fingerprints: Fingerprints) -> None:
+        """Mark the prefix as the store's, and record the keys of the objects that it will get."""
+        await self._backend.verify_or_claim(store_id, False, lambda: succeed(False))
+        if fingerprints:
+            await self._backend.mark_encrypted(fingerprints, {})
+
+    async def restore(
+        self, entries: Sequence[Entry], source: ClusterContent, deep: bool, forms: Mapping[bytes, list[InodeRecord]]
+    ) -> list[Entry]:
+        """
+        Write the objects that are missing, and return those that the backup cannot provide.
+
+        :param deep: whether to also read the existing objects, and replace the damaged ones.
+        :param forms: other forms of the content to try, from :meth:`ClusterContent.forms_of`.
+        """
+        failed: list[Entry] = []
+
+        async def work(pending: deque[Entry]) -> None:
+            while pending:
+                file, blob = pending.popleft()
+                if await self._has(blob, deep or blob.id in damaged_ids(file.inode)):
+                    continue
+                read = await self._in_thread(source.find, file, blob, forms.get(file.content.sha256, ()))
+                if read is None:
+                    failed.append((file, blob))
+                else:
+                    await self._write(file, blob, read)
+
+        small = deque(each for each in entries if each[1].size < _LARGE_BYTES)
+        workers: list[Deferred[Any]] = [Deferred.fromCoroutine(work(small)) for _ in range(_CONCURRENT_OBJECTS)]
+        for _, outcome in await DeferredList(workers, consumeErrors=True):
+            if isinstance(outcome, Failure):
+                outcome.raiseException()
+        await work(deque(each for each in entries if each[1].size >= _LARGE_BYTES))
+        return failed
+
+    async def _has(self, blob: BlobRef, must_read: bool) -> bool:
+        try:
+            if not must_read:
+                return (await self._blobs.stat(blob.id)).size == blob.size
+            hasher = hasher_for(blob.sha256)
+            with closing(await self._blobs.open(blob.id)) as reader:
+                async for chunk in iter_chunks(reader):
+                    await self._in_thread(hasher.update, chunk)
+        except (BlobMissing, BlobDamaged, ContentLost):
+            return False
+        return hasher.digest() == blob.sha256
+
+    async def _write(self, file: File, blob: BlobRef, read: Callable[[], Chunks]) -> None:
+        is_shard = any(each.id == blob.id for each in file.content.shards)
+        set_written_path(None if is_shard else file.label_path, written_at(file.inode), file.inode.owner)
+        crc = None if (nonce := nonce_of(blob.sha256)) is None else CrcHasher(nonce)
+        staged = await self._blobs.stage(blob.id, blob.size, () if crc is None else (crc,), crc)
+        try:
+            with closing(read()) as chunks:  # they raise an error instead of ending unless they are intact
+                while (chunk := await self._in_thread(next, chunks, None)) is not None:
+                    await staged.write(chunk)
+            await staged.commit()
+        except Exception:
+            await staged.abort()
+            raise
+        self.restored.add(blob.size)

@@ -1,0 +1,128 @@
+"""The status says what the newest backup can restore, and the bucket keeps the objects that it needs."""
+
+import json
+import os
+import sqlite3
+import time
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from callfs.offline.generation import generations
+from tests.acceptance.test_backup import command
+from tests.acceptance.test_cluster_recovery import succeeds
+from tests.acceptance.test_history_space import metric
+from tests.acceptance.test_restore_shapes import diskless
+from tests.acceptance.test_salvage import call
+from tests.support.advice import follows_advice
+from tests.support.daemon import callfs
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.moto
+DAY = 86400 * 10**6
+
+
+@pytest.fixture
+def backups(tmp_path):
+    return str(tmp_path / "backups")
+
+
+def backup_finding(node):
+    findings = node.client("carol").request("GET", "/v1/status").json()["findings"]
+    (found,) = (each for each in findings if each["subject_kind"] == "backup")
+    return found
+
+
+def scheduled_backup(node, backups, *options):
+    done = callfs(
+        "backup", "-c", str(node.config_path), *options, backups, environment={"BACKUP_DIRECTORY": backups}
+    )
+    assert done.returncode == 0, done.stderr
+
+
+@follows_advice("callfs.jobs.health.coverage", "add --include-s3")
+def test_tiering(start_daemon, new_bucket, backups):
+    bucket = new_bucket()
+    node = start_daemon(bucket.settings(default_backend="localfs"))
+    node.client().stored("/old/file")
+    succeeds(node, "backup", backups)
+    (complete,) = generations(Path(backups))
+    assert backup_finding(node)["code"] != "backup_incomplete"
+
+    call(node.client("carol"), "PATCH", "/v1/policy/old", storage={"s3_after": 86400})
+    found = backup_finding(node)
+    assert (found["code"], found["alarm"], "will lack" in found["text"]) == ("backup_incomplete", "backup", True)
+
+    assert node.client("carol").patch("/old/file", backend="s3").status == 200
+    assert "is incomplete" in succeeds(node, "backup", "--keep=1", backups).stderr
+    assert (backup_finding(node)["code"], complete.exists()) == ("backup_incomplete", True)
+    assert "add --include-s3" in backup_finding(node)["next_step"]
+
+    for choice in ("--include-s3", "--exclude-s3"):
+        assert "is incomplete" not in succeeds(node, "backup", "--keep=1", choice, backups).stderr
+        assert backup_finding(node)["code"] != "backup_incomplete"
+        assert len(generations(Path(backups))) == 1
+
+
+@pytest.mark.parametrize("has_disk", [True, False])
+def test_the_bucket_keeps_what_the_newest_backup_needs(start_daemon, new_bucket, backups, tmp_path, has_disk):
+    bucket = new_bucket()
+    node = start_daemon(bucket.settings(garbage_delay=0) if has_disk else diskless(bucket, garbage_delay=0))
+    node.client().stored("/file", b"saved")
+    succeeds(node, "backup", "--exclude-s3", backups)
+    assert "keeps its objects until" in backup_finding(node)["text"]
+    (saved,) = bucket.keys()
+    assert node.client().put("/file", b"later").status == 200
+    since = time.time()
+    node.restart()
+    finished = "callfs_job_last_finished_timestamp_seconds"
+    eventually(
+        lambda: metric(node, finished, name="garbage_s3") > since, within_seconds=30, what="a garbage collection"
+    )
+    succeeds(node, "restore", backups, "--to", str(tmp_path / "tree"))
+    assert (tmp_path / "tree/file").read_bytes() == b"saved"
+
+    succeeds(node, "backup", "--exclude-s3", backups)
+    node.restart()
+    eventually(lambda: saved not in set(bucket.keys()), within_seconds=30, what="the deletion")
+
+
+def test_a_hold_that_cannot_be_written_fails_the_backup(start_daemon, new_bucket, backups):
+    node = start_daemon(new_bucket().settings())
+    node.client().stored("/file")
+    (node.root / ".bucket-holds").mkdir()
+    done = command(node, "backup", "--exclude-s3", backups)
+    assert (done.returncode, "could not be protected" in done.stderr) == (1, True)
+    succeeds(node, "backup", "--include-s3", backups)
+
+
+def test_the_scheduled_cluster_backup_continues_the_backups_of_the_node(start_daemon, backups):
+    node = start_daemon()
+    node.client().stored("/file", os.urandom(50_000))
+    for _ in range(2):
+        scheduled_backup(node, backups)
+    first, second = generations(Path(backups))
+    succeeds(node, "backup", "--cluster", "--keep=1", backups)
+    assert first.exists(), "a backup by hand has its own series"
+    scheduled_backup(node, backups, "--cluster", "--keep=3")
+    assert (first.exists(), second.exists()) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("has_timer", "days_off", "needs_action"), [(True, 3, False), (True, 0, True), (False, 3, True)]
+)
+def test_a_server_that_was_off(start_daemon, backups, has_timer, days_off, needs_action):
+    node = start_daemon()
+    if has_timer:
+        scheduled_backup(node, backups)
+    else:
+        succeeds(node, "backup", backups)
+    node.terminate()
+    (record,) = node.root.glob(".last-node-backup*")
+    fields = json.loads(record.read_text())
+    record.write_text(json.dumps(fields | {"at": fields["at"] - 4 * DAY}))
+    with closing(sqlite3.connect(node.database, isolation_level=None)) as connection:
+        connection.execute("UPDATE instances SET last_seen_at = last_seen_at - ?", (days_off * DAY,))
+    found = backup_finding(node.start())
+    assert (found["code"], found["needs_action"]) == ("backup_overdue", needs_action)
