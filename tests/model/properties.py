@@ -339,7 +339,8 @@ class Properties:
             for blob in () if file.path in lost else placement.inode(file.inode).blob.stored_blobs():
                 assert not holder_of(blob), f"{describe(file.inode)} still needs a disk"
                 read = content.find(file, blob)
-                assert read and hashlib.sha256(b"".join(read())).digest() == blob.sha256, describe(file.inode)
+                assert read, f"the backup lacks {describe(file.inode)}"
+                assert hashlib.sha256(b"".join(read())).digest() == blob.sha256, describe(file.inode)
 
     async def digests(self):
         """Return the digest of each file according to the metadata."""
