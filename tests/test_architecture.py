@@ -95,6 +95,11 @@ COMMANDS_THAT_BUILD_A_NODE = (
 
 KNOW_THE_UPGRADE_LEVEL = {
     "older nodes would take the result of valid commands for corruption": ("offline.salvage.fencing",),
+    "older nodes would report a new object in the bucket as foreign": (
+        "jobs.bucket.claim",
+        "jobs.bucket.peer_probe",
+    ),
+    "older nodes cannot report their settings and their space": ("jobs.bucket.recall",),
     "a read would return an empty or incomplete answer instead of 503": (
         "auth.attempts",
         "fs.accounts.writer",

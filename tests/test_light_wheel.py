@@ -60,6 +60,7 @@ SESSION = """
 0 rollback /d --to {now} --dry-run
 0 trash empty /d --yes
 0 policy unset /d --all
+0 policy recall /d | Recalled 0 files
 0 upload list
 3 upload delete 0123
 1 watch /d --cursor nonsense | cursor

@@ -9,6 +9,7 @@ daemon's imports.
 - ``backups/``, ``fsck/``, ``metadata/``: back up, check and migrate the data
 - ``encryption/``: manage encryption at rest
 - ``importing/``, ``exporting/``: bring ordinary files in and out
+- ``recall``: the passes of ``policy recall``
 - ``status``, ``doctor``, ``healthcheck``, ``where``: diagnose problems
 - ``status_report``, ``notifications``: the parts of ``status`` for any server
 - ``node_status``, ``node_notifications``: its parts for the local node

@@ -15,9 +15,11 @@ from callfs.cli.files import remote_paths
 from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.quotas import parse_quota, quota_options
+from callfs.cli.json_report import json_report, record
 from callfs.cli.options import config_option
 from callfs.cli.output import count_text, size_text, table
 from callfs.cli.quantities import Duration, Size
+from callfs.cli.recall import Recall
 from callfs.client import Client, Policy, PolicyPreview
 from callfs.client.policies import PolicyValue
 
@@ -86,7 +88,7 @@ def show(path: str, server: str, as_json: bool) -> None:
     "--s3-after",
     type=_age(off="never"),
     metavar="AGE|never",
-    help="Move content to S3 at this age, such as 90d or 12h.",
+    help="Move content to S3 at this age, such as 90d or 12h. Backups then omit it without --include-s3.",
 )
 @quota_options
 @click.option(
@@ -164,7 +166,8 @@ def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, se
     The fields are keep, overwrites, firm, survive, min-survive, shards, shards-from, s3-after, quota, quota-files,
     others-may-create, may-publish and sharing.
 
-    Existing files keep their replicas and shards, unless an ancestor sets another value.
+    Existing files keep their replicas and shards, unless an ancestor sets another value. Content in S3 stays
+    there until you run `callfs policy recall`.
     """
     with _directory("unset", path, server) as (client, directory):
         known = (*HISTORY_FIELDS, *FIELDS, *QUOTA_FIELDS, *ACCESS_FIELDS)
@@ -176,6 +179,36 @@ def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, se
         history = dict.fromkeys(name for name in names if name in HISTORY_FIELDS)
         access = dict.fromkeys(name for name in names if name in ACCESS_FIELDS)
         _change(client, directory, storage, limits, history, access, dry_run, as_json)
+
+
+@policy.command(epilog=STATUS_HELP)
+@click.argument("path", metavar="[NAME:]PATH")
+@click.option(
+    "--keep-old",
+    type=Duration("0", "10y", is_long=True),
+    default="30d",
+    show_default=True,
+    help="How long the objects that this run recalls stay in the bucket, for the backups that refer to them.",
+)
+@_dry_run_option
+@server_options
+@json_report("failed")
+def recall(path: str, keep_old: int, dry_run: bool, server: str) -> None:
+    """
+    Move a directory's content from S3 back to the disks, including files that are pinned to S3.
+
+    Files remain readable and writable, and get the form and redundancy of their policy. / includes the trash,
+    earlier versions and unfinished uploads. If the command is interrupted, run it again to resume.
+
+    Nothing is changed if a policy or a setting would send content back, or if it does not fit without purging the
+    history. The command succeeds only if nothing is left in S3.
+    """
+    with _directory("recall", path, server) as (client, directory):
+        record(files=0, bytes=0, dry_run=dry_run)
+        if dry_run:
+            Recall(client, directory).preview()
+        else:
+            Recall(client, directory).run(keep_old)
 
 
 @contextmanager
@@ -217,6 +250,8 @@ def _change(
         result = client.set_may_publish(path, access[MAY_PUBLISH])
     if OTHERS_MAY_CREATE in access:
         result = client.set_others_may_create(path, access[OTHERS_MAY_CREATE])
+    if preview and fields:  # only the preview knows what the policy was before
+        result = replace(result, warnings=preview.policy.warnings)
     if as_json:
         estimate = None
         if preview and fields:

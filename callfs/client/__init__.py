@@ -119,7 +119,7 @@ from callfs.client.grants import Access, AccessKey, AccessLink, Grant, Owner, Pr
 from callfs.client.history import HistoryItem, Loss, Purged, Restored, Retention, Rollback, RollbackStep, WayIn
 from callfs.client.moves import Moved, Reader
 from callfs.client.names import safe_join
-from callfs.client.policies import Policy, PolicyPreview
+from callfs.client.policies import Policy, PolicyPreview, RecallBatch
 from callfs.client.servers import connect
 from callfs.client.sign_in import Invitation, Login, Session
 from callfs.client.sync_state import SyncState
@@ -213,6 +213,7 @@ __all__ = [
     "RangeNotSatisfiable",
     "RateLimited",
     "Reader",
+    "RecallBatch",
     "RequestTimeout",
     "ResourceLocked",
     "Restored",

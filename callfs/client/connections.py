@@ -240,7 +240,7 @@ class ConnectionPool:
         try:
             _set_timeout(
                 connection,
-                self._timeout_seconds + request.wait_seconds if is_read else self._mutation_timeout_seconds,
+                (self._timeout_seconds if is_read else self._mutation_timeout_seconds) + request.wait_seconds,
             )
             reader = ResponseReader(file, request.method)
             _set_timeout(connection, self._timeout_seconds)

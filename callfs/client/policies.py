@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 import time
 from collections import Counter
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -17,6 +17,8 @@ from callfs.client.bodies import body_of
 from callfs.client.connections import Request
 
 PolicyValue = int | str | None
+_RECALL_SECONDS = 86_400.0
+"""The time that a batch may take. It ends only after a whole file, which can be very large."""
 _SUMS = ("files", "disk_bytes", "s3_bytes", "new_disk_bytes", "new_s3_bytes")
 
 
@@ -87,6 +89,21 @@ class PolicyPreview:
     is_complete: bool
 
 
+@dataclass(frozen=True, kw_only=True)
+class RecallBatch:
+    """
+    The result of one batch of :meth:`Client.recall_batches`.
+
+    :ivar files: the number of files that were changed, or would be.
+    :ivar bytes: the size of their new copies and shards.
+    :ivar failed: the path and the reason for each file that stays in S3.
+    """
+
+    files: int
+    bytes: int
+    failed: tuple[tuple[str, str], ...]
+
+
 class PolicyMethods(BaseClient):
     """The methods of :class:`~callfs.client.Client` for policies."""
 
@@ -147,6 +164,28 @@ class PolicyMethods(BaseClient):
                     policy=_parse(response), free_bytes=page["free_bytes"], is_complete=is_complete, **sums
                 )
             query["cursor"] = page["next_cursor"]
+
+    def recall_batches(
+        self, path: ServerPath, *, dry_run: bool = False, keep_old: int = 30 * 86_400
+    ) -> Iterator[RecallBatch]:
+        """
+        Move a directory's content from S3 to the disks as you iterate. Only administrators can.
+
+        The recall is complete after a whole iteration that has neither files nor failures.
+
+        :param dry_run: change nothing, and report the files that would not fit.
+        :param keep_old: how many seconds the objects stay in the bucket, for the backups that refer to them.
+        """
+        target, query = "/v1/recall" + quote(path_text(path), errors="surrogateescape"), ""
+        order = {"dry_run": dry_run, "keep_old": keep_old}
+        while True:
+            request = replace(_patch(target + query, order), method="POST", wait_seconds=_RECALL_SECONDS)
+            batch = self._json(request)
+            failed = tuple((each["path"], each["reason"]) for each in batch["failed"])
+            yield RecallBatch(files=batch["files"], bytes=batch["bytes"], failed=failed)
+            if "next_cursor" not in batch:
+                return
+            order["planned"], query = batch["planned"], f"?cursor={batch['next_cursor']}"
 
 
 def _target(path: ServerPath) -> str:

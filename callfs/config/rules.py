@@ -315,6 +315,8 @@ def _backends(config: Config) -> Iterator[Problem]:
             yield Problem(key, "s3 needs backend.s3_bucket_name")
         if name == "localfs" and backend.localfs_root_path is None:
             yield Problem(key, "localfs needs backend.localfs_root_path")
+    if backend.tier_below_free and None in (backend.s3_bucket_name, backend.localfs_root_path):
+        yield Problem("backend.tier_below_free", "needs backend.s3_bucket_name and backend.localfs_root_path")
     if (backend.s3_access_key is None) != (backend.s3_secret_key is None):
         missing = "backend.s3_access_key" if backend.s3_access_key is None else "backend.s3_secret_key"
         yield Problem(missing, "missing: access key and secret key must be set together")

@@ -207,6 +207,7 @@ class BackendConfig:
     localfs_root_path: Annotated[Path | None, Optional(FilePath())] = Path("/var/lib/callfs")
     inline_max_size: Annotated[int | str, SizeOr(AUTO)] = 0
     garbage_delay: Annotated[float, Duration(allow_zero=True)] = 3600.0
+    tier_below_free: Annotated[int | None, Optional(Size())] = None
     s3_bucket_name: OptionalText = None
     s3_key_prefix: Annotated[str, Text(empty=True)] = ""
     s3_addressing: Annotated[str, Choice("auto", "path", "virtual")] = "auto"

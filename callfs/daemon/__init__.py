@@ -13,6 +13,7 @@ The server process, which builds a node from the configuration, starts it and st
 ``sftp.py``               Builds the SFTP server and its listener
 ``space.py``              Builds the early purge of history, and the guards that wait for it
 ``rewinds.py``            Builds the service that notices lost commits of PostgreSQL or Redis
+``bucket_checks.py``      Builds the checks that nodes and databases agree on the bucket
 ``metadata.py``           Builds the metadata store and the lock service
 ``cluster.py``            Builds the node's Raft member
 ``startup_checks.py``     Checks that metadata store, data directory and bucket belong together

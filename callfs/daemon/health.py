@@ -19,6 +19,7 @@ from callfs.config.schema import Config
 from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
 from callfs.daemon.storage import LocalDisk, SharedBucket
 from callfs.errors import CallFSError, MetadataUnavailable, PeerUnavailable
+from callfs.jobs.bucket.reports import BucketReport
 from callfs.jobs.health.acme import AcmeState
 from callfs.jobs.health.backups import check_scheduled_backup
 from callfs.jobs.health.encryption import check_encryption
@@ -31,7 +32,7 @@ from callfs.jobs.health.store import check_checksums
 from callfs.jobs.notifications.notifier import SenderState
 from callfs.metadata.storage.encryption import encryption_of
 from callfs.model import Instance, LocalPlacement, S3Placement
-from callfs.runtime.deferreds import Mutex, with_timeout
+from callfs.runtime.deferreds import Mutex, returns_deferred, with_timeout
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.response_body import BodyFailed
 from callfs.runtime.threads import ThreadRunner
@@ -40,16 +41,18 @@ from callfs.storage.context import StorageContext
 from callfs.storage.finding_codes import Code, Kind, Subject, about
 from callfs.storage.finding_format import EncodedFinding
 from callfs.storage.findings import Finding, Verdict, warning
+from callfs.web.internal.bucket import BUCKET_REPORT
 from callfs.web.internal.health import SELF_REPORT, SENDER_STATE
 
 Parts = Mapping[str, Mapping[str, Any]]
 T = TypeVar("T")
-R = TypeVar("R", SelfReport, SenderState)
+R = TypeVar("R", SelfReport, SenderState, BucketReport)
 
 _PROBE_SECONDS = 240.0
 _NOTIFYING_PROBE_SECONDS = 15.0
 """Replaces ``_PROBE_SECONDS`` if a message about a problem is due within two minutes."""
 _STATE_SECONDS = 3.0
+_BUCKET_SECONDS = 5.0
 _SCAN_SECONDS = 6 * 3600.0
 
 
@@ -211,6 +214,15 @@ class NodeReports:
         """Request the state of another node's notifier. Return ``None`` if it does not send one."""
         try:
             return await self._ask(Recipient(instance_id), url, SENDER_STATE, SenderState, _STATE_SECONDS)
+        except PeerUnavailable:
+            return None
+
+    @returns_deferred
+    async def bucket_report(self, node: Instance, probe: str) -> BucketReport | None:
+        """Request another node's report on the bucket. Return ``None`` if it does not send one."""
+        to, target = Recipient(node.id, has_disk=node.root_id is not None), f"{BUCKET_REPORT}?probe={probe}"
+        try:
+            return await self._ask(to, node.api_endpoint, target, BucketReport, _BUCKET_SECONDS)
         except PeerUnavailable:
             return None
 

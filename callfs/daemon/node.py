@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from twisted.application.service import Service
+from twisted.internet.defer import succeed
 from twisted.internet.protocol import Factory
 from twisted.python.threadpool import ThreadPool
 
@@ -22,6 +23,7 @@ from callfs.auth.rate_limit import RateLimiter
 from callfs.auth.root_password import RootPassword
 from callfs.backends.peer.forwarding import PeerRequestForwarder
 from callfs.config.schema import Config
+from callfs.daemon.bucket_checks import BucketChecks, NodeBucketReports
 from callfs.daemon.encryption import NodeKeys
 from callfs.daemon.health import NodeReports
 from callfs.daemon.listen import alternative_service
@@ -38,7 +40,7 @@ from callfs.daemon.settings import (
     master_secrets,
     scrub_settings,
 )
-from callfs.daemon.space import build_early_purge, build_space_guards, disk_low_bytes
+from callfs.daemon.space import build_early_purge, build_early_tiering, build_space_guards, disk_low_bytes
 from callfs.daemon.storage import (
     LocalDisk,
     PeerClients,
@@ -64,6 +66,8 @@ from callfs.fs.users import Users
 from callfs.fs.webhooks.addresses import AddressGuard
 from callfs.fs.webhooks.registry import Webhooks
 from callfs.fs.webhooks.sender import Sender
+from callfs.jobs.bucket.location import UnconfiguredBucketWatch
+from callfs.jobs.bucket.recall import recall_batch
 from callfs.jobs.charges import ChargeJob
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.departures import Departures
@@ -105,6 +109,7 @@ from callfs.web.cors import CorsPolicy
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.internal.blobs import InternalBlobResource
+from callfs.web.internal.bucket import BucketReportResource
 from callfs.web.internal.cluster import ClusterResource
 from callfs.web.internal.encryption import EncryptionResource
 from callfs.web.internal.enrollment import EnrollmentResource
@@ -143,6 +148,7 @@ from callfs.web.rest.grants import GrantResource
 from callfs.web.rest.history import HistoryResource
 from callfs.web.rest.openapi import OpenAPIResource
 from callfs.web.rest.policy import PolicyResource
+from callfs.web.rest.recall import RecallResource
 from callfs.web.rest.status import StatusResource
 from callfs.web.rest.sync import SyncResource
 from callfs.web.rest.system import (
@@ -273,6 +279,7 @@ class Node:
 
     :param disk: ``None`` if the node has no local backend.
     :param bucket: ``None`` if the node has no S3 backend.
+    :param bucket_checks: ``None`` in the same case.
     :param membership: ``None`` unless the metadata is stored in a Raft cluster.
     :param internal_secrets: the secrets that cluster members authenticate with. A reload updates the list in place.
     :param processes: the process model, which coordinates with the node's other processes.
@@ -289,6 +296,7 @@ class Node:
     pools: Pools
     disk: LocalDisk | None
     bucket: SharedBucket | None
+    bucket_checks: BucketChecks | None
     peer_clients: PeerClients
     certificates: Certificates
     membership: Membership | None
@@ -383,7 +391,11 @@ def build(
         )
     if raw_store is None:
         raw_store = membership.store(config) if membership else build_store(*store_args, failpoint)
-    rewinds = RewindGuard(lambda: rewind_watch if isinstance(rewind_watch, RewindWatch) else None)
+    rewinds = RewindGuard(
+        lambda: rewind_watch if isinstance(rewind_watch, RewindWatch) else None,
+        lambda: succeed(True) if bucket_checks is None else bucket_checks.claim.may_delete(),
+        wall_clock,
+    )
     store = guarded_store(
         instrumented_store(raw_store, metrics.metadata_query, reactor.seconds),
         retention=RetentionGuard(CLOCK),
@@ -405,6 +417,7 @@ def build(
         maintenance=maintenance,
         metadata=store,
         is_rewound=rewinds.is_rewound,
+        may_delete_objects=rewinds.may_delete_objects,
         recent_metadata=recent,
         backends=backends,
         peers=peer_clients.peers,
@@ -436,6 +449,7 @@ def build(
         alarms=storage.alarms,
         is_rewound=storage.is_rewound,
         held_from=bucket_holds.held_from,
+        may_delete_objects=storage.may_delete_objects,
         lease=maintenance,
         slow_reader=partial(extra_connection, raw_store, metrics, reactor) if is_postgres else None,
     )
@@ -452,6 +466,7 @@ def build(
         quotas=storage.quotas,
         alarms=storage.alarms,
         is_rewound=storage.is_rewound,
+        may_delete_objects=storage.may_delete_objects,
         keys=keyring,
         settings=settings,
         now=wall_clock,
@@ -533,8 +548,9 @@ def build(
     queries = ThreadRunner(reactor, pools.queries)
     thumbnail_cache = build_thumbnail_cache(config)
     node_keys.listeners.append(partial(discard_outdated_thumbnails, thumbnail_cache, file_context, queries))
+    early_tiering = build_early_tiering(config, storage, disk, queries)
     early_purge: EarlyPurge = build_early_purge(
-        config, storage, filesystem.users, raw_store, disk, queries, trimmer.trim, thumbnail_cache
+        config, storage, filesystem.users, raw_store, disk, queries, trimmer.trim, thumbnail_cache, early_tiering
     )
     render = processes.metrics_renderer(metrics)
     sign_in = SignIn(config, reactor, filesystem, storage, root_password)
@@ -567,9 +583,17 @@ def build(
     clock_watch = ClockWatch(storage, CLOCK)
     jobs = BackgroundJobs()
     jobs.add("the clock check", clock_watch)
+    bucket_reports = NodeBucketReports(storage, bucket, node_keys.spare_bytes, reports.bucket_report)
+    bucket_checks: BucketChecks | None = None
+    if bucket is None:
+        jobs.add("the search for content in S3", UnconfiguredBucketWatch(storage))
+    else:
+        bucket_checks = BucketChecks(config, storage, bucket, bucket_reports)
+        jobs.add("the probe of the bucket", bucket_checks.probe, stops_first=True)
+        jobs.add("the check for a second database", bucket_checks.claim)
     lease = departures = None
     if maintenance.is_contested:
-        lease = MaintenanceLease(storage, lambda: bucket is not None and bucket.is_usable)
+        lease = MaintenanceLease(storage, lambda: bucket_checks is not None and bucket_checks.can_maintain())
         jobs.add("the maintenance lease", lease, stops_first=True)
     if not config.raft_metadata:
         departures = Departures(storage, reports, clock_watch, config.advertise_url)
@@ -580,7 +604,15 @@ def build(
     rewind_watch: Service | None = None
     if isinstance(raw_store, ServerStore):
         rewind_watch = build_rewind_watch(
-            storage, raw_store, disk, bucket, scrubber, janitor, processes, status_watch.assess_soon
+            storage,
+            raw_store,
+            disk,
+            bucket,
+            lambda: bucket_checks is not None and bucket_checks.claim.is_sole,
+            scrubber,
+            janitor,
+            processes,
+            status_watch.assess_soon,
         )
         jobs.add("the rewind watch", rewind_watch)
     if bucket is not None and record_directory(config) is not None:
@@ -597,6 +629,8 @@ def build(
     jobs.add("the charge job", ChargeJob(storage))
     jobs.add("the upgrade of older links", OlderLinksJob(storage, filesystem.links))
     jobs.add("the early purge", early_purge)
+    if early_tiering is not None:
+        jobs.add("the early tiering", early_tiering)
     if config.s3.listen_addr:
         jobs.add("the lifecycle job", LifecycleJob(filesystem.buckets, config.s3.lifecycle_day))
     corruption = CorruptionAlarm(storage)
@@ -628,11 +662,13 @@ def build(
         StatusResource(
             inspector.assess, inspector.recent, notifier.send_test, partial(acknowledge, storage), inspector.nodes
         ),
+        RecallResource(partial(recall_batch, file_context, bucket_reports)),
         None if host_keys is None else host_keys.public_keys,
     )
     resources.append(NodeResource(filesystem, store, partial(read_cluster, storage), reconciler.retry_now))
     resources.append(EncryptionResource(filesystem, node_keys))
     resources.append(SelfReportResource(reports, notifier))
+    resources.append(BucketReportResource(bucket_reports))
     resources.append(InlineContentResource(store, instance_id))
     resources.append(RedundancyResource(storage, monitor, reconciler, scrubber))
     resources.append(
@@ -695,6 +731,7 @@ def build(
         pools=pools,
         disk=disk,
         bucket=bucket,
+        bucket_checks=bucket_checks,
         peer_clients=peer_clients,
         certificates=certificates,
         membership=membership,
@@ -745,6 +782,7 @@ def _resources(
     credentials: RequestAuthenticator,
     sign_in: SignIn,
     status: StatusResource,
+    recall: RecallResource,
     host_keys: Callable[[], Awaitable[list[str]]] | None,
 ) -> list[object]:
     instance_id = config.instance_discovery.instance_id
@@ -781,6 +819,7 @@ def _resources(
         SyncResource(filesystem),
         HistoryResource(filesystem, instance_id),
         PolicyResource(filesystem),
+        recall,
         GrantResource(filesystem),
         EndpointResource(config, host_keys),
         PublicResource(filesystem, link_limits, base_path),

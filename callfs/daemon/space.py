@@ -21,6 +21,7 @@ from callfs.daemon.storage import LocalDisk
 from callfs.fs.thumbnails.cache import Cache
 from callfs.fs.users import Users
 from callfs.jobs.purge.early_purge import EarlyPurge
+from callfs.jobs.purge.early_tiering import EarlyTiering
 from callfs.jobs.purge.space_requests import Resource, SpaceRequests
 from callfs.jobs.purge.store_purge import StoreSpace, StoreTools
 from callfs.metadata.sqlite.disk import MIN_FREE_BYTES
@@ -77,6 +78,16 @@ class _BlobDisk:
         return self.jobs.run(is_holding, self.space.directory)
 
 
+def build_early_tiering(
+    config: Config, context: StorageContext, disk: LocalDisk | None, jobs: ThreadRunner
+) -> EarlyTiering | None:
+    """Build the early tiering, or return ``None`` if it is off."""
+    if disk is None or not config.backend.tier_below_free:
+        return None
+    blob_disk = _BlobDisk(disk.raw_backend.space, disk.raw_backend.blob_path, jobs)
+    return EarlyTiering(context, blob_disk, config.backend.tier_below_free)
+
+
 def build_early_purge(
     config: Config,
     context: StorageContext,
@@ -86,6 +97,7 @@ def build_early_purge(
     jobs: ThreadRunner,
     trim_feed: Callable[[int, int | None], Awaitable[None]],
     thumbnails: Cache,
+    tiering: EarlyTiering | None,
 ) -> EarlyPurge:
     """
     Build the early purge.
@@ -105,7 +117,14 @@ def build_early_purge(
     vacuum = getattr(store, "vacuum", lambda: succeed(None))
     tools = StoreTools(measure=measure_store, vacuum=vacuum, trim_feed=trim_feed)
     blob_disk = None if disk is None else _BlobDisk(disk.raw_backend.space, disk.raw_backend.blob_path, jobs)
-    return EarlyPurge(context, users, blob_disk, tools, lambda urgent: jobs.run(thumbnails.release_space, urgent))
+    return EarlyPurge(
+        context,
+        users,
+        blob_disk,
+        tools,
+        lambda urgent: jobs.run(thumbnails.release_space, urgent),
+        lambda: tiering is not None and tiering.is_effective,
+    )
 
 
 def _measure_disk(path: Path, data_directory: Path | None) -> tuple[int, int, bool]:

@@ -168,11 +168,12 @@ class IdentityChecks:
     @returns_deferred
     async def verify_bucket(self) -> None:
         """Verify that the bucket belongs to the metadata store. The bucket is inaccessible until this succeeds."""
-        store, bucket = self._node.store, self._node.bucket
-        if bucket is not None:
+        store, bucket, checks = self._node.store, self._node.bucket, self._node.bucket_checks
+        if bucket is not None and checks is not None:
             await bucket.bucket.verify_or_claim(store.store_id, store.was_empty, self._references_s3_blobs)
             if fingerprints := await self._node.encryption.confirm():
                 await bucket.bucket.mark_encrypted(fingerprints, {})
+            await checks.verify()
             bucket.gate.open_gate()
 
     async def _references_s3_blobs(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
@@ -38,6 +39,10 @@ from callfs.storage.tree_walk import with_deep_descendants
 
 ESTIMATE_PAGE_SIZE = 2000
 SEARCH_PAGE_SIZE = 2000
+_TIERING_WARNING = (
+    "files that move to S3 drop out of default backups; back up with --include-s3, or with --exclude-s3 if you "
+    "protect the bucket in another way"
+)
 
 
 @dataclass(frozen=True)
@@ -74,7 +79,7 @@ class PolicyView:
 
     :param others_may_create: see :class:`callfs.grants.DirectoryAccess`.
     :param may_publish: the :class:`callfs.publishing.Publishers` of the bucket, if it sets them.
-    :param warnings: the parts of the effective policy that the cluster is too small for.
+    :param warnings: the parts of the effective policy that the cluster is too small for, or that affect backups.
     :param quota: the directory's own quota.
     :param quotas: the quotas that apply, by path, except those of ancestors that the principal may not read.
     :param sharing: the sharing policy, or ``None`` until all nodes support it.
@@ -206,6 +211,10 @@ class Policies:
         changed = with_quota(with_policy(directory, policy), changed_quota(own_quota(directory), change.quota))
         cluster = await read_cluster(self._context)
         view = self._view(principal, [*ancestors, changed], cluster)
+        if policy_of([*ancestors, directory]).s3_after and not view.effective["s3_after"].value:
+            view.warnings.append(
+                f"files that are in S3 stay there; callfs policy recall {shlex.quote(path)} returns them"
+            )
         return view, await self._estimate(changed, cluster, after)
 
     def _check(self, principal: Principal, change: PolicyChange) -> None:
@@ -314,10 +323,13 @@ def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster, now: i
     }
     is_initial = effective["survive"] == EffectiveValue(NEW_STORE_POLICY.survive, paths.ROOT)
     publishers = publication_of(chain[1]).publishers if len(chain) > 1 else None
+    warnings = shortcomings(policy, cluster, is_initial)
+    if policy.s3_after:
+        warnings.append(_TIERING_WARNING)
     return PolicyView(
         own_policy(chain[-1]),
         effective,
-        shortcomings(policy, cluster, is_initial),
+        warnings,
         own_quota(chain[-1]),
         quotas,
         others_may_create,

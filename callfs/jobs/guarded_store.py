@@ -22,7 +22,8 @@ def guarded_store(
 
     :param retention: refuses commands that could end firm retention early while the time is in doubt.
     :param space: frees space for the commands that a full store has refused, and repeats them.
-    :param rewinds: withholds garbage until the database server has been checked for lost commits.
+    :param rewinds: withholds garbage until the database server has been checked for lost commits, and the bucket's
+        during a rewind or while a second database may use it.
     """
     # The retention guard is the inner one, because the time can come into doubt while a command waits for space.
     apply = retention.checking(store)

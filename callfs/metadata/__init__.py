@@ -16,6 +16,7 @@ characters. Moves can nest directories to any depth, but a request walks at most
 - ``records``: the ordered record table, in which new kinds of metadata are stored
 - ``activation``: completes the upgrade of a PostgreSQL or Redis store to format 3
 - ``receipts``: the acknowledged commands by which a process notices that a database server has lost commits
+- ``single_record``: a record with a fixed name that several nodes change
 - ``timeline``: the period since such a store's last import or rewind
 - ``feed``: the records of the change feed
 - ``system_attributes``: declares the attributes that are stored with an inode's headers

@@ -10,13 +10,11 @@ from collections.abc import Callable
 
 import msgspec
 
-from callfs.errors import Conflict
-from callfs.metadata.commands import WriteRecords
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
+from callfs.metadata.single_record import SingleRecord
 
 _MAX_TOKENS = 64
-_MAX_ATTEMPTS = 20
 
 
 class Timeline(msgspec.Struct, frozen=True):
@@ -51,27 +49,14 @@ class Timeline(msgspec.Struct, frozen=True):
         return later_steps < 0 or (later_steps < len(self.tokens) and self.tokens[later_steps] != token)
 
 
-_TIMELINES = RecordKind("job", Timeline)
-_NAME = "timeline"
+_TIMELINE = SingleRecord(RecordKind("job", Timeline), "timeline", Timeline())
 
 
 async def read_timeline(store: IMetadataStore) -> Timeline:
     """Return the current timeline."""
-    stored = await _TIMELINES.read(store, _NAME)
-    return Timeline() if stored is None else stored.value
+    return await _TIMELINE.read(store)
 
 
 async def change_timeline(store: IMetadataStore, at: int, change: Callable[[Timeline], Timeline]) -> Timeline:
     """Change the timeline atomically, and return the result."""
-    for _ in range(_MAX_ATTEMPTS):
-        stored = await _TIMELINES.read(store, _NAME)
-        old = Timeline() if stored is None else stored.value
-        if (new := change(old)) == old:
-            return new
-        write = _TIMELINES.create(_NAME, new) if stored is None else stored.replace(new)
-        try:
-            await store.apply(WriteRecords(at=at, lock=_NAME, writes=(write,)))
-        except Conflict:
-            continue
-        return new
-    raise Conflict("other nodes keep changing the store's timeline; try again")
+    return await _TIMELINE.change(store, at, change)

@@ -11,6 +11,7 @@ from callfs.backends.interfaces import BlobMissing
 from callfs.errors import CallFSError
 from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.storage.layout import INDEX_PREFIX, Group, parse_groups
+from callfs.metadata.storage.policy import StoragePolicy, policy_of
 from callfs.metadata.storage.topology import NODE_REPORTS, NodeReport, Topology, topology_of
 from callfs.model import Inode, Instance
 from callfs.paths import ROOT
@@ -35,6 +36,11 @@ async def read_root(context: StorageContext) -> Inode:
     root = await context.metadata.get(ROOT)
     assert root is not None
     return root
+
+
+async def read_policy(context: StorageContext, file: Inode) -> StoragePolicy:
+    """Return a file's storage policy. A file that is nested too deeply for a path follows the root."""
+    return policy_of(await context.metadata.get_chain(file.path if file.path.startswith(ROOT) else ROOT))
 
 
 async def recent_root(context: StorageContext) -> Inode:

@@ -114,6 +114,11 @@ def never_rewound() -> Deferred[bool]:
     return succeed(False)
 
 
+def bucket_is_own() -> Deferred[bool]:
+    """Return ``True``. This is the default for the check before objects are deleted."""
+    return succeed(True)
+
+
 def disk_is_present() -> Deferred[bool]:
     """Return ``True``. This is the default for the check of the data directory."""
     return succeed(True)
@@ -128,6 +133,8 @@ class StorageContext:
     :param peers: the other nodes.
     :param now: a function that returns the current wall-clock timestamp.
     :param is_rewound: returns whether the database has lost commits that the operator has yet to deal with.
+    :param may_delete_objects: returns whether a job may delete from the bucket. It may not after a rewind, or
+        while a second database may use the bucket.
     :param lower_bound: the function behind :meth:`earliest`, or ``None`` if ``now`` is never in doubt.
     :param credential_clock: the function behind :meth:`credential_time`, or ``None`` in the same case.
     :param recent_metadata: the store's view behind :attr:`recent`, or ``None`` if it has none.
@@ -151,6 +158,7 @@ class StorageContext:
     token_bytes: TokenBytes
     metrics: Metrics
     is_rewound: Callable[[], Awaitable[bool]]
+    may_delete_objects: Callable[[], Awaitable[bool]] = bucket_is_own
     lower_bound: Callable[[], int] | None = None
     credential_clock: Callable[[], int] | None = None
     recent_metadata: IMetadataStore | None = None

@@ -44,12 +44,17 @@ groups:
         #   no_cow           A btrfs array cannot repair the node's files.
         #   notification     One of notifications.urls is invalid, or did not get the last message.
         #   rewind*          PostgreSQL or Redis has lost acknowledged commits.
+        #   s3_claim         The claim that detects a second database cannot be updated.
         #   s3_outage        S3 does not respond.
+        #   s3_split         Nodes use two copies of the bucket.
+        #   s3_unconfigured  Content is in S3, but a node has no bucket.
         #   scrub_overdue    A pass of the scrubber takes far longer than its interval.
+        #   second_database  A copy of the metadata store uses the same bucket.
         #   shared_machine   In a cluster of several machines, nodes share a machine but not a zone.
         #   sweep_*          The orphan sweep of a backend is suspended.
         #   sync_behind      A copy from another site lags or cannot be completed. Only directories with firm
         #                    retention and the syncs of administrators count.
+        #   tiering_paused   Space is short, but files cannot be moved to S3 early.
         #   witness_*        The witness in a backend cannot be read or written.
         #   *_purge          History was purged early within the last three days. The prefix is the reason: disk,
         #                    metadata, quota or lost.

@@ -81,6 +81,7 @@ FOR_ADMINISTRATORS = {
     "/v1/groups/{name}/remove-members": "POST",
     "/v1/nodes": "GET",
     "/v1/policies": "GET",
+    "/v1/recall/{path}": "POST",
     "/v1/status": "GET",
     "/v1/status/alarms/{alarm}": "DELETE",
     "/v1/status/test-notification": "POST",

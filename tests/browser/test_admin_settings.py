@@ -14,6 +14,7 @@ from tests.browser.test_admin_health import assert_accessible_at_both_widths, ro
 from tests.support.browser import button, dialog, sign_in
 from tests.support.feed import LOOPBACK, Receiver
 from tests.support.limited_daemon import limited
+from tests.support.tiering import bucket_settings
 from tests.support.waiting import eventually
 from tests.tiers import sized
 
@@ -40,6 +41,18 @@ def test_choosing_a_folder(blank, daemon, admin, home):
     assert_accessible_at_both_widths(blank)
     blank.get_by_role("link", name="Parent folder").click()
     expect(blank.get_by_role("heading", level=1)).to_have_text(f"Policy of {home}")
+
+
+@pytest.mark.moto
+def test_tiering_warns_about_backups(blank, start_daemon):
+    daemon = start_daemon(bucket_settings())
+    daemon.client().stored("/folder/file")
+    sign_in(blank, daemon.origin, daemon.keys["carol"], "admin/policies/folder")
+    blank.get_by_text("Storage on more nodes").click()
+    button(blank, "Edit storage").click()
+    dialog(blank).get_by_label("Move to S3 after").fill("90 d")
+    button(dialog(blank), "Estimate…").click()
+    expect(dialog(blank)).to_contain_text("drop out of default backups")
 
 
 def test_a_storage_change_is_estimated_first(blank, start_daemon, request):

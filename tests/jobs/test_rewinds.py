@@ -44,6 +44,7 @@ from callfs.storage.context import StorageContext, never_rewound
 from callfs.storage.discard import is_condemned
 from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
+from tests.backends.s3.support import FaultyServer
 from tests.contract.history_model import set_history
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.metadata.redis.binding import RedisBinding
@@ -51,6 +52,7 @@ from tests.support.advice import follows_advice
 from tests.support.commands import ADMIN, Commands
 from tests.support.disk_calls import DiskCalls
 from tests.support.engine import settled
+from tests.support.faulty_s3 import refusing_if_match
 from tests.support.memory_backend import MemoryBackend
 from tests.support.rewinds import MemoryWitness
 
@@ -187,7 +189,10 @@ class Rewinds:
     async def test_no_garbage_is_listed_before_a_new_connection_is_checked(self):
         await self.store.apply(self.make.remove("/old"))
         watch = self.watch()
-        garbage, rewind = RewindGuard(lambda: watch).guarding(self.store.garbage), self.checkpoint()
+        garbage, rewind = (
+            RewindGuard(lambda: watch, lambda: succeed(True), self.make.tick).guarding(self.store.garbage),
+            self.checkpoint(),
+        )
         await self.create("/lost")
         assert len(await garbage(self.make.now, "localfs", "node-1", 9)) == 1
         rewind()
@@ -329,6 +334,46 @@ class RedisTests(RedisBinding, Rewinds, TestCase):
             return False
 
         self.place.write_witness = lose_race
+        assert await self.alarms() == ["rewind"]
+
+    async def bucket_garbage(self):
+        """Queue an object, and return a function that counts the rows that are due now, or some time later."""
+        await self.store.apply(
+            AbandonBlobs(at=0, blobs=(self.make.blob(placement=S3Placement()),), not_before_at=0)
+        )
+        watch = self.watch(backend="s3")
+        garbage = RewindGuard(lambda: watch, lambda: succeed(True), self.make.tick).guarding(self.store.garbage)
+        return lambda later=0: garbage(self.make.now + later, "s3", None, 9).addCallback(len)
+
+    async def test_no_object_is_due_during_the_alarm(self):
+        count, rewind = await self.bucket_garbage(), self.checkpoint()
+        await self.create("/lost")
+        assert await count() == 1
+        rewind()
+        self.cut_connections()
+        assert [await count(), await count(), await count(later=10**12)] == [0, 0, 1]
+        await end_alarm(self.store, self.make.tick())
+        assert await count() == 1
+
+    async def test_objects_need_a_readable_witness_but_a_full_bucket_can_be_emptied(self):
+        self.place.read_witness = self.place.write_witness = lambda *_: fail(PeerUnavailable("refused"))
+        count = await self.bucket_garbage()
+        assert await count() == 0
+        del self.place.read_witness
+        assert await count() == 1
+
+    @pytest.mark.moto
+    async def test_a_bucket_that_refuses_quoted_etags_proves_a_rewind(self):
+        bucket = FaultyServer()
+        bucket.addCleanup = self.addCleanup
+        await bucket.begin()
+        bucket.faulty.on(".", refusing_if_match('"'), times=1000)
+        self.place = bucket.backend()
+        assert await self.alarms() == []
+        rewind = self.checkpoint()
+        await self.create("/lost")
+        assert await self.alarms() == []
+        rewind()
         assert await self.alarms() == ["rewind"]
 
     async def test_a_new_process_checks_before_anything_expires(self):

@@ -189,7 +189,7 @@ class Daemon(Process):
         super().__init__(cluster, node)
         parts = self.parts | {"on_replication_queued": lambda: self.reconciler.kick()}
         clock = NodeClock(lambda: cluster.now() + node.clock_error, lambda: cluster.now() - START_AT)
-        rewinds = RewindGuard(lambda: self.rewind_watch)
+        rewinds = RewindGuard(lambda: self.rewind_watch, lambda: succeed(True), clock.now)
         store = guarded_store(
             parts["metadata"],
             retention=RetentionGuard(clock),
@@ -197,7 +197,11 @@ class Daemon(Process):
             rewinds=rewinds,
         )
         parts |= {"now": clock.now, "lower_bound": clock.earliest}
-        parts |= {"metadata": store, "is_rewound": rewinds.is_rewound}
+        parts |= {
+            "metadata": store,
+            "is_rewound": rewinds.is_rewound,
+            "may_delete_objects": rewinds.may_delete_objects,
+        }
         self.context = context = StorageContext(
             **parts, maintenance=LeaseState(isinstance(cluster.store, ServerStore))
         )
@@ -232,6 +236,7 @@ class Daemon(Process):
             settings=settings,
             earliest=clock.earliest,
             is_rewound=context.is_rewound,
+            may_delete_objects=context.may_delete_objects,
             lease=context.maintenance,
             **common,
         )

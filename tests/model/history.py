@@ -11,6 +11,7 @@ from tests.model.guards import check_guards
 from tests.model.parts import UnsignedParts
 from tests.model.properties import Properties
 from tests.model.rewinds import Rewinds
+from tests.model.tiering import TieringSteps
 
 EPISODES = 2
 STEPS = 30
@@ -105,6 +106,8 @@ class History:
         if self._checkpoint is not None:
             await self._rewind()
         await UnsignedParts(cluster, self._properties, clients).upload_with_damage()
+        if cluster.bucket is not None:
+            await TieringSteps(cluster, self._properties, faults, clients, self._settle).enter_and_leave()
         await check_guards(cluster, self._properties, clients)
         assert list(await cluster.store.verify()) == []
 

@@ -275,7 +275,7 @@ class Properties:
             return f"its goal does not follow {policy}"
         if goal["is_pinned"] or goal["form"] == "s3":
             return None
-        if policy.get("s3_after"):
+        if 0 < policy.get("s3_after", 0) < 75:  # the content is at least as old as the wait before this check
             return "it was not tiered"
         shards = policy.get("shards")
         form = "localfs" if shards == "none" else shards if inode.size >= THRESHOLD else None

@@ -10,6 +10,7 @@ import pytest
 from twisted.internet import reactor
 from twisted.trial.unittest import TestCase
 
+from callfs.jobs.bucket import recall
 from callfs.jobs.encryption import rewrite
 from callfs.jobs.redundancy import reconciler, walker
 from callfs.metadata.sqlite.store import SqliteStore
@@ -49,6 +50,7 @@ class Histories(OnDisk):
         # With few files, only small pages exercise the cursors.
         self.patch(walker, "PAGE_SIZE", 2)
         self.patch(reconciler, "PAGE_SIZE", 2)
+        self.patch(recall, "PAGE_SIZE", 3)
         self.patch(rewrite, "_PAGE_SIZE", 3)
         history = History(await self.open_store(), seed, self.folder(), has_keys, self.checkpoint)
         try:

@@ -608,7 +608,7 @@ class EngineCase(TestCase):
             store,
             retention=RetentionGuard(NodeClock(self.now)),
             space=SpaceRequests(lambda _: succeed(Verdict.REFUSED.value), self.clock, HOUR_SECONDS),
-            rewinds=RewindGuard(lambda: None),
+            rewinds=RewindGuard(lambda: None, lambda: succeed(True), self.now),
         )
 
     async def make_backend(self) -> IBlobBackend:

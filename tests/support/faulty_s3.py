@@ -209,6 +209,17 @@ def asked_for(change: Callable[[bytes], bytes]) -> Act:
     return act
 
 
+def refusing_if_match(pattern: str) -> Act:
+    """Answer 412 if the pattern is found in ``If-Match``. Otherwise, the server gets the ETag with its quotes."""
+    quoted = asked_for(lambda raw: re.sub(rb"(?i)\n(if-match: )(\w+)", rb'\n\1"\2"', raw, count=1))
+
+    def act(near: _Near, seen: Seen) -> None:
+        is_refused = re.search(pattern, seen.headers.get("if-match", ""))
+        (reply(412, "PreconditionFailed") if is_refused else quoted)(near, seen)
+
+    return act
+
+
 class Held:
     """
     Requests that are kept until they are let go.

@@ -7,6 +7,7 @@ A blob's key is ``<prefix>blobs/<2>/<id>``, where ``<2>`` is the last two charac
 ``backend.py``             The blob backend, which is the entry point of this package
 ``startup_gate.py``        Rejects all operations until the bucket's identity is verified
 ``bucket_identity.py``     Checks at startup that the bucket and the metadata store match
+``shared_object.py``       Replaces the small objects that several nodes write
 ``labels.py``              Stores the path and writer of a file with its object
 ``quarantine.py``          Keeps orphaned blobs under other keys until they are deleted
 ``reader.py``              Reads open blobs

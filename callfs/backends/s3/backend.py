@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from functools import partial
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -38,6 +37,7 @@ from callfs.backends.s3.quarantine import S3Quarantine
 from callfs.backends.s3.reader import FIRST_REQUEST_BYTES, S3BlobReader
 from callfs.backends.s3.request import content_of
 from callfs.backends.s3.settings import S3Keys, S3Settings
+from callfs.backends.s3.shared_object import SharedObject
 from callfs.backends.s3.sidecar_objects import S3Sidecars
 from callfs.backends.s3.upload import S3StagedBlob
 from callfs.backends.s3.xml import ListedObject
@@ -106,6 +106,7 @@ class S3Backend:
     :param on_recovered: called when S3 responds again after a request failed because it was unavailable.
     :param copy_limits: S3's size limits for server-side copies.
     :param keyring: the keys for labels. Content is encrypted by :mod:`callfs.backends.encrypted`.
+    :ivar location: the bucket, prefix and endpoint.
     :ivar client: the client that sends all requests.
     :ivar staged_elsewhere: returns the IDs of the blobs that other processes of this node are writing.
     """
@@ -127,6 +128,7 @@ class S3Backend:
     ) -> None:
         self._keyring = keyring or Keyring()
         self.has_failed_check = False
+        self.location = settings.location
         self._settings = settings
         self._now = now
         self._keys = S3Keys(settings.key_prefix)
@@ -148,8 +150,8 @@ class S3Backend:
         self._identity = S3Identity(self._objects, self._keys, settings)
         self._staged: dict[str, S3StagedBlob] = {}
         self._copy_targets: set[str] = set()
-        self._witness_etag: str | None = None
-        """The ETag of the witness at the last read, or ``None`` if it was missing."""
+        self._witness = SharedObject(self._objects, self._keys.witness)
+        self._claim = SharedObject(self._objects, self._keys.claim)
         self._readers: set[S3BlobReader] = set()
         self.staged_elsewhere: Callable[[], Deferred[Collection[str]]] = lambda: succeed(())
 
@@ -222,30 +224,37 @@ class S3Backend:
 
         :raises callfs.errors.PeerUnavailable: S3 did not respond, or rejected the request.
         """
-        try:
-            data, self._witness_etag = await self._objects.read_with_etag(self._keys.witness)
-        except S3Fault as error:
-            if isinstance(error, S3Refusal) and error.is_missing:
-                self._witness_etag = None
-                return None
-            raise PeerUnavailable(advice(error, self._settings)) from error
-        return data
+        return await self._with_advice(self._witness.read())
 
     async def write_witness(self, data: bytes) -> bool:
         """Replace the witness, or return false if it has changed since :meth:`read_witness`, whose errors apply."""
-        put = partial(self._objects.put, self._keys.witness, content_of([data]), policy=self.client.check_policy)
+        return await self._with_advice(self._witness.replace(data))
+
+    async def read_claim(self) -> bytes | None:
+        """Like :meth:`read_witness`, for the ``callfs-claim`` object."""
+        return await self._with_advice(self._claim.read())
+
+    async def write_claim(self, data: bytes) -> None:
+        """Replace the claim. Raises the errors of :meth:`read_witness`."""
+        await self._with_advice(self._claim.write(data))
+
+    async def write_probe(self, token: str) -> None:
+        """Create an object for the other nodes to look for. Raises the errors of :meth:`read_witness`."""
+        await self._with_advice(self._objects.put(self._keys.peer_probe(token), content_of([token.encode()])))
+
+    async def has_probe(self, token: str) -> bool:
+        """Return whether the object of :meth:`write_probe` exists."""
+        return await self._with_advice(SharedObject(self._objects, self._keys.peer_probe(token)).read()) is not None
+
+    async def delete_probe(self, token: str) -> None:
+        """Delete the object of :meth:`write_probe`."""
+        await self._with_advice(self._objects.delete(self._keys.peer_probe(token)))
+
+    async def _with_advice(self, work: Awaitable[T]) -> T:
         try:
-            try:
-                await put(only_new=self._witness_etag is None, etag=self._witness_etag or "")
-            except S3Refusal as refusal:
-                if refusal.code in ("PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey"):
-                    return False
-                if refusal.code != "NotImplemented":
-                    raise
-                await put()  # this server lacks conditional writes
+            return await work
         except S3Fault as error:
             raise PeerUnavailable(advice(error, self._settings)) from error
-        return True
 
     @returns_deferred
     async def check(self) -> None:

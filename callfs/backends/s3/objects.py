@@ -57,6 +57,8 @@ class S3Objects:
     def __init__(self, client: S3Client, settings: S3Settings) -> None:
         self.client = client
         self._settings = settings
+        self._refuses_if_match = False
+        """Whether the server has refused a read although its ETag matched."""
 
     async def put(
         self,
@@ -120,6 +122,21 @@ class S3Objects:
         :param policy: the retry policy. Defaults to the read policy.
         :raises S3Refusal: for example ``InvalidRange``, if ``start`` is at or beyond the end of the object.
         """
+        if etag and not self._refuses_if_match:
+            try:
+                return await self._open(key, start, end, etag, policy)
+            except S3Refusal as refusal:
+                if refusal.status != 412:
+                    raise
+        opened = await self._open(key, start, end, "", policy)
+        if etag:
+            if opened.etag != etag:
+                opened.body.abort()
+                raise S3Refusal("GetObject", 412, "PreconditionFailed")
+            self._refuses_if_match = True
+        return opened
+
+    async def _open(self, key: str, start: int, end: int, etag: str, policy: RetryPolicy | None) -> OpenObject:
         headers = {"range": f"bytes={start}-{end - 1}"}
         if etag:
             headers["if-match"] = etag

@@ -91,9 +91,14 @@ class S3Keys:
         self.identity = f"{prefix}callfs-store"
         self.probe = f"{prefix}callfs-probe"
         self.witness = f"{prefix}callfs-witness"
+        self.claim = f"{prefix}callfs-claim"
         self.blobs = f"{prefix}blobs/"
         self.quarantine = f"{prefix}aside/"
         self.sidecars = f"{prefix}sums/"
+
+    def peer_probe(self, token: str) -> str:
+        """Return the key of an object that the other nodes are asked to look for."""
+        return f"{self.probe}-{token}"
 
     def blob(self, blob_id: str) -> str:
         """Return the key of a blob."""
@@ -114,7 +119,9 @@ class S3Keys:
         blob_id = key.rpartition("/")[2]
         if is_blob_id(blob_id):
             return key in (self.blob(blob_id), self.sidecar(blob_id))
-        return key in (self.identity, self.probe, self.witness) or self.parse_quarantine_key(key) is not None
+        if key in (self.identity, self.probe, self.witness, self.claim) or key.startswith(self.peer_probe("")):
+            return True
+        return self.parse_quarantine_key(key) is not None
 
     def quarantine_key(self, blob_id: str, at: int) -> str:
         """Return the key of a blob that was quarantined at the timestamp ``at``."""

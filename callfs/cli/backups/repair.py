@@ -103,12 +103,14 @@ class _Repair:
         self._removed = 0
         self._failed = 0
         self._not_found = 0
+        self._copy_advice = ""
 
     def run(self, is_deep: bool, removes: bool, has_backups: bool) -> None:
         if is_deep:
             self._verify()
         lost: dict[bytes, list[LostFile]] = {}
         for page in self._pages("lost"):
+            self._copy_advice = page.advice or self._copy_advice
             for file in page.files:
                 lost.setdefault(file.sha256, []).append(file)
         if not (lost or self._failed):
@@ -189,6 +191,8 @@ class _Repair:
     def _advice(self) -> str:
         if not self._not_found:
             return "Fix the cause, and run the command again"
+        if self._copy_advice:
+            return f"First {self._copy_advice}, and run the command again"
         if self._search.gaps:
             return (
                 "Not every backup could be searched, so nothing was removed. Run 'callfs repair DIR' with usable "

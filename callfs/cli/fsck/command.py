@@ -36,6 +36,7 @@ from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import SharedBucket, build_command_disk, build_shared_bucket
 from callfs.encryption.keys import Keyring
 from callfs.errors import BadRequest, CallFSError, PeerUnavailable, S3Unusable, StartupError
+from callfs.jobs.bucket.location import configure_advice, copy_advice
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind, Progress, Report
 from callfs.jobs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
 from callfs.metadata.interfaces import IMetadataStore
@@ -426,15 +427,17 @@ async def check_all(store: IMetadataStore, storage: Storage, config: Config, opt
     results, backends = Findings(), storage.backends()
     # With one connection, the check of the files would time out behind that of the store.
     store_report = check(backends).check_store() if config.metadata_store.pool_size > 1 else None
-    in_store = Findings()
+    in_store, files = Findings(), check(backends)
     try:
-        await _consume("Files", check(backends).check_files(), results)
+        await _consume("Files", files.check_files(), results)
     finally:
         # If the check of the files has failed, a damaged database may be the reason.
         await _consume("Database", store_report or check(backends).check_store(), in_store)
         if in_store.findings and config.metadata_path is not None:
             click.echo("The database is damaged. Stop the daemon and run 'callfs fsck --salvage'.", err=True)
     results.findings[:0] = in_store.findings
+    if files.unchecked_objects and options.includes(S3_BACKEND):
+        results.findings.append(await _unconfigured_bucket(store, config, files.unchecked_objects))
     for name, backend in backends.items():
         checked = await _consume(f"Blobs ({name})", check({name: backend}).check_orphans(), results)
         results.blobs_checked += checked if name == LOCAL_BACKEND else 0
@@ -443,6 +446,8 @@ async def check_all(store: IMetadataStore, storage: Storage, config: Config, opt
     await _print_findings(results.findings, storage)
     lost = [finding for finding in results.of(*_LOST) if not finding.is_replaceable]
     if lost and not options.remove_lost:
+        if any(each.backend == S3_BACKEND for each in lost) and (advice := await copy_advice(store)):
+            click.echo(f"The bucket's location has changed. First {advice}.", err=True)
         click.echo(
             "To recover the content from a backup, run 'callfs repair --deep' while the daemon runs.", err=True
         )
@@ -452,6 +457,14 @@ async def check_all(store: IMetadataStore, storage: Storage, config: Config, opt
     record(unresolved=remaining)
     click.echo(f"{count_text(found, 'finding')}, {remaining} unresolved." if found else "Clean: no problems found.")
     return remaining == 0
+
+
+async def _unconfigured_bucket(store: IMetadataStore, config: Config, count: int) -> Finding:
+    detail = (
+        f"{count_text(count, 'blob')} in S3 cannot be checked, because no bucket is configured. Check only the "
+        f"disk with --backend localfs, or {await configure_advice(store, config.instance_discovery.instance_id)}"
+    )
+    return Finding(kind=FindingKind.UNREADABLE_BLOB, detail=detail, backend=S3_BACKEND)
 
 
 async def list_unclaimed(store: IMetadataStore, storage: Storage, config: Config) -> None:

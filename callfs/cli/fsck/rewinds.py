@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -10,6 +11,8 @@ import click
 from callfs.backends.localfs.root import DataDirectory
 from callfs.backends.s3.backend import S3Backend
 from callfs.daemon.process import wall_clock
+from callfs.errors import CallFSError, Conflict
+from callfs.jobs.bucket.claim import check_second_database
 from callfs.jobs.rewinds.alarm import record_rewind, restore_keys
 from callfs.jobs.rewinds.witness import WitnessFile, WitnessPlace, load_witness, proves_rewind
 from callfs.metadata.interfaces import IMetadataStore
@@ -21,7 +24,18 @@ from callfs.runtime.threads import SynchronousRunner
 async def notice_rewind(
     store: IMetadataStore, root: Path | None, bucket: S3Backend | None, may_record: bool = True
 ) -> bool:
-    """Report a rewind that the store has not recorded, record it if allowed, and return whether there was one."""
+    """
+    Report a rewind that the store has not recorded, record it if allowed, and return whether there was one.
+
+    :raises callfs.errors.Conflict: a second database uses the bucket, so that neither its witness nor its
+        unreferenced objects prove anything.
+    """
+    found = []
+    if bucket is not None:
+        with suppress(CallFSError):  # the check reports a database that is too damaged for this
+            found = await check_second_database(store)
+    if found:
+        raise Conflict(f"{found[0].text}; {found[0].next_step}")
     if not isinstance(store, ServerStore):
         return False
     places: list[WitnessPlace] = []

@@ -17,6 +17,7 @@ from callfs.cli.json_report import record
 from callfs.cli.output import count_text
 from callfs.cli.store_job import job_environment, run_with_store
 from callfs.config.schema import Config
+from callfs.daemon.bucket_checks import build_claimant
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import SharedBucket, build_shared_bucket
 from callfs.encryption.keys import Keyring
@@ -137,11 +138,20 @@ class _Adoption:
             self._environment.report.warn("The bucket was not examined, because no store has claimed it.")
             return
         await backend.verify(store.store_id, store.was_empty)
+        await self._require_sole(bucket)
         bucket.gate.open_gate()
         fingerprints = await backend.fingerprints()
         self._keys.confirm(fingerprints, "the bucket")
         self._sources[BUCKET] = BucketBlobs(bucket.blobs, backend, fingerprints, store, self._call)
         self._bucket = bucket
+
+    async def _require_sole(self, bucket: SharedBucket) -> None:
+        """Check that the unclaimed objects are not the files of a second database, which would lose them."""
+        claimant = build_claimant(self._config, self._store, bucket, self._reactor)
+        await claimant.check()
+        if not claimant.is_sole:
+            click.echo("Checking that no second database uses the bucket. This takes up to a minute.", err=True)
+            await claimant.require_sole()
 
     async def run(self) -> None:
         """Adopt the blobs, and end the alarm about a rewind if no location remains."""

@@ -276,6 +276,11 @@ async def delete_kept(context: FileContext) -> int:
     kept = [row for row in rows if row.not_before_at > context.garbage_not_before(context.now())][:_DELETE_BATCH]
     if kept and await BackupLeaseWatch(context.metadata, context.clock).is_held(context.now()):
         raise Conflict("a cluster backup is running, so the objects that the bucket keeps were not deleted")
+    if kept and not await context.may_delete_objects():
+        raise Conflict(
+            "the objects that the bucket keeps were not deleted, because the database may be rewound or a copy; "
+            "check callfs status, and try again in a minute"
+        )
     for start in range(0, len(kept), _CONCURRENT_FILES):
         group, bucket = kept[start : start + _CONCURRENT_FILES], await context.backend_at(S3Placement())
         await gather_all([bucket.delete(row.blob.id) for row in group])

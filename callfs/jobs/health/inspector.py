@@ -23,6 +23,8 @@ from twisted.internet.interfaces import IReactorTime
 from callfs.cluster.interfaces import ClusterStatus
 from callfs.config.schema import IntegrityConfig
 from callfs.errors import CallFSError, PeerUnavailable
+from callfs.jobs.bucket.claim import check_second_database
+from callfs.jobs.bucket.location import with_copy_advice
 from callfs.jobs.health import redundancy
 from callfs.jobs.health.backups import check_backups, covering
 from callfs.jobs.health.coverage import BucketUse
@@ -346,6 +348,8 @@ class Inspector:
         if stored := await read_stored_backups(context.metadata):
             self._backups[_DISKLESS] = stored
         found += await check_rewind(context.metadata, S3_BACKEND in context.backends)
+        if S3_BACKEND in context.backends:
+            found += await check_second_database(context.metadata)
         if context.metadata.may_rewind:
             found += await check_levels(context.metadata)
         if context.maintenance.is_contested:
@@ -362,6 +366,7 @@ class Inspector:
         if len(status.survey.cluster.nodes) > 1 and (held := await read_reservation(self._context)) is not None:
             seen.reservation = held.value
         found = [*redundancy.explain_files(described), *status.cluster_findings()]
+        found = await with_copy_advice(self._context.metadata, found)
         found += redundancy.check_gaps(described)
         found += redundancy.check_topology(described) or _check_single_copies(status)
         return [

@@ -24,7 +24,7 @@ from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.jobs.maintenance.orphans import blob_pages, find_orphans, is_old, quarantined_ids
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import INLINE, BlobRef, ErasurePlacement, Inode
+from callfs.model import INLINE, BlobRef, ErasurePlacement, Inode, S3Placement
 from callfs.runtime.deferreds import MAX_CONCURRENT
 from callfs.storage.content.inline import open_inline_content
 from callfs.storage.context import microseconds
@@ -108,6 +108,7 @@ class ConsistencyCheck:
         use this in a busy reactor.
     :param grace_seconds: the age below which blobs are not reported as orphaned.
     :param keys: the keys for inline content.
+    :ivar unchecked_objects: the number of blobs that :meth:`check_files` has skipped for lack of a bucket.
     """
 
     def __init__(
@@ -121,6 +122,7 @@ class ConsistencyCheck:
         grace_seconds: float = GRACE_SECONDS,
         keys: Keyring | None = None,
     ) -> None:
+        self.unchecked_objects = 0
         self._keys = keys or Keyring()
         self._metadata = metadata
         self._backends = backends
@@ -160,6 +162,8 @@ class ConsistencyCheck:
         with ExitStack() as stack:
             inventories = {name: stack.enter_context(closing(Inventory())) for name in self._backends}
             while (page := await self._metadata.scan_blobs(after, PAGE_SIZE)).count:
+                if S3_BACKEND not in self._backends:
+                    self.unchecked_objects += sum(blob.placement == S3Placement() for blob in page.unverified)
                 listed = [blob for blob in page.unverified if self._is_checked_by_listing(blob)]
                 for name, inventory in inventories.items():
                     inventory.expect(blob for blob in listed if backend_of(blob.placement) == name)

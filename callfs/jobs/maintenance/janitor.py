@@ -40,7 +40,7 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import HandledByAnotherNode, LeaseState, PeriodicJob, RetryPostponed, RunSkipped
 from callfs.storage.alarms import Alarms
-from callfs.storage.context import microseconds
+from callfs.storage.context import bucket_is_own, microseconds
 from callfs.storage.placement.rules import LOCAL_BACKEND
 from callfs.storage.settings import JanitorSettings
 from callfs.telemetry.metrics import Metrics
@@ -76,6 +76,7 @@ class Janitor(Service):
     :param clock: the clock that schedules the jobs.
     :param is_rewound: see :class:`callfs.storage.context.StorageContext`. No history expires while it holds.
     :param held_from: limits the garbage collection in the bucket.
+    :param may_delete_objects: see the same class. The bucket is not swept unless it holds.
     :param lease: the state of the maintenance lease.
     :param slow_reader: provides the store for the statistics, if not ``metadata``.
     """
@@ -90,6 +91,7 @@ class Janitor(Service):
         clock: IReactorTime,
         metrics: Metrics,
         is_rewound: Callable[[], Awaitable[bool]],
+        may_delete_objects: Callable[[], Awaitable[bool]] = bucket_is_own,
         locks: ILockService | None = None,
         earliest: Callable[[], int] | None = None,
         alarms: Alarms | None = None,
@@ -101,6 +103,7 @@ class Janitor(Service):
         self._earliest = earliest or now
         self._alarms = alarms or Alarms()
         self._metadata = metadata
+        self._may_delete_objects = may_delete_objects
         self._locks = locks
         self._settings = settings
         self._now = now
@@ -302,7 +305,7 @@ class Janitor(Service):
         interval_seconds = self._settings.staging_interval_seconds
         if name == LOCAL_BACKEND:
             return self._job(f"staging_{name}", remove_stale, interval_seconds, is_shared=False)
-        return self._rare_job(f"staging_{name}", remove_stale, interval_seconds)
+        return self._rare_job(f"staging_{name}", self._deleting(remove_stale), interval_seconds)
 
     def _sweep_jobs(self, name: str, backend: IBlobBackend) -> tuple[PeriodicJob, PeriodicJob]:
         """Return the job that restores wrongly quarantined blobs, and the sweep job."""
@@ -326,10 +329,22 @@ class Janitor(Service):
         sweeping: PeriodicJob
         if isinstance(sweep, BucketSweep):
             sweep.follow(self._lease)
-            sweeping = self._rare_job(f"sweep_{name}", run, interval_seconds, sweep.has_inherited_alarm)
+            sweeping = self._rare_job(
+                f"sweep_{name}", self._deleting(run), interval_seconds, sweep.has_inherited_alarm
+            )
         else:
             sweeping = self._job(f"sweep_{name}", run, interval_seconds, is_shared=False)
         return restoring, sweeping
+
+    def _deleting(self, work: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
+        """Wrap work that deletes from the bucket. The store itself withholds the garbage."""
+
+        async def run_if_allowed() -> None:
+            if not await self._may_delete_objects():
+                raise RunSkipped
+            await work()
+
+        return run_if_allowed
 
     def _with_sweep_lock(self, name: str, work: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
         """

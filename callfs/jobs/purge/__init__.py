@@ -7,6 +7,7 @@ The early purge, which destroys ordinary history before it expires if space is s
 - ``candidates``: finds the files for them
 - ``history_pools``: finds the part of the history that a quota applies to
 - ``evacuation``: moves those files to other nodes instead, if possible
+- ``early_tiering``: moves files to the bucket before any of that is needed, if the node is configured to
 - ``collector``: first deletes what cannot be restored anyway
 - ``pacing``: makes background purges give way to writes
 - ``purge_pause``: pauses the early purge while it frees no space

@@ -24,7 +24,7 @@ from callfs.storage.context import StorageContext
 _MAX_REFUSAL_AGE_SECONDS = 5.0
 """How long a write may be refused on the basis of an earlier scan that took little time."""
 _BLOCK_BYTES = 4096
-_FIRST_STEP_BYTES = 2 << 20
+FIRST_STEP_BYTES = 2 << 20
 """The amount after which a purge first checks that the disk has gained space. It doubles with each check."""
 
 
@@ -48,6 +48,13 @@ class LocalSpace(Protocol):
         """Return whether a backup retains the blobs that are deleted."""
 
 
+def local_blobs(context: StorageContext, inode: Inode) -> dict[str, int]:
+    """Return the space that each of a file's blobs takes on this node's disk."""
+    here = LocalPlacement(context.settings.instance_id)
+    pieces = () if inode.blob is None else inode.blob.stored_blobs()
+    return {each.id: each.size + -each.size % _BLOCK_BYTES for each in pieces if each.placement == here}
+
+
 class DiskPurge:
     """
     The purge for this node's disk. Its methods must run under the pacer's lock.
@@ -57,7 +64,7 @@ class DiskPurge:
 
     def __init__(self, context: StorageContext, disk: LocalSpace, pacer: Pacer, collector: Collector) -> None:
         self.candidates = Candidates(
-            context, "disk", lambda inode: sum(self._blobs(inode).values()), self._find_shared
+            context, "disk", lambda inode: sum(local_blobs(context, inode).values()), self._find_shared
         )
         self.is_sparing = False
         self._evacuation = Evacuation(context, pacer)
@@ -66,19 +73,13 @@ class DiskPurge:
         self._disk = disk
         self._pacer = pacer
         self._collector = collector
-        self._here = LocalPlacement(context.settings.instance_id)
         self._pause = PurgePause(context, "disk")
         self._unchecked_bytes = self._baseline = 0
         """The amount purged since the last check of the effect, and the measurement before that."""
         self._purged_seconds = -math.inf
 
-    def _blobs(self, inode: Inode) -> dict[str, int]:
-        """Return the space that each of a file's blobs takes on this disk."""
-        pieces = () if inode.blob is None else inode.blob.stored_blobs()
-        return {each.id: each.size + -each.size % _BLOCK_BYTES for each in pieces if each.placement == self._here}
-
     async def _find_shared(self, inodes: Sequence[Inode]) -> Sequence[int]:
-        files = [self._blobs(inode) for inode in inodes]
+        files = [local_blobs(self._context, inode) for inode in inodes]
         return await self._disk.shared_bytes(files) if any(files) else [0] * len(files)
 
     async def free(self, free_bytes: int) -> Verdict:
@@ -104,15 +105,19 @@ class DiskPurge:
             return False
         return self.candidates.weight > 0 or await missing() > 0
 
-    async def keep_margin(self) -> Verdict:
-        """Purge until the disk has its margin, or will have it once the delayed garbage is due."""
+    async def keep_margin(self, is_tiering: bool) -> Verdict:
+        """
+        Purge until the disk has its margin, or will have it once the delayed garbage is due.
+
+        :param is_tiering: whether the early tiering can be expected to restore the margin.
+        """
         if self._pause.is_alerting:
             await self._pause.check(await self.is_backup_running())
         low, began_at = await self._disk.low_bytes(), self._context.now()
         if (lacking := await self._collector.collect(partial(self._missing, low))) <= 0:
             self.is_sparing = False
             return Verdict.GRANTED
-        if (delayed := await self._collector.delayed_bytes(began_at, lacking)) >= lacking:
+        if is_tiering or (delayed := await self._collector.delayed_bytes(began_at, lacking)) >= lacking:
             return Verdict.LATER
         self.is_sparing = await self._evacuation.can_write_elsewhere(await self._margin())
         self.candidates.refresh(_MAX_REFUSAL_AGE_SECONDS)
@@ -179,7 +184,7 @@ class DiskPurge:
         # time, other programs may have used up the gain.
         if self._context.clock.seconds() > self._purged_seconds + SETTLE_SECONDS:
             self._unchecked_bytes = 0
-        step, verdict = _FIRST_STEP_BYTES, Verdict.GRANTED
+        step, verdict = FIRST_STEP_BYTES, Verdict.GRANTED
         while (lacking := await self._collector.collect(missing, is_urgent=not self._pacer.is_background)) > 0:
             if self._unchecked_bytes >= step:
                 if not await self._pause.expect(partial(self._gain_since, self._baseline), self._unchecked_bytes):

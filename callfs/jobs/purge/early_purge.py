@@ -46,6 +46,7 @@ class EarlyPurge(PeriodicService):
     :param disk: ``None`` if the node has no local backend.
     :param release_caches: frees the space of caches before any history is purged. Its argument says whether a write
         has been refused.
+    :param is_tiering: returns whether the early tiering can be expected to restore the disk's margin.
     """
 
     def __init__(
@@ -55,6 +56,7 @@ class EarlyPurge(PeriodicService):
         disk: LocalSpace | None,
         store: StoreTools,
         release_caches: Callable[[bool], Awaitable[None]] = lambda _: succeed(None),
+        is_tiering: Callable[[], bool] = lambda: False,
     ) -> None:
         super().__init__(
             PeriodicJob(
@@ -67,6 +69,7 @@ class EarlyPurge(PeriodicService):
             )
         )
         self._context = context
+        self._is_tiering = is_tiering
         self._delayed_bytes = 0
         self._release_caches = release_caches
         self._pacer = Pacer(context.clock, self.job.should_stop)
@@ -131,7 +134,8 @@ class EarlyPurge(PeriodicService):
 
     async def _keep_margins(self) -> None:
         await self._release_caches(False)
-        await self._store.keep_margin(Verdict.GRANTED if self._disk is None else await self._disk.keep_margin())
+        verdict = Verdict.GRANTED if self._disk is None else await self._disk.keep_margin(self._is_tiering())
+        await self._store.keep_margin(verdict)
 
     async def _in_background(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run work that gives way to requests, and resumes after them."""

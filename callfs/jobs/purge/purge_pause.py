@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 
 from twisted.internet.task import deferLater
@@ -23,25 +24,20 @@ _MAX_PAUSE_SECONDS = 86_400.0
 _log = Logger()
 
 
-class PurgePause:
+class SpacePause(ABC):
     """
-    The pause of the purges for one reason, and its alert.
+    The pause of a job that should free space.
 
     After a purge without effect, the pause lasts until the space appears or its time is up. That time doubles with
     each further such purge.
-
-    :ivar is_alerting: whether the last check found the purge paused.
     """
 
-    def __init__(self, context: StorageContext, reason: Reason) -> None:
+    def __init__(self, context: StorageContext) -> None:
         self._context = context
-        self._reason = reason
-        self.is_alerting = False
         self._until_seconds = -math.inf
         self._futile_until_seconds = -math.inf
         self._pause_seconds = _MIN_PAUSE_SECONDS
         self._has_space_appeared: Callable[[], Awaitable[bool]] | None = None
-        context.metrics.history_purge_paused(reason, False)
 
     async def check(self, is_backup_running: bool = False) -> bool:
         """Update the alert, and return whether purges must wait."""
@@ -86,6 +82,24 @@ class PurgePause:
         self._until_seconds = seconds + self._pause_seconds
         self._pause_seconds = min(2 * self._pause_seconds, _MAX_PAUSE_SECONDS)
         self._alert(True, "no_effect", "the last purge freed nothing; add space, or delete snapshots")
+
+    @abstractmethod
+    def _alert(self, is_paused: bool, variant: str, step: str) -> None:
+        """Report the state to the operator."""
+
+
+class PurgePause(SpacePause):
+    """
+    The pause of the purges for one reason, and its alert.
+
+    :ivar is_alerting: whether the last check found the purge paused.
+    """
+
+    def __init__(self, context: StorageContext, reason: Reason) -> None:
+        super().__init__(context)
+        self._reason = reason
+        self.is_alerting = False
+        context.metrics.history_purge_paused(reason, False)
 
     def _alert(self, is_paused: bool, variant: str, step: str) -> None:
         alarm = f"{self._reason}_purge_paused"

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from twisted.logger import Logger
 
 from callfs.ids import upload_prefix
+from callfs.jobs.bucket.location import note_complete
 from callfs.jobs.maintenance import bucket_ranges
 from callfs.jobs.maintenance.blob_inventory import Inventory
 from callfs.jobs.maintenance.bucket_ranges import (
@@ -136,6 +137,8 @@ class BucketInventory:
 
     async def _judge(self, progress: InventoryProgress) -> InventoryProgress:
         """Judge the bucket by the totals of all ranges, and end the pass unless deferred ranges must be marked."""
+        if not progress.missing:
+            await note_complete(self._context, progress.began_at)
         if not progress.deferred:
             await store_alarm(self._context, BUCKET_CONTENT, None)
         elif _is_implausible(progress.missing, progress.expected):

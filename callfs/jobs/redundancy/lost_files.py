@@ -14,6 +14,7 @@ from callfs.errors import (
     InsufficientShards,
     PeerUnavailable,
 )
+from callfs.jobs.bucket.location import copy_advice
 from callfs.jobs.maintenance.fsck_repair import remove_lost_file
 from callfs.metadata.features import Feature, require
 from callfs.metadata.records import SEPARATOR, prefix_range
@@ -53,11 +54,13 @@ class Page(msgspec.Struct, frozen=True):
 
     :param after: the cursor of the next page, or ``None`` after the last one.
     :param unchecked: the reason for each file that could not be verified, by path.
+    :param advice: how to get the files back if the bucket's location has changed.
     """
 
     after: str | None = None
     files: list[LostFile] = []
     unchecked: dict[str, str] = {}
+    advice: str = ""
 
 
 async def list_lost(context: StorageContext, after: str) -> Page:
@@ -76,7 +79,7 @@ async def list_lost(context: StorageContext, after: str) -> Page:
                     places = [each.placement for each in blob.stored_blobs()]
                     nodes = frozenset(each.instance_id for each in places if isinstance(each, LocalPlacement))
                     files.append(LostFile(inode.id, path, blob.sha256, context.metadata.store_id, nodes))
-            return Page(rows[-1][0], files)
+            return Page(rows[-1][0], files, advice=await copy_advice(context.metadata))
     return Page()
 
 

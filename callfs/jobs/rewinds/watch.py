@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredLock, gatherResults, succeed
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from callfs.errors import (
@@ -50,7 +51,8 @@ from callfs.storage.placement.rules import S3_BACKEND
 
 INTERVAL_SECONDS = 10.0
 
-_MAX_SAVES = 50
+_MAX_SAVES = 8
+_BACKOFF_SECONDS = 0.02
 _RECEIPTS = "receipts"
 ReadGarbage = Callable[..., Deferred[Sequence[Garbage]]]
 
@@ -103,6 +105,8 @@ class RewindWatch(Service):
         self._lock = DeferredLock()
         self._has_lost_command = False
         self._has_uncounted_change = False
+        self._unread: set[str] = set()
+        """The backends whose witness could not be read at the last attempt."""
         self._unrecorded: set[str] = set()
         """The sources of evidence whose rewind the store has refused to record."""
         self._jobs = [_job(context, _RECEIPTS, self._check_commands)]
@@ -161,6 +165,13 @@ class RewindWatch(Service):
             await self._check_new_connections(name)
         return bool(self._unrecorded) or (await read_timeline(self._context.metadata)).is_alarming
 
+    async def protects_bucket(self) -> bool:
+        """Return whether the bucket's objects must stay, because of a rewind or because none can be ruled out."""
+        keeper = self._keepers.get(S3_BACKEND)
+        if keeper is not None and (keeper.timeline is None or S3_BACKEND in self._unread):
+            await self._check_backend(S3_BACKEND)
+        return await self.is_rewound() or S3_BACKEND in self._unread
+
     async def _check_new_connections(self, name: str) -> None:
         keeper, connections = self._keepers[name], self._connections()
         if keeper.checked_connections != connections:
@@ -214,7 +225,9 @@ class RewindWatch(Service):
         async with keeper.lock:
             try:
                 if await keeper.is_usable():
-                    await _until_saved(partial(self._check_witness, name, keeper))
+                    await _until_saved(self._context, partial(self._check_witness, name, keeper))
+                else:
+                    self._unread.add(name)
             except (OSError, PeerUnavailable, S3Unusable) as error:
                 text = f"it cannot be updated, so a rewind of the database may go unnoticed: {error}"
                 problem = warning(
@@ -228,7 +241,11 @@ class RewindWatch(Service):
     async def _check_witness(self, name: str, keeper: Keeper) -> bool:
         """Verify and advance a witness. Return false if another node has replaced it meanwhile."""
         store = self._context.metadata
-        old = await load_witness(keeper.place)
+        try:
+            old = await load_witness(keeper.place)
+        except BaseException:
+            self._unread.add(name)
+            raise
         # Read the new state before verifying the old one. A rewind in between could otherwise escape both.
         new = await current_witness(store)
         is_rewound = old is not None and old != new and await proves_rewind(store, self._receipts, old)
@@ -237,6 +254,7 @@ class RewindWatch(Service):
                 return True
             new = await current_witness(store)
         self._set_unrecorded(name, False)
+        self._unread.discard(name)
         if is_rewound or keeper.timeline not in (None, new.timeline):
             keeper.take_inventory()
         if keeper.timeline != new.timeline and (await read_timeline(store)).is_alarming:
@@ -253,7 +271,7 @@ class RewindWatch(Service):
             async with keeper.lock:
                 with suppress(OSError, PeerUnavailable):
                     if await keeper.is_usable():
-                        await _until_saved(partial(self._add_evidence, keeper.place, receipts))
+                        await _until_saved(self._context, partial(self._add_evidence, keeper.place, receipts))
 
     async def _add_evidence(self, place: WitnessPlace, receipts: Sequence[Receipt]) -> bool:
         if (old := await load_witness(place)) is None:
@@ -301,19 +319,41 @@ class RewindGuard:
 
     :param watch: returns the watch, which needs the guarded store and is therefore built later. It returns ``None``
         if the store cannot lose commits, and in a worker, which runs neither job.
+    :param is_sole: returns whether no second database uses the bucket.
+    :param now: returns the current timestamp.
     """
 
-    def __init__(self, watch: Callable[[], RewindWatch | None]) -> None:
+    def __init__(
+        self,
+        watch: Callable[[], RewindWatch | None],
+        is_sole: Callable[[], Awaitable[bool]],
+        now: Callable[[], int],
+    ) -> None:
         self._watch = watch
+        self._is_sole = is_sole
+        self._now = now
 
     def guarding(self, read_garbage: ReadGarbage) -> ReadGarbage:
-        """Return a function like ``store.garbage`` that returns no rows from a server that is not checked."""
+        """
+        Return a function like ``store.garbage`` that returns no rows from a server that is not checked.
 
-        def garbage(now: int, backend: str, *args: Any, **kwargs: Any) -> Deferred[Sequence[Garbage]]:
+        No object of the bucket is due unless :meth:`may_delete_objects` holds. Reports can still look ahead. A disk
+        needs its space back, and no other database deletes from it.
+        """
+
+        @returns_deferred
+        async def garbage(now: int, backend: str, *args: Any, **kwargs: Any) -> Sequence[Garbage]:
             read, watch = partial(read_garbage, now, backend, *args, **kwargs), self._watch()
-            return read() if watch is None else watch.checked_garbage(read, backend)
+            is_deletion = backend == S3_BACKEND and now <= self._now()
+            rows = await (read() if watch is None else watch.checked_garbage(read, backend))
+            return () if rows and is_deletion and not await self.may_delete_objects() else rows
 
         return garbage
+
+    async def may_delete_objects(self) -> bool:
+        """Return whether this database alone uses the bucket, and is known not to have lost commits."""
+        watch = self._watch()
+        return await self._is_sole() and (watch is None or not await watch.protects_bucket())
 
     async def is_rewound(self) -> bool:
         """See :meth:`RewindWatch.is_rewound`."""
@@ -355,9 +395,11 @@ class WorkerReceiptWatch(PeriodicService):
             self._on_loss()
 
 
-async def _until_saved(update: Callable[[], Awaitable[bool]]) -> None:
+async def _until_saved(context: StorageContext, update: Callable[[], Awaitable[bool]]) -> None:
     """Repeat the update of a witness while other nodes are faster, so that their evidence is not overwritten."""
-    for _ in range(_MAX_SAVES):
+    for attempt in range(_MAX_SAVES):
+        if attempt > 1:
+            await deferLater(context.clock, _BACKOFF_SECONDS * 2**attempt * context.token_bytes(1)[0] / 256)
         if await update():
             return
     raise PeerUnavailable("other nodes keep replacing it")

@@ -2,6 +2,7 @@
 Routes under ``/v1/internal``, which peers and node commands call with the internal secret.
 
 - ``blobs``: raw blob access for peers
+- ``bucket``: this node's use of the bucket
 - ``health``: this node's checks of itself
 - ``inline``: inline content, for repairs
 - ``nodes``: node and replica administration

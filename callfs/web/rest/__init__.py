@@ -7,6 +7,7 @@ The REST API, with one resource class for each group of routes. Each module also
 - ``webhook_messages``: the messages of webhooks, for the OpenAPI description
 - ``history``: ``/v1/history`` and ``/v1/rollback``
 - ``policy``: ``/v1/policy`` and ``/v1/policies``
+- ``recall``: ``/v1/recall``
 - ``grants``: ``/v1/grants`` and ``/v1/shared``
 - ``usage``: ``/v1/usage`` and the usage of users
 - ``status``: ``/v1/status`` and ``/v1/nodes``

@@ -208,7 +208,7 @@ class Policy(Struct):
     """
     The fields that the directory sets itself, and the values in effect.
 
-    :param warnings: the parts of the policy that the cluster is too small for.
+    :param warnings: the parts of the policy that the cluster is too small for, or that affect backups.
     :param history_warnings: the history fields that have no effect, and why.
     :param quota_warnings: says so if the directory's own quota is below its usage.
     :param estimate: present with dry_run.

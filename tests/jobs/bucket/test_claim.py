@@ -1,0 +1,134 @@
+"""The protocol that tells a second database from a rewind, step by step, and the jobs that wait for it."""
+
+import secrets
+
+import pytest
+from twisted.internet.defer import succeed
+
+from callfs.errors import Conflict, PeerUnavailable
+from callfs.jobs.bucket.claim import INTERVAL_SECONDS, Claimant, ClaimWatch, check_second_database
+from callfs.jobs.maintenance.fsck_hold import held_blobs
+from callfs.jobs.maintenance.janitor import Janitor
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.features import Feature
+from callfs.metadata.records import SetRecord, prefix_range
+from callfs.storage.context import never_rewound
+from callfs.storage.settings import JanitorSettings
+from tests.support.advice import follows_advice
+from tests.support.engine import EngineCase
+
+
+class Bucket:
+    data, writes, is_down = None, 0, False
+
+    async def read_claim(self):
+        if self.is_down:
+            raise PeerUnavailable("down")
+        return self.data
+
+    async def write_claim(self, data):
+        self.data, self.writes = data, self.writes + 1
+
+
+class ClaimTests(EngineCase):
+    async def setUp(self):
+        await super().setUp()
+        self.bucket = Bucket()
+        self.other = await self.open_store("other.sqlite3")
+        self.addCleanup(self.other.close)
+
+    def claimant(self, store, seat):
+        parts = {"now": self.now, "clock": self.clock, "token_bytes": secrets.token_bytes}
+        return Claimant(store=store, bucket=self.bucket, node=seat, seat=lambda: seat, **parts)
+
+    async def start(self, store, seat):
+        await (claimant := self.claimant(store, seat)).check()
+        return claimant
+
+    async def intervals(self, count, *claimants):
+        for _ in range(count):
+            await self.advance(INTERVAL_SECONDS)
+            for each in claimants:
+                await each.check()
+
+    async def alarms(self):
+        return [bool(await check_second_database(each)) for each in (self.store, self.other)]
+
+    async def test_a_fresh_copy_never_proceeds_while_the_original_runs(self):
+        original = await self.start(self.store, "original")
+        writes = tuple(
+            SetRecord(key, None, value) for key, value in await self.store.records(*prefix_range("job/b"))
+        )
+        await self.other.apply(WriteRecords(at=0, lock="copy", writes=writes))
+        copy = await self.start(self.other, "copy")
+        for _ in range(10):
+            assert not copy.is_sole
+            await self.intervals(1, original, copy)
+        assert (await self.alarms(), original.is_sole) == ([True, True], False)
+        assert not (await self.start(self.store, "original")).is_sole
+        with pytest.raises(Conflict, match="second database"):
+            await copy.require_sole()
+
+        upload = (await self.put("/file")).inode.blob
+        await self.intervals(5, copy)
+        assert (await self.alarms(), copy.is_sole) == ([True, False], True)
+        assert (await held_blobs(self.other))(upload.id)
+
+    async def test_nodes_of_one_database_raise_no_alarm_and_come_to_rest(self):
+        nodes = [await self.start(self.store, seat) for seat in "abca"]
+        assert [each.is_sole for each in nodes] == [True, False, False, True]
+        await self.intervals(10, *nodes)
+        assert all(each.is_sole for each in nodes)
+        assert (await self.alarms(), self.bucket.writes) == ([False, False], 3)
+
+    async def test_a_restore_after_a_crash_waits_but_not_through_an_outage(self):
+        await self.start(self.store, "crashed")
+        restored = await self.start(self.other, "new machine")
+        await self.intervals(3, restored)
+        self.bucket.is_down = True
+        with pytest.raises(PeerUnavailable):
+            await self.intervals(1, restored)
+        self.bucket.is_down = False
+        await self.intervals(4, restored)
+        assert (restored.is_sole, await self.alarms()) == (False, [False, False])
+        await self.intervals(1, restored)
+        assert restored.is_sole
+
+    async def test_a_restore_in_place_or_after_a_clean_stop_does_not_wait(self):
+        await self.start(self.store, "here")
+        restored = await self.start(self.other, "here")
+        assert restored.is_sole
+        await restored.release()
+        assert (await self.start(self.store, "elsewhere")).is_sole
+
+    async def test_older_nodes_see_no_claim(self):
+        self.store.supports = lambda feature: feature < Feature.FORMAT_6
+        assert ((await self.start(self.store, "a")).is_sole, self.bucket.data) == (True, None)
+
+    @follows_advice("callfs.jobs.bucket.claim", "make the object callfs-claim")
+    async def test_a_failed_check_stops_deletions_and_says_so(self):
+        context = self.make_filesystem().context
+        watch = ClaimWatch(context, self.claimant(self.store, "a"), lambda: True)
+        self.bucket.is_down = True
+        assert (await watch.may_delete(), list(context.alarms.active)) == (False, ["s3_claim"])
+        self.bucket.is_down = False
+        assert (await watch.may_delete(), list(context.alarms.active)) == (True, [])
+
+    async def test_the_bucket_is_neither_swept_nor_cleared_of_uploads_meanwhile(self):
+        settings, may_delete = JanitorSettings(instance_id="a"), False
+        parts = {"now": self.now, "clock": self.clock, "metrics": self.metrics, "locks": self.locks}
+        janitor = Janitor(
+            metadata=self.store,
+            backends={"s3": self.backend},
+            settings=settings,
+            is_rewound=never_rewound,
+            may_delete_objects=lambda: succeed(may_delete),
+            **parts,
+        )
+        janitor.startService()
+        self.addCleanup(janitor.stopService)
+        for may_delete in (False, True):
+            await self.advance(settings.sweep_interval_seconds)
+            await self.idle()
+            steps = self.backend.steps.passed
+            assert [bool(steps["list_blobs"]), bool(steps["remove_stale_staged"])] == [may_delete] * 2
