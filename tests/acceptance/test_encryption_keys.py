@@ -201,7 +201,8 @@ def test_the_bucket_is_marked_and_converted(start_daemon, bucket, saved, tmp_pat
     assert "Not converted in the bucket: 1 replaced" in encryption(node, "rewrite")
     assert sum(MARKER in each for each in objects(bucket).values()) == 1
     assert "Deleted 1 object" in encryption(node, "rewrite", "--keep-old", "0")
-    assert sorted(map(len, objects(bucket).values()))[1:] == [len(content) + 56 + 38 * 16] * 2
+    sizes = [len(data) for key, data in objects(bucket).items() if key not in ("callfs-store", "callfs-claim")]
+    assert sizes == [len(content) + 56 + 38 * 16] * 2
     assert [node.client().content(path) for path in ("/old", "/copy")] == [content] * 2
 
     with closing(shared_server().client()) as client:

@@ -245,7 +245,7 @@ class TestDisk(PurgeCase):
         assert commands == []
 
     async def test_an_old_interruption_causes_no_pause(self):
-        self.patch(disk_purge, "_FIRST_STEP_BYTES", FILE)
+        self.patch(disk_purge, "FIRST_STEP_BYTES", FILE)
         self.patch(disk_purge, "SETTLE_SECONDS", 0)
         await self.disk.leave(MIB)
         self.store.steps.fail("DropGarbage", MetadataUnavailable("the store is down"))
