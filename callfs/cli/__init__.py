@@ -6,6 +6,7 @@ daemon's imports.
 
 - ``setup/``, ``server``, ``serve``, ``config``, ``user``, ``webhook``, ``tls``: set up and run a node
 - ``node``, ``policy``, ``redundancy/``, ``replication``, ``erasure``, ``cluster/``: manage a running cluster
+- ``cluster_init/``: create a cluster, or convert a server to one
 - ``backups/``, ``fsck/``, ``metadata/``: back up, check and migrate the data
 - ``encryption/``: manage encryption at rest
 - ``importing/``, ``exporting/``: bring ordinary files in and out
@@ -49,7 +50,7 @@ COMMANDS = {
     "config": ("callfs.cli.config", "config", "Validate, show or create the configuration."),
     "metadata": ("callfs.cli.metadata.commands", "metadata", "Migrate the metadata to another store."),
     "cluster": (
-        "callfs.cli.cluster.commands",
+        "callfs.cli.cluster_init.command",
         "cluster",
         "Create and manage a cluster: init, join, status, remove.",
     ),

@@ -56,7 +56,8 @@ def connect(
     :raises DaemonFailure: ``url`` is invalid, or the secret cannot be sent in a header.
     """
     scheme = "https" if config.tls else "http"
-    base = default_base_url(config.server.listen_addr, scheme) if url is None else base_url(url, scheme)
+    peer_scheme = "https" if config.peer_tls else "http"
+    base = default_base_url(config.server.listen_addr, scheme) if url is None else base_url(url, peer_scheme)
     if base is None:
         raise DaemonFailure(f"{url} is not a valid base URL; use the form https://node-1.example:8443")
     if token_for is not None:

@@ -19,6 +19,7 @@ _LISTEN_KEYS = (
     "metrics.listen_addr",
     "s3.listen_addr",
     "sftp.listen_addr",
+    "instance_discovery.listen_addr",
     "server.acme_listen_addr",
 )
 EXAMPLE_API_KEYS = frozenset(("default-api-key",))
@@ -273,8 +274,12 @@ def _acme(config: Config) -> Iterator[Problem]:
     server, key = config.server, "server.acme_domains"
     if not server.acme_domains:
         return
-    if has_peers(config):
-        yield Problem(key, "works only on a single node: in a cluster, use server.cert_file or a reverse proxy")
+    if has_peers(config) and config.instance_discovery.listen_addr is None:
+        yield Problem(
+            key,
+            "works only on a single node, or with instance_discovery.listen_addr: run 'callfs cluster init "
+            "--convert', or use server.cert_file or a reverse proxy",
+        )
     elif config.acme_path is None:
         yield Problem(key, "needs a directory for the certificate: set backend.localfs_root_path")
     if server.protocol == "http":
@@ -286,12 +291,22 @@ def _acme(config: Config) -> Iterator[Problem]:
 def _raft_certificates(config: Config) -> Iterator[Problem]:
     raft = config.raft
     files = {"cert": raft.tls_cert_file, "key": raft.tls_key_file, "ca": raft.tls_ca_file}
-    if raft.tls_ca_key_file is not None and not config.tls:
+    if raft.tls_ca_key_file is not None and not config.peer_tls:
         yield Problem("raft.tls_ca_key_file", "needs HTTPS, because joining nodes receive the cluster's secrets")
     if any(files.values()) or raft.tls_ca_key_file is not None:
         for name, path in files.items():
             if path is None:
                 yield Problem(f"raft.tls_{name}_file", "missing: mutual TLS needs certificate, key and CA")
+
+
+def _peer_listener(config: Config) -> Iterator[Problem]:
+    discovery, key = config.instance_discovery, "instance_discovery.listen_addr"
+    if discovery.listen_addr is None:
+        return
+    if not config.raft_metadata or config.raft.tls_cert_file is None:
+        yield Problem(key, "needs metadata_store.type: raft, and the certificate in raft.tls_cert_file")
+    if discovery.advertise_url is None or not config.advertise_url.startswith("https://"):
+        yield Problem(key, "needs the HTTPS URL of this port in instance_discovery.advertise_url")
 
 
 def _listen_addresses(config: Config) -> Iterator[Problem]:
@@ -414,6 +429,7 @@ _RULES: tuple[Callable[[Config], Iterator[Problem]], ...] = (
     _certificates,
     _acme,
     _raft_certificates,
+    _peer_listener,
     _listen_addresses,
     _backends,
     _inline_size,

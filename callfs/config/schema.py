@@ -293,6 +293,7 @@ class InstanceDiscoveryConfig:
 
     instance_id: Annotated[str, INSTANCE_ID] = "callfs-instance-1"
     peer_endpoints: Annotated[Mapping[str, str], MapOf(INSTANCE_ID, BaseUrl())] = field(default_factory=dict)
+    listen_addr: Annotated[str | None, Optional(ListenAddress())] = None
     advertise_url: Annotated[str | None, Optional(BaseUrl(scheme_needed=False))] = None
     zone: Annotated[str | None, Optional(INSTANCE_ID)] = None
 
@@ -455,7 +456,12 @@ class Config:
     def advertise_url(self) -> str:
         """The URL at which other nodes reach this one. Defaults to the URL that clients use."""
         given = self.instance_discovery.advertise_url
-        return addresses.base_url(given, "https" if self.tls else "http") or "" if given else self.external_url
+        return addresses.base_url(given, "https" if self.peer_tls else "http") or "" if given else self.external_url
+
+    @property
+    def peer_tls(self) -> bool:
+        """Whether other nodes reach this one with TLS."""
+        return self.tls or self.instance_discovery.listen_addr is not None
 
     @property
     def is_url_guessed(self) -> bool:

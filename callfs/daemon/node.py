@@ -287,6 +287,7 @@ class Node:
     :param jobs: all background jobs. Only the main process starts them.
     :param rewind_watch: the one job that workers start too. ``None`` unless the store is on a database server.
     :param s3_api: ``None`` unless ``s3.listen_addr`` is set.
+    :param peer_listener: ``None`` unless ``instance_discovery.listen_addr`` is set.
     :param sftp_listener: ``None`` unless ``sftp.listen_addr`` is set.
     :param challenge_listener: ``None`` unless ``server.acme_domains`` is set.
     """
@@ -328,6 +329,7 @@ class Node:
     site: CallFSSite
     metrics_site: CallFSSite
     s3_api: S3Api | None
+    peer_listener: Factory | None
     sftp_listener: Factory | None
     challenge_listener: Factory | None
 
@@ -716,6 +718,9 @@ def build(
 
         check = in_main_process(readiness, processes)
         s3_api = S3Api(config, reactor, filesystem, storage.jobs, authenticator, api, certificates.server, check)
+    peer_listener = None
+    if certificates.for_peers is not None:
+        peer_listener = api.add_listener(None, certificates.for_peers)
     sftp_listener = None
     if host_keys is not None:
         sftp_listener = add_sftp_listener(
@@ -763,6 +768,7 @@ def build(
         site=api,
         metrics_site=site([PublicMetricsResource(render)], []),
         s3_api=s3_api,
+        peer_listener=peer_listener,
         sftp_listener=sftp_listener,
         challenge_listener=challenge_listener,
     )

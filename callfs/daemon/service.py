@@ -200,6 +200,8 @@ class NodeService(Service):
         self._http_3_port = serve_http_3(config, self._reactor, node.site, node.certificates.server, node.processes)
         if self._node.s3_api is not None and config.s3.listen_addr:
             await self._listen(self._node.s3_api.listener, config.s3.listen_addr, "s3.listen_addr")
+        if node.peer_listener is not None and (address := config.instance_discovery.listen_addr):
+            await self._listen(node.peer_listener, address, "instance_discovery.listen_addr")
         if node.sftp_listener is not None and config.sftp.listen_addr:
             await self._listen(node.sftp_listener, config.sftp.listen_addr, "sftp.listen_addr")
         if config.metrics.listen_addr:

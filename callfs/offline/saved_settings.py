@@ -31,8 +31,16 @@ from callfs.runtime.file_owner import copy_owner
 
 PREFIX = "settings-"
 RECOVERY_KEY_BYTES = 32
-MACHINE_SETTINGS = ("metadata_store.", "raft.", "dlm.", "backend.localfs_root_path", "encryption.key_file")
-"""The prefixes of the settings that say where a machine keeps its data. A new machine has its own."""
+MACHINE_SETTINGS = (
+    "metadata_store.",
+    "raft.",
+    "dlm.",
+    "backend.localfs_root_path",
+    "encryption.key_file",
+    "instance_discovery.listen_addr",
+    "instance_discovery.advertise_url",
+)
+"""The prefixes of the settings that say where a machine keeps its data and meets its peers. Each has its own."""
 OFFSITE_FILES = ("offsite.env", "offsite-ca.pem", "offsite-google.json")
 ACME_FILES = ("account.key", "server.pem")
 FILE_SETTINGS = (

@@ -225,6 +225,8 @@ instance_discovery:
   #instance_id: callfs-instance-1
   # Maps instance IDs to API URLs
   #peer_endpoints: {}
+  # A second address of the API, with the certificate in raft.tls_cert_file. 'callfs cluster init --convert' sets it.
+  #listen_addr: null
   # URL at which other nodes reach this one; defaults to server.external_url
   #advertise_url: null
   # Nodes that can fail together, such as those of one rack or host, share a zone; by default each is its own

@@ -341,13 +341,12 @@ def test_socket_from_systemd(node, pebble, key):
     assert presented(node, pebble.trust())
 
 
-def test_cluster_init_names_the_setting(node):
-    before = node.config_path.read_text()
-    address = ("--address", f"{node.host}:{node.port}", "--raft-port", str(free_port()))
+def test_cluster_init_keeps_automatic_https(node):
+    address = ("--address", f"{node.host}:{free_port()}", "--raft-port", str(free_port()))
     done = command(node, "cluster", "init", *address, "--no-start")
-    assert (done.returncode, node.config_path.read_text()) == (1, before)
-    assert "server.acme_domains works only on a single node" in done.stderr
-    assert "cert_file" not in done.stderr
+    assert done.returncode == 0, done.stderr
+    assert "acme_domains" in node.config_path.read_text()
+    assert command(node, "config", "validate").returncode == 0
 
 
 def test_rate_limit(node, pebble):

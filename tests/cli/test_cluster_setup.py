@@ -429,7 +429,7 @@ def test_the_identity_is_removed_before_the_database(empty_node, node):
     assert [call for call in calls.seen if call in steps][:3] == steps
 
 
-@pytest.mark.parametrize("content", ["entry", "user", "blob", "identity", "postgres", "bucket", "certificate"])
+@pytest.mark.parametrize("content", ["entry", "user", "blob", "identity", "postgres", "bucket"])
 def test_data_is_never_replaced(empty_node, node, content):
     shutil.copytree(empty_node, node.directory)
     data, settings = node.directory / "data", yaml.safe_load(node.file.read_text())
@@ -448,8 +448,6 @@ def test_data_is_never_replaced(empty_node, node, content):
         (data / "identity.json").unlink()
     elif content == "bucket":
         settings["backend"]["s3_bucket_name"] = "files"
-    elif content == "certificate":
-        settings["server"] |= {"cert_file": "config.yaml", "key_file": "config.yaml"}
     node.file.write_text(yaml.safe_dump(settings))
     before = files_in(node.directory)
     result = callfs("cluster", "init", *node.options, "--no-start")

@@ -52,6 +52,15 @@ def test_conflict(folder, rest, problem):
     assert problem in folder.problem(ON + rest)
 
 
+def test_a_member_needs_a_port_with_the_certificate_of_its_cluster(folder):
+    node = f"{ON}}}\nmetadata_store: {{type: raft}}\n"
+    port = "instance_discovery: {listen_addr: ':8444', advertise_url: 'https://10.0.0.1:8444'}\n"
+    raft = "raft: {tls_cert_file: config.yaml, tls_key_file: config.yaml, tls_ca_file: config.yaml}"
+    assert folder.load(node + port + raft).config.external_url == "https://files.example.org:8443"
+    assert "raft.tls_cert_file" in folder.problem(node + port)
+    assert "needs the HTTPS URL" in folder.problem(node + port.replace("https", "http") + raft)
+
+
 def test_off_by_default(folder):
     loaded = folder.load("server: {listen_addr: ':80', acme_email: a@example.org}")
     assert (loaded.config.tls, loaded.config.acme_path) == (False, None)

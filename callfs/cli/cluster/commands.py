@@ -17,7 +17,7 @@ from callfs.cli.cluster.failure import reporting
 from callfs.cli.cluster.identity import NodeOptions
 from callfs.cli.cluster.keys import request_join
 from callfs.cli.cluster.recover import recover
-from callfs.cli.cluster.setup import init_command, join_with_token, node_options
+from callfs.cli.cluster.setup import join_with_token, node_options
 from callfs.cli.cluster.status import MemberView, NodeView, gather_view, parse_node_view, render_view
 from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.options import config_option, config_path, load_configuration
@@ -45,7 +45,7 @@ def cluster() -> None:
     """
 
 
-for _command in (init_command, token_command, renew_command, recover):
+for _command in (token_command, renew_command, recover):
     cluster.add_command(_command)
 
 

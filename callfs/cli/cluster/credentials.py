@@ -64,9 +64,13 @@ def issue_token(config: Config, lifetime_seconds: int, token_file: str | None) -
         path = Path(token_file)
         replace_durably(path.parent.resolve() / path.name, f"{text}\n".encode())
         command = f"{command} --token-file {shlex.quote(token_file)}"
+    keys = ""
+    if (key_file := config.encryption.key_file) is not None:
+        keys = f" First copy {key_file} to it, with the same owner and mode."
+        command = f"{command} --key-file {shlex.quote(str(key_file))}"
     return (
         f"To add a node, run this on it within {text_from_seconds(lifetime_seconds)}. Keep the token secret: it "
-        f"gives full access to the cluster.\n\n    {command}"
+        f"gives full access to the cluster.{keys}\n\n    {command}"
     )
 
 

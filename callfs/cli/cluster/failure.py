@@ -16,6 +16,7 @@ from callfs.cli.output import os_error_text
 from callfs.client.daemon import DaemonFailure
 from callfs.config.sources import ConfigurationError
 from callfs.errors import KeysUnusable, StartupError
+from callfs.offline.reporting import CommandFailed
 
 
 class SetupFailed(Exception):
@@ -31,7 +32,7 @@ def reporting(command: str) -> Iterator[None]:
         return
     except KeysUnusable as error:
         message, status = str(error), USAGE_STATUS
-    except (SetupFailed, DaemonFailure, StartupError) as error:
+    except (SetupFailed, CommandFailed, DaemonFailure, StartupError) as error:
         message = str(error)
     except ConfigurationError as error:
         message, status = f"the configuration would be invalid:\n{error}", USAGE_STATUS

@@ -13,10 +13,11 @@ from pathlib import Path
 from typing import Any
 
 from callfs.cli.cluster.failure import SetupFailed
-from callfs.config.addresses import HostPort
+from callfs.config.addresses import HostPort, tcp_address
 from callfs.config.schema import Config
 
 API_PORT = 8443
+SECOND_API_PORT = 8444
 RAFT_PORT = 7000
 
 _SIOCGIFADDR = 0x8915
@@ -36,8 +37,11 @@ class NodeOptions:
 
     def match(self, config: Config) -> bool:
         """Return whether a configuration has the values of all options that were given."""
+        address = self.address
+        if address is not None and config.instance_discovery.listen_addr is not None:
+            address = beside_listener(address, config)
         return (
-            (self.address is None or config.advertise_url == f"https://{self.address}")
+            (address is None or config.advertise_url == f"https://{address}")
             and (self.raft_port is None or config.raft_advertise_addr.endswith(f":{self.raft_port}"))
             and self.node_id in (None, config.raft_node_id)
             and self.zone in (None, config.instance_discovery.zone)
@@ -59,10 +63,15 @@ class NodeIdentity:
     raft_port: int
     zone: str | None = None
 
+    @property
+    def is_loopback(self) -> bool:
+        """Whether the other nodes are on this machine."""
+        return _is_loopback(self.address.host)
+
     def settings(self) -> dict[str, Any]:
         """Return the settings that differ between nodes, by full key."""
         host, url = self.address.host, f"https://{self.address}"
-        is_loopback = _is_loopback(host)
+        is_loopback = self.is_loopback
         # A host name may resolve to another address after a restart, and an address may be that of a NAT gateway.
         everywhere = "::" if ":" in host else "0.0.0.0"  # noqa: S104 - the other nodes must reach this one
         settings = {
@@ -77,6 +86,15 @@ class NodeIdentity:
             settings["instance_discovery.zone"] = self.zone
         # Nodes on one machine cannot share the default metrics port.
         return settings | ({"metrics.listen_addr": ""} if is_loopback else {})
+
+
+def beside_listener(address: HostPort, config: Config) -> HostPort:
+    """Return the address for the peers of a node that keeps its listener, which may have the default port."""
+    public = tcp_address(config.server.listen_addr)
+    # A socket from systemd has the default port too.
+    if address.port == API_PORT and (public is None or public.port == API_PORT):
+        return HostPort(address.host, SECOND_API_PORT)
+    return address
 
 
 def default_node_id(address: HostPort | None = None) -> str:

@@ -11,16 +11,18 @@ import socket
 import stat
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import Any
 
+import click
 from cryptography import x509
 
 from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.cluster.data_owner import acting_as_owner, create_directory
 from callfs.cli.cluster.failure import SetupFailed
-from callfs.cli.cluster.identity import NodeIdentity
+from callfs.cli.cluster.identity import NodeIdentity, beside_listener
 from callfs.cli.cluster.unused_store import remove_unused, require_unused
 from callfs.cli.config import initial_configuration, new_key, target_file
 from callfs.cli.options import load_configuration
@@ -31,7 +33,7 @@ from callfs.config.merge import assemble, flatten_tree
 from callfs.config.parsers import parse_yaml
 from callfs.config.rules import rule_problems
 from callfs.config.schema import Config
-from callfs.config.shared import SHARED_KEYS
+from callfs.config.shared import PUBLIC_KEYS, SHARED_KEYS
 from callfs.config.sources import ConfigurationError, Origin
 from callfs.runtime.certificates import (
     LOOPBACK_NAMES,
@@ -49,6 +51,11 @@ _HEADER = "# A node of a CallFS cluster. All other settings use their defaults; 
 _PLAIN_KEY = re.compile(r"(?!(true|false|null|yes|no|on|off)$)[a-z][a-z0-9_]+")
 
 
+def conversion_record(config_file: Path) -> Path:
+    """Return the file that exists from the first change of ``init --convert`` until it is finished or undone."""
+    return config_file.with_name(".unfinished-conversion")
+
+
 class NodeFiles:
     """
     A node's configuration file, which may not exist yet, and the certificates next to it.
@@ -63,6 +70,8 @@ class NodeFiles:
         found = config_file if directory is not None else find_file(config_file, Path.cwd())
         self.path = target_file(found, directory).absolute()
         self.pending = self.path.with_name(f"{self.path.name}.pending")
+        if os.path.exists(conversion_record(self.path)):
+            raise SetupFailed("a conversion is unfinished; run 'callfs cluster init --convert' again")
         self.existing: Config | None = None
         if self.path.exists():
             self.existing = load_configuration(self.path, warn=False).config
@@ -89,7 +98,7 @@ class NodeFiles:
         :raises SetupFailed: the node has data, or its configuration cannot be converted.
         :raises ConfigurationError: the result is invalid.
         """
-        existing, prefix = self.existing, "cluster" if self.path.stem == "config" else f"{self.path.stem}-cluster"
+        existing = self.existing
         if data is None and existing is not None:
             data = existing.backend.localfs_root_path
         root = data.absolute() if data else Path("/var/lib/callfs" if self.path == SYSTEM_FILE else "data")
@@ -100,48 +109,53 @@ class NodeFiles:
         # The environment may override the data directory.
         root = single_node.backend.localfs_root_path or root
         stored_root = root.relative_to(self.path.parent) if root.is_relative_to(self.path.parent) else root
+        keeps_listener = self._keeps_listener(is_first=shared is None)
+        if existing is not None and keeps_listener:
+            identity = replace(identity, address=beside_listener(identity.address, existing))
         settings = {
-            **identity.settings(),
-            "server.protocol": None,
-            "server.cert_file": f"{prefix}-node.crt",
-            "server.key_file": f"{prefix}-node.key",
+            **member_settings(self.path, identity, stored_root, keeps_listener),
             "backend.localfs_root_path": str(stored_root),
-            "backend.internal_proxy_ca_file": f"{prefix}-ca.crt",
-            "backend.internal_proxy_skip_tls_verify": None,
-            "metadata_store.type": "raft",
             "metadata_store.sqlite_path": None,
-            "dlm.type": "raft",
-            "raft.node_id": None,
-            "raft.bootstrap": None,
-            "raft.data_dir": str(stored_root / "raft"),
-            "raft.tls_cert_file": f"{prefix}-node.crt",
-            "raft.tls_key_file": f"{prefix}-node.key",
-            "raft.tls_ca_file": f"{prefix}-ca.crt",
-            "raft.tls_ca_key_file": f"{prefix}-ca.key",
             **({} if shared is None else {key: shared.get(key) for key in SHARED_KEYS}),
             **({} if key_file is None else {"encryption.key_file": str(key_file)}),
         }
+        # Nodes on one machine cannot share ports.
+        if shared is not None and not identity.is_loopback:
+            settings |= {key: shared[key] for key in PUBLIC_KEYS if key in shared}
+        if self._has_public_url():
+            settings.pop("server.external_url", None)
         for key, value in settings.items():
             _set(tree, key, value)
         config = self._assemble(tree, fixed=[key for key in settings if key.endswith(("_file", "secret", "type"))])
-        if config.server.acme_domains:
-            raise SetupFailed(
-                "server.acme_domains works only on a single node, so nothing was changed. Remove the server.acme_ "
-                "settings; the nodes of a cluster get their certificates from its own CA"
-            )
         if problems := rule_problems(config):
             raise ConfigurationError(problems)
         stores = [each for each in (existing, single_node, config) if each is not None]
         require_unused(*stores)
         return NodePlan(self, identity, tree, config, stores)
 
+    def _has_public_url(self) -> bool:
+        """Return whether the operator has chosen an HTTPS URL for the clients."""
+        config = self.existing
+        if config is None or not config.external_url.startswith("https://"):
+            return False
+        return self.cluster_config is None or config.external_url != config.advertise_url
+
+    def _keeps_listener(self, is_first: bool) -> bool:
+        """Return whether clients depend on the listener as it is, so that the other nodes need a second one."""
+        if (config := self.existing) is None:
+            return False
+        if self.cluster_config is not None:
+            return config.instance_discovery.listen_addr is not None
+        # A joining node has no clients yet, so its proxy is the cluster's load balancer, which expects HTTPS.
+        return config.tls or (is_first and self._has_public_url() and bool(config.server.trusted_proxies))
+
     def _keep_existing(self, existing: Config, tree: Tree) -> None:
         """Merge the existing settings into ``tree``."""
         require_unused(existing)
         old = copy.deepcopy(dict(read_file(self.path).tree))
-        if self.cluster_config is None and (existing.raft_metadata or existing.server.cert_file is not None):
+        if self.cluster_config is None and existing.raft_metadata:
             raise SetupFailed(
-                f"{self.path} already has Raft settings or a certificate, so nothing was changed. Remove them, or "
+                f"{self.path} already has Raft settings, so nothing was changed. Remove them, or "
                 "follow 'Set up a cluster manually' in the manual's cluster guide"
             )
         del tree["auth"]["api_key_users"], tree["auth"]["admins"], tree["backend"]["inline_max_size"]
@@ -196,18 +210,18 @@ class NodePlan:
         create_directory(path.parent, root)
         with locked_data_directory(self.config, self._files.existing):
             require_unused(*self._stores)
-            like = path if path.exists() else path.parent
-            if like.stat().st_uid == 0 and not _is_shared_by_root(like.stat()):
-                # The daemon runs as the owner of the data directory.
-                like = root or like
+            like = ownership_model(path, root)
             self._keep_old_files()
             write_like(pending, _HEADER + "".join(_yaml_lines(self._tree)), like)
             remove_unused(*self._stores)
-            self._write_certificates(ca, like)
+            write_certificates(path, self.config.raft_node_id, self._identity.address.host, ca, like)
             with acting_as_owner(*self.config.data_paths()):
                 yield
             pending.rename(path)
             sync_path(path.parent)
+        old, url = self._files.existing, self.config.external_url
+        if old is not None and old.server.external_url and old.external_url != url:
+            click.echo(f"Warning: server.external_url has changed from {old.external_url} to {url}.", err=True)
 
     def _keep_old_files(self) -> None:
         """Give the existing configuration and CA a second name."""
@@ -219,18 +233,53 @@ class NodePlan:
         for path in old:
             os.link(path, f"{path}{suffix}", follow_symlinks=False)
 
-    def _write_certificates(self, ca: CertificateAuthority, like: Path) -> None:
-        key, raft = generate_key(), self.config.raft
-        hosts = [self._identity.address.host, *filter(is_host, [socket.gethostname()]), *LOOPBACK_NAMES]
-        certificate = ca.issue(key, self.config.raft_node_id, [general_name(host) for host in hosts])
-        for path, text in (
-            (raft.tls_ca_key_file, key_pem(ca.key)),
-            (raft.tls_key_file, key_pem(key)),
-            (raft.tls_ca_file, certificate_pem(ca.certificate)),
-            (raft.tls_cert_file, certificate_pem(certificate)),
-        ):
-            assert path is not None
-            write_like(path, text, like)
+
+def certificate_files(config_file: Path) -> dict[str, Path]:
+    """Return the certificates and keys that belong next to a configuration, by full key."""
+    prefix = "cluster" if config_file.stem == "config" else f"{config_file.stem}-cluster"
+    names = {"cert": "node.crt", "key": "node.key", "ca": "ca.crt", "ca_key": "ca.key"}
+    return {f"raft.tls_{kind}_file": config_file.with_name(f"{prefix}-{name}") for kind, name in names.items()}
+
+
+def member_settings(config_file: Path, identity: NodeIdentity, root: Path, keeps_listener: bool) -> dict[str, Any]:
+    """
+    Return the settings that make a node a member, by full key. ``None`` removes a setting.
+
+    :param keeps_listener: whether the ``server`` section stays as it is, and the other nodes get a second port.
+    """
+    files = {key: path.name for key, path in certificate_files(config_file).items()}
+    settings = {
+        **identity.settings(),
+        "server.protocol": None,
+        "server.cert_file": files["raft.tls_cert_file"],
+        "server.key_file": files["raft.tls_key_file"],
+        "backend.internal_proxy_ca_file": files["raft.tls_ca_file"],
+        "backend.internal_proxy_skip_tls_verify": None,
+        "metadata_store.type": "raft",
+        "dlm.type": "raft",
+        "raft.node_id": None,
+        "raft.bootstrap": None,
+        "raft.data_dir": str(root / "raft"),
+        **files,
+    }
+    if not keeps_listener:
+        return settings
+    settings["instance_discovery.listen_addr"] = settings["server.listen_addr"]
+    return {key: value for key, value in settings.items() if not key.startswith(("server.", "metrics."))}
+
+
+def write_certificates(config_file: Path, node_id: str, host: str, ca: CertificateAuthority, like: Path) -> None:
+    """Issue a node's certificate, and write all of :func:`certificate_files`. See :func:`write_like`."""
+    key, files = generate_key(), certificate_files(config_file)
+    hosts = [host, *filter(is_host, [socket.gethostname()]), *LOOPBACK_NAMES]
+    certificate = ca.issue(key, node_id, [general_name(each) for each in hosts])
+    for setting, text in (
+        ("raft.tls_ca_key_file", key_pem(ca.key)),
+        ("raft.tls_key_file", key_pem(key)),
+        ("raft.tls_ca_file", certificate_pem(ca.certificate)),
+        ("raft.tls_cert_file", certificate_pem(certificate)),
+    ):
+        write_like(files[setting], text, like)
 
 
 @contextmanager
@@ -252,6 +301,15 @@ def locked_data_directory(config: Config, previous: Config | None = None) -> Ite
                 directory.lock()
             locks.callback(directory.unlock)
         yield
+
+
+def ownership_model(config_file: Path, root: Path | None) -> Path:
+    """Return the argument for :func:`write_like` that lets the daemon read a file next to its configuration."""
+    like = config_file if config_file.exists() else config_file.parent
+    if like.stat().st_uid == 0 and not _is_shared_by_root(like.stat()):
+        # The daemon runs as the owner of the data directory.
+        return root or like
+    return like
 
 
 def write_like(path: Path, text: str, like: Path) -> None:

@@ -12,12 +12,13 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
+from urllib.parse import urlsplit
 
 import click
 from cryptography import x509
 
 from callfs.backends.localfs.root import DataDirectory
-from callfs.cli.cluster.credentials import TOKEN_VARIABLE, hide_token, issue_token, read_token, token_options
+from callfs.cli.cluster.credentials import TOKEN_VARIABLE, hide_token, issue_token, read_token
 from callfs.cli.cluster.data_owner import acting_as_owner
 from callfs.cli.cluster.enrollment import KnownNodes, enroll, fetch_ca, member_client, wait_for_member
 from callfs.cli.cluster.failure import SetupFailed, reporting
@@ -41,7 +42,7 @@ from callfs.cli.cluster.unused_store import (
     require_mounted,
 )
 from callfs.cli.connect import connect
-from callfs.cli.options import config_option, config_path
+from callfs.cli.options import config_path
 from callfs.cli.output import os_error_text
 from callfs.client.daemon import DaemonFailure
 from callfs.cluster.join_token import JoinToken, fingerprint
@@ -52,7 +53,7 @@ from callfs.ids import new_store_id
 from callfs.metadata.features import COMMAND_VERSION
 from callfs.raft.membership import Member, Membership
 from callfs.raft.types import bootstrap_write
-from callfs.runtime.certificates import CertificateAuthority
+from callfs.runtime.certificates import CertificateAuthority, general_name
 from callfs.runtime.durable_files import replace_durably
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -105,43 +106,29 @@ def node_options(function: F) -> F:
     return function
 
 
-@click.command("init")
-@config_option
-@node_options
-@token_options
-def init_command(
-    address: HostPort | None,
-    raft_port: int | None,
-    node_id: str | None,
-    zone: str | None,
+def init_cluster(
+    options: NodeOptions,
+    *,
     directory: Path | None,
-    data: Path | None,
     no_start: bool,
     expires: int,
     token_file: str | None,
+    configure_service: Callable[[], object],
 ) -> None:
     """
-    Create a cluster with this machine as its first node, and print the command that adds the others.
+    Configure this node as the first of a new cluster, and start it.
 
-    The command writes the configuration, a CA and the node's certificate. It then starts the systemd service, or
-    runs the node in the foreground if there is none. It never replaces a store that holds data. On a node that is
-    already set up, it only starts the node.
-
-    The configuration loses its comments, and the previous file is saved as config.yaml.single-node. The files
-    cluster-ca.crt, cluster-ca.key, cluster-node.crt and cluster-node.key are beside it. The CA lasts 30 years. If
-    the command fails, fix the cause and run it again.
-
-    Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
+    :param configure_service: called once the configuration is written, if systemd runs the node.
     """
-    if token_file == "-":  # noqa: S105 - a file name
-        raise click.UsageError("To print only a token, run 'callfs cluster token --token-file -' afterwards.")
     with reporting("init"):
-        files, options = NodeFiles(config_path(), directory), NodeOptions(address, raft_port, node_id, data, zone)
+        files = NodeFiles(config_path(), directory)
         daemon = Daemon(files.path)
         config = _reusable_config(files, options)
         is_new = config is None
         if config is None:
             config = _create_cluster(files, options, daemon)
+        if daemon.is_service and not has_joined(config):
+            configure_service()
         # A restart prints no token, because the output may be a log.
         invitation = _ADDING_HINT
         renews_token = token_file is not None and not no_start and has_joined(config)
@@ -150,7 +137,7 @@ def init_command(
 
         def summary(view: NodeView) -> str:
             text = _renew_token(config, view, expires, token_file) if renews_token else invitation
-            return f"{_summary(config, view)}\n\n{text}"
+            return f"{ready_summary(config, view)}\n\n{text}"
 
         if no_start:
             click.echo(f"The node was not started.\n{invitation}")
@@ -170,7 +157,7 @@ def _renew_token(config: Config, view: NodeView, expires: int, token_file: str |
 
 def _create_cluster(files: NodeFiles, options: NodeOptions, daemon: Daemon) -> Config:
     _require_never_member(files)
-    identity = _identity(options, options.address or only_address())
+    identity = new_identity(options, options.address or only_address())
     plan = files.plan(identity, options.data)
     config = plan.config
     daemon.require_access(config, files.existing)
@@ -258,7 +245,7 @@ def join_with_token(
         elif replaces:
             _replace_lost_node(config, daemon, member_url, force)
         join = None if is_member else partial(_request_join, config, member_url)
-        daemon.start("join", config, join, partial(_summary, config))
+        daemon.start("join", config, join, partial(ready_summary, config))
 
 
 def _is_of_another_cluster(config: Config, url: str, token: JoinToken | None, is_member: bool) -> bool:
@@ -293,7 +280,7 @@ def _configure_joiner(
         _require_never_member(files)
     elif not replaces:
         _require_disk_not_lost(old, known)
-    identity = _identity(options, options.address or HostPort(enrollment.local_host, API_PORT))
+    identity = new_identity(options, options.address or HostPort(enrollment.local_host, API_PORT))
     if options.node_id is None and identity.node_id in known.running:
         identity = replace(identity, node_id=default_node_id(identity.address))
     plan = files.plan(identity, options.data, enrollment.settings, options.key_file)
@@ -377,7 +364,8 @@ def _ca_fingerprint(config: Config) -> str:
     return fingerprint(read_certificate(config.raft.tls_ca_file))
 
 
-def _identity(options: NodeOptions, address: HostPort) -> NodeIdentity:
+def new_identity(options: NodeOptions, address: HostPort) -> NodeIdentity:
+    """Validate the options, and fill in their defaults."""
     for option, value in (("--node-id", options.node_id), ("--zone", options.zone)):
         if value is not None and re.fullmatch(r"[A-Za-z0-9._-]{1,64}", value) is None:
             raise click.BadParameter("use 1 to 64 of A-Z a-z 0-9 . _ -", param_hint=option)
@@ -417,11 +405,22 @@ def _start_over(files: NodeFiles, config: Config) -> str:
     )
 
 
-def _summary(config: Config, view: NodeView) -> str:
+def ready_summary(config: Config, view: NodeView) -> str:
+    """Describe a ready node, and how clients reach it."""
     voters = sum(member.voter for member in view.members)
     advice = "" if voters >= _MIN_FAULT_TOLERANT_VOTERS else " It needs three to survive the loss of a node."
-    login = shlex.join(["callfs", "login", "--ca-file", str(config.raft.tls_ca_file), config.external_url])
-    return (
-        f"Node {view.node_id} is ready. The cluster has {voters} voter{'s' * (voters != 1)}.{advice}\n\n"
-        f"To log in, run this here, or on another machine with a copy of the CA file:\n\n    {login}"
-    )
+    ready = f"Node {view.node_id} is ready. The cluster has {voters} voter{'s' * (voters != 1)}.{advice}"
+    if config.instance_discovery.listen_addr is not None:
+        return f"{ready}\n\nClients still use {config.external_url}. Other nodes use {config.advertise_url}."
+    login = shlex.join(["callfs", "login", "--ca-file", str(config.raft.tls_ca_file), _login_url(config)])
+    return f"{ready}\n\nTo log in, run this here, or on another machine with a copy of the CA file:\n\n    {login}"
+
+
+def _login_url(config: Config) -> str:
+    """Return the public URL if the node's certificate is valid for it, and otherwise the node's own."""
+    with suppress(x509.ExtensionNotFound, ValueError):
+        extensions = read_certificate(config.raft.tls_cert_file).extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        if general_name(urlsplit(config.external_url).hostname or "") in names:
+            return config.external_url
+    return config.advertise_url

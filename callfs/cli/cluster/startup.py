@@ -125,7 +125,7 @@ class Daemon:
             self._is_stopped = False
         elif running_pid(config) is None:
             sys.exit(self._run_in_foreground(command, config, join, summary))
-        click.echo(summary(_wait_until_ready(config, join, _READY_TIMEOUT_SECONDS)))
+        click.echo(summary(wait_until_ready(config, join, _READY_TIMEOUT_SECONDS)))
 
     def _run_in_foreground(
         self, command: str, config: Config, join: Callable[[], object] | None, summary: Summary
@@ -137,7 +137,7 @@ class Daemon:
         def finish() -> None:
             try:
                 with reporting(command):
-                    click.echo(summary(_wait_until_ready(config, join, math.inf)), err=True)
+                    click.echo(summary(wait_until_ready(config, join, math.inf)), err=True)
             except BaseException:
                 failed.set()
                 os.kill(os.getpid(), signal.SIGTERM)
@@ -165,7 +165,7 @@ def _systemctl(*arguments: str) -> str:
     return (result.stdout or "").strip()
 
 
-def _wait_until_ready(config: Config, join: Callable[[], object] | None, timeout_seconds: float) -> NodeView:
+def wait_until_ready(config: Config, join: Callable[[], object] | None, timeout_seconds: float) -> NodeView:
     """Join the cluster if necessary, and return the node's view once it is a voter and serves requests."""
     client = connect(config, timeout_seconds=_PROBE_TIMEOUT_SECONDS)
     started, has_asked = time.monotonic(), False

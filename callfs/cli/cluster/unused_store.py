@@ -50,6 +50,17 @@ def is_unstarted_cluster(config: Config) -> bool:
         return not has_joined(config) and _has_rows(log.path, "SELECT 1 FROM facts WHERE name = 'cluster'", False)
 
 
+def has_registered(config: Config) -> bool:
+    """
+    Return whether a stopped node has recorded its present URL in the Raft metadata, or may have.
+
+    A node does so before it serves a request or runs a job. Until then, it has changed no content.
+    """
+    with acting_as_owner(*config.data_paths()):
+        state, query = current_state(config.raft.data_dir), "SELECT 1 FROM instances WHERE api_endpoint = ?"
+        return state is not None and _has_rows(state, query, True, config.advertise_url)
+
+
 def is_unadopted(config: Config) -> bool:
     """Return whether the data directory is new, and has not been accepted in place of a lost one."""
     assert config.backend.localfs_root_path is not None
@@ -84,8 +95,8 @@ def require_unused(*configs: Config) -> None:
             location = _find_metadata(config) or _find_content(config, roots_with_database)
         if location:
             raise SetupFailed(
-                f"{location} holds data, so nothing was changed. To keep the data in a new cluster, follow "
-                "'Convert a node that has data' in the manual's cluster guide. To discard it, stop the node and "
+                f"{location} holds data, so nothing was changed. To keep the data in a new cluster, run "
+                "'callfs cluster init --convert'. To discard it, stop the node and "
                 "empty its data directory. To leave it alone, pass --directory with a new directory"
             )
 
@@ -116,12 +127,12 @@ def _find_content(config: Config, roots_with_database: set[Path | None]) -> Path
     return root if directory.has_blobs() or has_unknown_store else None
 
 
-def _has_rows(path: Path, query: str, if_unreadable: bool) -> bool:
+def _has_rows(path: Path, query: str, if_unreadable: bool, *parameters: str) -> bool:
     try:
         with closing(
             DatabaseFile(path, read_only=True, busy_seconds=_BUSY_SECONDS).reader(may_wait=True)
         ) as reader:
-            return bool(reader.execute(query).fetchall())
+            return bool(reader.execute(query, parameters).fetchall())
     except (sqlite3.Error, StoreUnusable):
         return if_unreadable
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 from prometheus_client import CollectorRegistry
@@ -30,6 +32,7 @@ class Certificates:
     The certificates of a node. The expiry of the Raft certificates is monitored by the Raft membership instead.
 
     :ivar server: the certificate presented to clients, or ``None`` if the server uses plain HTTP.
+    :ivar for_peers: the certificate presented at ``instance_discovery.listen_addr``, if that is set.
     :ivar renewal: the job of automatic HTTPS, if that is enabled. Only the main process starts it.
     :param peer_clients: the clients that verify other nodes' certificates.
     :param raft: the Raft certificates, if any.
@@ -45,6 +48,8 @@ class Certificates:
         reactor: Any,
     ) -> None:
         self.server = _server_tls(config)
+        files = _peer_files(config)
+        self.for_peers = None if files is None else ServerTLS(*files, (HTTP_2, HTTP_1))
         self.renewal = AcmeRenewal(config, reactor, registry) if config.server.acme_domains else None
         self._peer_clients = peer_clients
         self._raft = raft
@@ -119,6 +124,8 @@ class Certificates:
         self._try_reload(lambda: self._verify_peers(config))
         if self._raft is not None:
             self._try_reload(self._raft.reload)
+        if self.for_peers is not None and (files := _peer_files(config)) is not None:
+            self._try_reload(partial(self.for_peers.reload, *files))
         self._try_reload(self._load_acme)
         cert_file, key_file = config.server.cert_file, config.server.key_file
         if self.server is not None and cert_file is not None and key_file is not None:
@@ -146,6 +153,13 @@ def _log_reload_failure(error: Exception) -> None:
     _log.error(
         "certificates can't be reloaded, keeping the old ones: {reason}", event="reload_failed", reason=str(error)
     )
+
+
+def _peer_files(config: Config) -> tuple[Path, Path] | None:
+    raft = config.raft
+    if config.instance_discovery.listen_addr is None or raft.tls_cert_file is None or raft.tls_key_file is None:
+        return None
+    return raft.tls_cert_file, raft.tls_key_file
 
 
 def _server_tls(config: Config) -> ServerTLS | None:

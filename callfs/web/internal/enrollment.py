@@ -56,6 +56,8 @@ class EnrollmentResource:
     async def enroll(self, request: Request) -> Response:
         """Return the CA's key and the shared settings to the holder of a valid join token."""
         _, key_file = self._ca_files()
+        if not request.secure:
+            raise PermissionDenied("joining needs HTTPS; use the URL that 'callfs cluster token' prints")
         token = JoinToken.parse((await read_json(request, _EnrollBody)).token)
         secrets = (secret.reveal() for secret in self.config.auth.internal_proxy_secret)
         if token is None or not token.is_signed_by(secrets):

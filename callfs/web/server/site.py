@@ -134,14 +134,17 @@ class CallFSSite(Factory):
         self.handoff: Handoff | None = None
         self.connection_ended: Callable[[Any], object] = _ignore_close
 
-    def add_listener(self, front_end: FrontEnd, tls: IOpenSSLServerConnectionCreator | None) -> Factory:
+    def add_listener(self, front_end: FrontEnd | None, tls: IOpenSSLServerConnectionCreator | None) -> Factory:
         """
         Return the factory for another port, on which ``front_end`` receives all requests.
 
         The port shares the site's limits, readiness and shutdown. All processes of a node must add the same
         listeners in the same order.
+
+        :param front_end: ``None`` for the front ends of the main port.
         """
-        context = replace(self._context, front_ends=FrontEnds((), front_end))
+        front_ends = self._context.front_ends if front_end is None else FrontEnds((), front_end)
+        context = replace(self._context, front_ends=front_ends)
         self._listeners.append(_Listener(context, tls))
         self.settings = self._context.settings
         return self.add_protocol(partial(_build_local_connection, self._listeners[-1]))
