@@ -21,7 +21,7 @@ RUN pip wheel --no-deps --no-build-isolation --no-index --wheel-dir /wheel . \
 FROM debian:12-slim
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates fonts-liberation \
-        libisal2 libseccomp2 libstdc++6 python3 tini \
+        libisal2 libseccomp2 libstdc++6 python3 restic tini \
     && rm -rf /var/lib/apt/lists/*
 # A new volume takes its owner from its mount point. The nodes of a cluster share their join token in /join.
 RUN groupadd --gid 10001 callfs \

@@ -6,12 +6,14 @@ import json
 import random
 import secrets
 import shlex
+import shutil
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from threading import Event
 
 import boto3
+import psycopg
 import pytest
 import yaml
 from botocore.config import Config
@@ -20,7 +22,7 @@ import callfs
 from callfs.cli.tls import self_signed_pair
 from tests.support import postgres
 from tests.support.containers import IMAGE
-from tests.support.helm_chart import ACCEPTED, OPTIONS, REFUSED, STATELESS
+from tests.support.helm_chart import ACCEPTED, CHART, OPTIONS, REFUSED, STATELESS
 from tests.support.kubernetes import ApiServer, Namespace
 from tests.support.manual import block
 from tests.support.pods import Deployment
@@ -222,6 +224,59 @@ def test_changes_replace_the_pods(standalone, namespace):
     assert settings(namespace)["limits"] == {"auth_failures": 5}
 
 
+def test_as_a_dependency(namespace):
+    parent = namespace.directory / "app"
+    shutil.copytree(CHART, parent / "charts/callfs")
+    version = yaml.safe_load((CHART / "Chart.yaml").read_text())["version"]
+    copies = [
+        {"name": "callfs", "version": version, "alias": each, "condition": f"{each}.enabled"} for each in "ab"
+    ]
+    chart = {"apiVersion": "v2", "name": "app", "version": "1.0.0", "dependencies": copies}
+    (parent / "Chart.yaml").write_text(json.dumps(chart))
+    first = {
+        "fullnameOverride": "files",
+        "serviceAccount": {"existingName": "app"},
+        "serviceMonitor": {"enabled": True},
+    }
+    namespace.run("kubectl create serviceaccount app")
+    namespace.run(
+        "helm install shop ./app --values -", {"global": {"team": "x"}, "a": first, "b": {"enabled": False}}
+    )
+    for kind, name in (("deployments", "files"), ("serviceaccounts", "app")):
+        assert [each["metadata"]["name"] for each in namespace.get(kind)["items"]] == [name]
+    pod = namespace.create(namespace.pod_manifest("files"))
+    assert (pod["spec"]["serviceAccountName"], pod["spec"]["automountServiceAccountToken"]) == ("app", False)
+    label = namespace.get("servicemonitor", "files")["spec"]["jobLabel"]
+    assert "callfs" in namespace.get("service", "files-metrics")["metadata"]["labels"][label]
+
+    upgrade = "helm upgrade shop ./app --reset-then-reuse-values --values -"
+    namespace.run(upgrade, {"b": {"enabled": True, "nameOverride": "media"}})
+    assert (
+        not namespace.get("service", "shop-media")["spec"]["selector"].items() <= pod["metadata"]["labels"].items()
+    )
+    assert "are named files" in namespace.refused(upgrade, {"a": {"fullnameOverride": "other"}})
+    assert "condition: callfs.enabled" in namespace.refused(INSTALL, {"enabled": False})
+
+
+@pytest.mark.parametrize("case", ["stateless", "autoscaled"])
+def test_an_upgrade_keeps_the_scale(namespace, case):
+    namespace.run(INSTALL, ACCEPTED[case])
+    namespace.run("kubectl scale deployment/callfs --replicas 5")
+    namespace.run(UPGRADE, {"image": {"tag": "new"}})
+    assert namespace.get("deployment", "callfs")["spec"]["replicas"] == 5
+    assert ("replicas:" in namespace.run(TEMPLATE, ACCEPTED[case])) == (case == "stateless")
+
+
+def test_the_backup_runs_beside_the_node_but_gets_no_requests(namespace):
+    namespace.run(INSTALL, ACCEPTED["standalone with options"])
+    pod = namespace.get("cronjob", "callfs-backup")["spec"]["jobTemplate"]["spec"]["template"]
+    selector = namespace.get("service", "callfs")["spec"]["selector"]
+    (rule,) = pod["spec"]["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    assert rule["labelSelector"]["matchLabels"] == selector
+    assert not selector.items() <= pod["metadata"]["labels"].items()
+    assert [each["spec"]["suspend"] for each in namespace.get("cronjobs")["items"]] == [False, True]
+
+
 # The nodes
 
 
@@ -304,6 +359,55 @@ def test_replace_stateless_nodes(stateless, namespace, deployment):
     assert_healthy_cluster(pods)
     done = pods[0].exec("callfs", "fsck", "--adopt-unclaimed")
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("source", ["volume", "repository"])
+@pytest.mark.parametrize("mode", ["standalone", "stateless"])
+def test_back_up_and_restore(request, namespace, deployment, minio, mode, source):
+    request.getfixturevalue(mode)
+    namespace.run(UPGRADE, {"replicas": 1, "config": {"server": {"workers": 1}}})
+    (pod,), key, content = deployment.roll_out(), password(namespace), random.randbytes(100_000)
+    with closing(pod.client(key)) as client:
+        client.stored("/file", content)
+    namespace.run(block("kubernetes", "first-backup"))
+    deployment.run_job("first-backup")
+    restore, lost_claims = block("kubernetes", "create job restore"), []
+    if source == "repository":
+        (namespace.directory / "offsite.env").write_text(
+            f"RESTIC_REPOSITORY=s3:{minio.endpoint}/offsite-{secrets.token_hex(4)}\nRESTIC_PASSWORD=for-restic\n"
+            f"AWS_ACCESS_KEY_ID={minio.access_key}\nAWS_SECRET_ACCESS_KEY={minio.secret_key}\n"
+        )
+        namespace.run(block("kubernetes", "restic init"))
+        namespace.run("kubectl create job nightly --from=cronjob/callfs-backup")
+        assert "Sent to" in deployment.run_job("nightly").log
+        restore = restore.replace("replicas=0", "replicas=0 --set backup.restore.fromOffsite=true")
+        lost_claims.append("callfs-backup")
+    eventually(lambda: "/var/backups" in pod.exec("callfs", "status", "--json").stdout, what="the backup's record")
+
+    deployment.close()
+    values = json.loads(namespace.run("helm get values callfs --output json"))
+    namespace.run("helm uninstall callfs; kubectl delete secret callfs")
+    if mode == "stateless":
+        values["objectStore"]["bucket"] += "-new"
+        minio.client().create_bucket(Bucket=values["objectStore"]["bucket"])
+        with psycopg.connect(namespace.environment["DSN"]) as connection:
+            connection.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+    else:
+        lost_claims.append("callfs")
+    for claim in lost_claims:
+        shutil.rmtree(deployment.path(namespace.get("pvc", claim)["metadata"]["uid"]))
+    (namespace.directory / "values.yaml").write_text(json.dumps(values))
+    namespace.run(restore)
+    deployment.run_job("restore")
+    namespace.run(block("kubernetes", "--reset-values"))
+    (pod,) = deployment.roll_out()
+    with closing(pod.client(key)) as client:
+        assert client.content("/file") == content
+        client.stored("/new", content)
+    namespace.run("kubectl create job next --from=cronjob/callfs-backup")
+    deployment.run_job("next")
+    if mode == "stateless":  # the other mode rightly warns that the test's volumes share a disk
+        eventually(lambda: pod.exec("callfs", "status").returncode == 0, within_seconds=30, what="a calm status")
 
 
 def test_upload_finishes_during_termination(standalone, namespace, deployment):

@@ -24,6 +24,7 @@ OPTIONS = {
     "extraEnv": [{"name": "TZ", "value": "UTC"}],
     "extraVolumes": [{"name": "backup", "persistentVolumeClaim": {"claimName": "backup"}}],
     "extraVolumeMounts": [{"name": "backup", "mountPath": "/backup"}],
+    "backup": {"enabled": True, "keep": {"monthly": 0}, "offsite": {"existingSecret": "offsite"}},
     "resources": {"limits": {"cpu": 2}},
     "podSecurityContext": {"runAsUser": 1000660000},
     "serviceAccount": {"annotations": {"role": "storage"}},
@@ -42,6 +43,7 @@ ACCEPTED = {
     "existing claim": {"persistence": {"existingClaim": "files"}, "replicas": 0},
     "stateless": STATELESS,
     "stateless with options": STATELESS | OPTIONS | {"replicas": 8, "podIPFamily": "IPv6"},
+    "autoscaled": STATELESS | {"replicas": "external"},
     "stateless with TLS": STATELESS | {"tls": {"existingSecret": "tls", "skipPeerVerification": True}},
 }
 
@@ -56,6 +58,12 @@ REFUSED = [
     ("size", {"persistence": {"size": "1Gi"}}),
     ("runAsUser", {"podSecurityContext": {"runAsUser": 0}}),
     ("replicas", {"replicas": 2}),
+    ("replicas", {"replicas": "external"}),
+    ("fullnameOverride", {"fullnameOverride": "My Files"}),
+    ("annotations", {"serviceAccount": {"existingName": "app", "annotations": {"role": "storage"}}}),
+    ("schedule", {"backup": {"schedule": "nightly"}}),
+    ("newest", {"backup": {"keep": {"newest": 0}}}),
+    ("existingSecret", {"backup": {"restore": {"fromOffsite": True}}}),
     ("postgres", {"postgres": {"existingSecret": "database"}}),
     ("bucket", {"objectStore": {"bucket": "content"}}),
     ("postgres", STATELESS | {"postgres": {"existingSecret": ""}}),

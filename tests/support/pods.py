@@ -25,7 +25,7 @@ class Pod(Container):
     def __init__(self, deployment, manifest, address):
         self.name = manifest["metadata"]["name"]
         (self._spec,) = manifest["spec"]["containers"]
-        self.ports = {each["name"]: each["containerPort"] for each in self._spec["ports"]}
+        self.ports = {each["name"]: each["containerPort"] for each in self._spec.get("ports", ())}
         security = manifest["spec"]["securityContext"]
         assert security["fsGroup"] == security["runAsGroup"], "a container has no supplementary groups"
         service = {
@@ -53,7 +53,7 @@ class Pod(Container):
                 value = fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
             else:
                 value = re.sub(r"\$\((\w+)\)", lambda match: found[match[1]], variable.get("value", ""))
-            if variable["name"].endswith("LISTEN_ADDR") and value:
+            if variable["name"].endswith("LISTEN_ADDR") and value.startswith(":"):
                 value = address + value
             found[variable["name"]] = value
         return found
@@ -135,7 +135,8 @@ class Deployment:
                 yield from self._namespace.get("configmap", source["configMap"]["name"])["data"].items()
             else:
                 values = self._namespace.secret(source["secret"]["name"])
-                yield from ((item["path"], values[item["key"]]) for item in source["secret"]["items"])
+                items = source["secret"].get("items") or [{"key": key, "path": key} for key in values]
+                yield from ((item["path"], values[item["key"]]) for item in items)
 
     def start_pod(self):
         """Start a pod with a new name and address, and wait for its startup probe."""
@@ -143,6 +144,20 @@ class Deployment:
         pod = Pod(self, manifest, f"{self._subnet}.{len(self._all) + 1}")
         self._all.append(pod.start())
         pod.wait_for_probe("startup")
+        return pod
+
+    def run_job(self, name):
+        """Run the pod of a Job, which must succeed, and return it. The Service's name leads to a ready pod."""
+        job = self._namespace.get("job", name)
+        service = f"{self._name}.{job['metadata']['namespace']}.svc"
+        hosts = "".join(f"{each.address} {service}\n" for each in self.ready[:1])
+        self.path("/etc/hosts").write_text(f"127.0.0.1 localhost\n{hosts}")
+        template = job["spec"]["template"]
+        template["metadata"]["generateName"] = f"{name}-"
+        manifest = self._namespace.create({"apiVersion": "v1", "kind": "Pod", **template})
+        pod = Pod(self, manifest, f"{self._subnet}.{len(self._all) + 1}")
+        self._all.append(pod.start())
+        assert pod.wait() == 0, pod.log
         return pod
 
     def roll_out(self):
@@ -169,5 +184,6 @@ class Deployment:
 
     def close(self):
         """Kill all pods."""
+        self.ready = ()
         for each in self._all:
             each.stop(SIGKILL)

@@ -1,11 +1,20 @@
 # The values of the CallFS chart; see docs/start/kubernetes.rst.
 
+# For a parent chart's "condition: callfs.enabled". The parent's global values have no effect here.
+enabled: true
+
+# The resources are named RELEASE-callfs. The first value replaces "callfs", and the second the whole name. Each copy
+# of the chart in one release needs its own.
+nameOverride: ""
+fullnameOverride: ""
+
 # standalone: one node that keeps everything on a volume.
 # stateless: nodes that keep everything in an existing PostgreSQL database and bucket.
 # An upgrade cannot change the mode.
 mode: standalone
 
-# The number of nodes. The default is 3 in stateless mode. Standalone mode allows only 1, or 0 to stop the node.
+# The number of nodes. Standalone mode allows only 1, or 0 to stop the node. By default, stateless mode starts with 3,
+# and an upgrade keeps the number that "kubectl scale" has set. With an autoscaler, set "external" to omit the field.
 # replicas: 3
 
 # No image is published. Build it from the Dockerfile, and push it to your registry or load it into the cluster.
@@ -32,6 +41,27 @@ persistence:
   size: 20Gi
   storageClass: ""        # defaults to the cluster's default class
   existingClaim: ""       # replaces size and storageClass
+
+# A CronJob that backs up the metadata and all content to a second volume, and a suspended one that restores them.
+backup:
+  enabled: false
+  schedule: "17 3 * * *"
+  keep: {newest: 7, daily: 7, weekly: 4, monthly: 12}
+  extraArgs: []           # for "callfs backup"
+  # The volume needs room for all content. "helm uninstall" keeps it. If its class binds it only for the first job,
+  # "helm --wait" waits until then, so start a job by hand or use an existing claim.
+  persistence:
+    size: 40Gi
+    storageClass: ""
+    existingClaim: ""     # replaces size and storageClass
+  offsite:
+    # A Secret with restic's variables in the key offsite.env. Its other keys, such as a CA for RESTIC_CACERT, appear
+    # in /etc/callfs-offsite. The image has neither ssh nor rclone.
+    existingSecret: ""
+  restore:
+    name: ""              # of a backup on the volume; defaults to the newest
+    fromOffsite: false    # download the backup to the volume first
+    extraArgs: []         # for "callfs restore", such as [--snapshot=ID]
 
 # The database of stateless mode. Allow 8 connections per node, and for twice as many nodes during a rollout.
 postgres:
@@ -133,6 +163,7 @@ podSecurityContext:
   fsGroup: 10001
 
 serviceAccount:
+  existingName: ""        # use this account instead of creating one
   annotations: {}
 podAnnotations: {}
 podLabels: {}

@@ -3,7 +3,7 @@
 {{ mergeOverwrite (include "callfs.managedSettings" . | fromYaml) (deepCopy .Values.config) | toYaml }}
 {{- end -}}
 
-{{/* Relative paths refer to the Secrets that deployment.yaml projects next to config.yaml. */}}
+{{/* Relative paths refer to the Secrets that _pod.tpl projects next to config.yaml. */}}
 {{- define "callfs.managedSettings" -}}
 server:
   external_url: {{ include "callfs.externalUrl" . | quote }}

@@ -1,14 +1,22 @@
-{{/* The name of the resources. It contains "callfs", which the alert rules expect in the name of the scrape job. */}}
+{{/* The name of the resources. */}}
 {{- define "callfs.name" -}}
-{{- if contains "callfs" .Release.Name -}}
+{{- $name := .Values.nameOverride | default "callfs" -}}
+{{- if .Values.fullnameOverride -}}
+{{ .Values.fullnameOverride }}
+{{- else if contains $name .Release.Name -}}
 {{ .Release.Name }}
 {{- else -}}
-{{ .Release.Name | trunc 48 | trimSuffix "-" }}-callfs
+{{ .Release.Name | trunc (sub 54 (len $name) | int) | trimSuffix "-" }}-{{ $name }}
 {{- end -}}
 {{- end -}}
 
+{{/* Either override changes this label, so that two copies in one release never select each other's pods. */}}
+{{- define "callfs.appName" -}}
+{{ .Values.fullnameOverride | default .Values.nameOverride | default "callfs" }}
+{{- end -}}
+
 {{- define "callfs.selector" -}}
-app.kubernetes.io/name: callfs
+app.kubernetes.io/name: {{ include "callfs.appName" . | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 

@@ -8,10 +8,15 @@ metadata:
   labels:
     {{- include "callfs.labels" . | nindent 4 }}
 spec:
-  {{- if hasKey .Values "replicas" }}
+  {{- if eq (toString .Values.replicas) "external" }}
+  # An autoscaler sets the number of nodes.
+  {{- else if hasKey .Values "replicas" }}
   replicas: {{ int .Values.replicas }}
+  {{- else if $isStateless }}
+  {{- $installed := lookup "apps/v1" "Deployment" .Release.Namespace (include "callfs.name" .) }}
+  replicas: {{ dig "spec" "replicas" 0 $installed | default 3 }}
   {{- else }}
-  replicas: {{ ternary 3 1 $isStateless }}
+  replicas: 1
   {{- end }}
   strategy:
     {{- if $isStateless }}
@@ -39,23 +44,11 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      serviceAccountName: {{ include "callfs.name" . }}
-      # A node would report the variables of its Service, such as CALLFS_PORT, as unknown settings.
-      enableServiceLinks: false
+      {{- include "callfs.podFields" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ add .Values.shutdown.delaySeconds .Values.shutdown.timeoutSeconds 15 }}
-      securityContext:
-        runAsNonRoot: true
-        seccompProfile:
-          type: RuntimeDefault
-        # By default, Kubernetes would visit every stored file at each start.
-        fsGroupChangePolicy: OnRootMismatch
-        {{- with .Values.podSecurityContext }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
       containers:
         - name: callfs
-          image: {{ include "callfs.image" . | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "callfs.containerFields" . | nindent 10 }}
           # A config.yaml on the volume must not take precedence, for the node or for "kubectl exec".
           args: [server, --config, /etc/callfs/config.yaml]
           workingDir: /etc/callfs
@@ -127,73 +120,13 @@ spec:
             preStop:
               exec:
                 command: [sleep, {{ int .Values.shutdown.delaySeconds | quote }}]
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-          {{- with .Values.resources }}
-          resources:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
           volumeMounts:
-            - {name: config, mountPath: /etc/callfs, readOnly: true}
-            - {name: data, mountPath: /var/lib/callfs}
-            - {name: tmp, mountPath: /tmp}
-            {{- with .Values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "callfs.volumeMounts" . | nindent 12 }}
       volumes:
-        - name: config
-          projected:
-            defaultMode: 288  # 0440
-            sources:
-              - configMap:
-                  name: {{ include "callfs.name" . }}
-              - secret:
-                  name: {{ include "callfs.secretName" . | quote }}
-                  items:
-                    - {key: root-password, path: root-password}
-                    - {key: internal-secret, path: internal-secret}
-                    - {key: link-secret, path: link-secret}
-                    - {key: key-secret, path: key-secret}
-              {{- with .Values.tls.existingSecret }}
-              - secret:
-                  name: {{ quote . }}
-                  items:
-                    - {key: tls.crt, path: tls.crt}
-                    - {key: tls.key, path: tls.key}
-              {{- end }}
-              {{- with .Values.postgres.existingSecret }}
-              - secret:
-                  name: {{ quote . }}
-                  items:
-                    - {key: {{ quote $.Values.postgres.secretKey }}, path: postgres-dsn}
-              {{- end }}
-              {{- with .Values.objectStore.existingSecret }}
-              - secret:
-                  name: {{ quote . }}
-                  items:
-                    - {key: access-key, path: s3-access-key}
-                    - {key: secret-key, path: s3-secret-key}
-              {{- end }}
-        - name: data
-          {{- if $isStateless }}
-          emptyDir: {}  # only the home directory of commands
-          {{- else }}
-          persistentVolumeClaim:
-            claimName: {{ include "callfs.claimName" . | quote }}
-          {{- end }}
-        - name: tmp
-          emptyDir: {}
-        {{- with .Values.extraVolumes }}
+        {{- include "callfs.volumes" . | nindent 8 }}
+      {{- with .Values.affinity }}
+      affinity:
         {{- toYaml . | nindent 8 }}
-        {{- end }}
-      {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" }}
-      {{- with index $.Values $field }}
-      {{ $field }}:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
       {{- end }}
       {{- if $isStateless }}
       topologySpreadConstraints:

@@ -8,6 +8,7 @@ metadata:
   labels:
     {{- include "callfs.labels" . | nindent 4 }}
     app.kubernetes.io/component: metrics
+    callfs/job: {{ printf "callfs-%s" (include "callfs.name" .) }}
 spec:
   clusterIP: None
   selector:
@@ -28,6 +29,10 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
+  {{- if not (contains "callfs" (include "callfs.name" .)) }}
+  # The alert rules expect "callfs" in the name of the scrape job.
+  jobLabel: callfs/job
+  {{- end }}
   selector:
     matchLabels:
       {{- include "callfs.selector" . | nindent 6 }}
