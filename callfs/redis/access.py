@@ -10,9 +10,10 @@ from typing import Any
 from OpenSSL import crypto
 from twisted.internet.endpoints import HostnameEndpoint, UNIXClientEndpoint, wrapClientTLS
 from twisted.internet.interfaces import IStreamClientEndpoint
-from twisted.internet.ssl import Certificate, optionsForClientTLS, platformTrust, trustRootFromCertificates
+from twisted.internet.ssl import Certificate, optionsForClientTLS, trustRootFromCertificates
 
 from callfs.runtime.tls_hostnames import HostnameVerifier
+from callfs.runtime.tls_trust import SystemTrust
 
 DEFAULT_PORT = 6379
 
@@ -54,7 +55,7 @@ class RedisAccess:
         endpoint = HostnameEndpoint(reactor, host, port, timeout=connect_seconds)
         if not self.tls:
             return endpoint
-        trust = platformTrust() if self.ca_file is None else _load_trust_root(self.ca_file)
+        trust = SystemTrust() if self.ca_file is None else _load_trust_root(self.ca_file)
         creator = HostnameVerifier(optionsForClientTLS(host, trustRoot=trust), host)
         wrapped: IStreamClientEndpoint = wrapClientTLS(creator, endpoint)
         return wrapped

@@ -19,6 +19,8 @@ Low-level building blocks that the rest of CallFS runs on.
 ``tls_endpoints.py``      Adds that transport to factories and client endpoints
 ``tls_hostnames.py``      Checks a server's certificate against its host name
 ``interface_proxies.py``  Proxies for objects that provide zope interfaces
+``trust_store.py``        The CAs that outgoing connections trust
+``tls_trust.py``          The same CAs for Twisted
 ``certificates.py``       Creates keys and X.509 certificates
 ``durable_files.py``      Directories and small files that survive a power failure
 ``disk_space.py``         Detects full disks and keeps an emergency reserve

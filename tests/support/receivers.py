@@ -3,10 +3,13 @@
 import email
 import email.policy
 import json
+import ssl
 import sys
 import threading
 from http.server import BaseHTTPRequestHandler
 from socketserver import StreamRequestHandler, ThreadingTCPServer
+
+from callfs.cli.tls import self_signed_pair
 
 TOKEN = "s3cret-t0ken"
 
@@ -27,11 +30,22 @@ __main__.main()
 """A launcher for a daemon whose rounds take half a second."""
 
 
+def new_certificate(path, name="127.0.0.1"):
+    """Write a self-signed certificate, and return a server's TLS context for it."""
+    for file, text in zip((path, path.with_suffix(".key")), self_signed_pair([name], days=2), strict=True):
+        file.write_text(text)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(path, path.with_suffix(".key"))
+    return context
+
+
 class _Server(ThreadingTCPServer):
     daemon_threads = True
 
-    def __init__(self, handler):
+    def __init__(self, handler, tls):
         super().__init__(("127.0.0.1", 0), handler)
+        if tls is not None:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
         self.address = f"127.0.0.1:{self.server_address[1]}"
         self.messages = []
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
@@ -52,18 +66,20 @@ class _Http(BaseHTTPRequestHandler):
 
     def _respond(self):
         self.server.responding.wait(60)
-        self.wfile.write(f"HTTP/1.0 {self.server.status} {self.path}\r\n\r\n{self.path}".encode())
+        echo = f"{self.server.status} {self.path}\r\n\r\n{self.path}"
+        self.wfile.write(f"HTTP/1.0 {self.server.answers.get(self.path, echo)}".encode())
 
 
 class HttpReceiver(_Server):
     """A receiver of JSON messages, with ``title`` and ``message``, and of heartbeats. It echoes the secret path."""
 
-    def __init__(self):
+    def __init__(self, tls=None):
         self.heartbeats = []
         self.status = 200
+        self.answers = {}  # whole responses, by path
         self.responding = threading.Event()
         self.responding.set()
-        super().__init__(_Http)
+        super().__init__(_Http, tls)
         self.url = f"json://{self.address}/{TOKEN}"
         self.heartbeat_url = f"http://{self.address}/{TOKEN}"
 
@@ -88,7 +104,7 @@ class _Smtp(StreamRequestHandler):
 class MailReceiver(_Server):
     """A mail server."""
 
-    def __init__(self):
+    def __init__(self, tls=None):
         self.to_login = b"235 welcome"
-        super().__init__(_Smtp)
+        super().__init__(_Smtp, tls)
         self.url = f"mailto://owner:{TOKEN}@{self.address}?from=callfs@example.org&to=owner@example.org"

@@ -14,13 +14,13 @@ from twisted.internet.ssl import (
     CertificateOptions,
     TLSVersion,
     optionsForClientTLS,
-    platformTrust,
     trustRootFromCertificates,
 )
 from twisted.web.iweb import IPolicyForHTTPS
 from zope.interface import implementer
 
 from callfs.errors import StartupError
+from callfs.runtime.tls_trust import SystemTrust
 
 _PEM_END = b"-----END CERTIFICATE-----"
 
@@ -69,7 +69,7 @@ class VerifiedPeers:
     """
 
     def __init__(self, ca_certificates: Sequence[Certificate] = ()) -> None:
-        self._trust = trustRootFromCertificates(list(ca_certificates)) if ca_certificates else platformTrust()
+        self._trust = trustRootFromCertificates(list(ca_certificates)) if ca_certificates else SystemTrust()
 
     def creatorForNetloc(self, hostname: bytes, port: int) -> IOpenSSLClientConnectionCreator:
         return optionsForClientTLS(hostname.decode("ascii"), trustRoot=self._trust)

@@ -9,7 +9,6 @@ from typing import Any
 from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import ReadOnlyCredentials
-from botocore.session import Session
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
@@ -18,6 +17,7 @@ from callfs.backends.s3.errors import S3NoCredentials
 from callfs.backends.s3.settings import S3Settings
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.threads import ThreadRunner
+from callfs.runtime.trust_store import aws_session
 
 _REFRESH_SECONDS = 60.0
 """How long credentials from the chain are cached. The chain renews temporary ones 15 minutes before they expire."""
@@ -42,7 +42,7 @@ class S3Credentials:
         *,
         jobs: ThreadRunner,
         clock: IReactorTime,
-        new_session: Callable[[], Any] = Session,
+        new_session: Callable[[], Any] = aws_session,
     ) -> None:
         self._jobs = jobs
         self._clock = clock

@@ -17,6 +17,7 @@ from callfs.runtime.http.client import HttpClient
 from callfs.runtime.http.errors import ClientClosed, RequestFailed
 from callfs.runtime.http.request_body import RequestBody
 from callfs.runtime.http.response_body import ResponseBody
+from callfs.runtime.tls_trust import SystemTrust
 
 BUFFER_BYTES = 512 * 1024
 """The buffer limit of a response. Its connection is paused while the buffer is full."""
@@ -52,7 +53,7 @@ class S3Transport:
         self._client = HttpClient(
             reactor,
             clock,
-            policy=BrowserLikePolicyForHTTPS(),
+            policy=BrowserLikePolicyForHTTPS(SystemTrust()),
             connect_seconds=timeout_seconds,
             idle_connections=_MAX_IDLE_CONNECTIONS,
             retry_stale=False,

@@ -20,7 +20,6 @@ from typing import Any
 
 import botocore.config
 import botocore.exceptions
-import botocore.session
 import urllib3.exceptions
 from msgspec.structs import replace
 
@@ -37,6 +36,7 @@ from callfs.config.schema import BackendConfig
 from callfs.errors import BadRequest
 from callfs.metadata.user_attributes import to_headers, with_changes
 from callfs.model import DEFAULT_CONTENT_TYPE
+from callfs.runtime.trust_store import aws_session
 from callfs.web.s3.attributes import DIRECTORY_TYPE, STORED_HEADERS, as_ascii
 from callfs.web.semantics import representation
 from callfs.web.semantics.dates import is_representable, parse_rfc3339
@@ -80,7 +80,7 @@ class BucketSource(Source):
         self._may_be_object = bool(prefix) and not prefix.endswith("/")
         self._backend = backend
         with _translated():
-            session = botocore.session.Session()
+            session = aws_session()
             self._client, self._gzip_client = (_create_client(session, backend, ca_file) for _ in range(2))
         # The header is added after signing, because Google rewrites it.
         self._gzip_client.meta.events.register(

@@ -28,6 +28,7 @@ from requests.adapters import HTTPAdapter
 from callfs import __version__
 from callfs.config.schema import ServerConfig
 from callfs.jobs.health.acme import OrderFailed, Reason
+from callfs.runtime.trust_store import bundle_file
 
 _REQUEST_SECONDS = 30
 _ORDER_SECONDS = 180
@@ -61,7 +62,7 @@ class _Replacement(messages.NewOrder):
 
 
 class _Trust(HTTPAdapter):
-    """A transport that trusts the system's CAs and ``server.acme_ca_file``, besides those of ``requests``."""
+    """A transport that trusts the system's CAs and ``server.acme_ca_file``."""
 
     def __init__(self, server: ServerConfig) -> None:
         self._context = ssl.create_default_context()
@@ -71,6 +72,9 @@ class _Trust(HTTPAdapter):
 
     def init_poolmanager(self, *args: Any, **kwargs: Any) -> None:
         super().init_poolmanager(*args, **kwargs, ssl_context=self._context)
+
+    def cert_verify(self, conn: Any, url: Any, verify: Any, cert: Any) -> None:
+        super().cert_verify(conn, url, bundle_file() or True, cert)
 
 
 class _Network(client.ClientNetwork):

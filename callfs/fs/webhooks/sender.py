@@ -35,6 +35,7 @@ from callfs.runtime.deferreds import with_timeout
 from callfs.runtime.http.connections import Connections
 from callfs.runtime.http.errors import explain, was_cancelled
 from callfs.runtime.http.treq_agent import TreqAgent
+from callfs.runtime.tls_trust import SystemTrust
 
 MAX_URL_LENGTH = 2000
 TIMEOUT_SECONDS = 15.0
@@ -93,7 +94,7 @@ def host_of(url: str) -> str:
 
 class _GuardedConnections(Connections):
     def __init__(self, reactor: Any, guard: AddressGuard) -> None:
-        super().__init__(reactor, BrowserLikePolicyForHTTPS(), CONNECT_SECONDS)
+        super().__init__(reactor, BrowserLikePolicyForHTTPS(SystemTrust()), CONNECT_SECONDS)
         self._guard = guard
 
     def tcp_endpoint(self, host: str, port: int) -> IStreamClientEndpoint:

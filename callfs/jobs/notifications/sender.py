@@ -20,13 +20,28 @@ import threading
 import time
 import urllib.error
 import urllib.request
+from bisect import bisect_right
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
+from callfs.runtime.trust_store import configure_requests
+
 _INVALID = "Apprise does not accept this URL; check its scheme and its required parts"
 _REJECTED = "the receiver did not accept it"
+_IMPLICIT_TLS_PORT = 465
+_CUT = "...\nRun callfs status for the rest."
+_TITLE_MARKUP = 32
+"""The room for what Apprise puts around a title."""
+_NTFY_BYTES = 4095
+"""Apprise allows more, but ntfy turns a longer message into an attachment, or refuses it."""
+_MAX_ANSWER_BYTES = 4096
+_HEALTHCHECKS_REFUSALS = {
+    b"OK (not found)": "the monitor does not know this check",
+    b"OK (rate limited)": "the monitor ignored it, because it gets too many",
+}
 _CAUSES: dict[type[BaseException], str] = {
     smtplib.SMTPAuthenticationError: "the mail server rejected the user name or password",
     smtplib.SMTPRecipientsRefused: "the mail server rejected the recipient",
@@ -92,19 +107,52 @@ def _prepare_message(
         service = apprise.Apprise.instantiate(url, asset=asset)
     except Exception:  # each of its plugins has its own parser
         service = None
+    if service is not None and service.port == _IMPLICIT_TLS_PORT and not _has_option(url, "mode"):
+        _use_implicit_tls(service)
 
     def send() -> str:
         if service is None:
             return _INVALID
         if message is None:
             return ""
+        body = message["body"]
+        if not _has_option(url, "overflow"):
+            body = _shortened(body, _size_limit(service) - _size(message["title"]) - _TITLE_MARKUP)
+            service.overflow_mode = apprise.OverflowMode.TRUNCATE  # escaping for HTML can lengthen it again
         if apprise.Apprise(service, asset=asset).notify(
-            message["body"], message["title"], message["kind"], body_format=apprise.NotifyFormat.TEXT
+            body, message["title"], message["kind"], body_format=apprise.NotifyFormat.TEXT
         ):
             return ""
         return causes.by_thread.get(threading.current_thread(), _REJECTED)
 
     return send
+
+
+def _has_option(url: str, name: str) -> bool:
+    return re.search(rf"[?&;]{name}=", url, re.IGNORECASE) is not None
+
+
+def _use_implicit_tls(service: Any) -> None:
+    """Make a mail service start with TLS. Otherwise it would wait for a greeting that port 465 never sends."""
+    if "mailtos" in service.schemas():
+        service.secure, service.secure_mode = True, "ssl"
+
+
+def _size_limit(service: Any) -> int:
+    return _NTFY_BYTES if "ntfy" in service.schemas() else int(service.body_maxlen)
+
+
+def _size(text: str) -> int:
+    """Return the length of a text in JSON. No service counts more, whether it counts characters or bytes."""
+    return len(json.dumps(text))
+
+
+def _shortened(body: str, limit: int) -> str:
+    """Return a body that fits, and says so if it was cut. The most important problem comes first."""
+    if _size(body) <= limit or limit <= _size(_CUT):
+        return body
+    length = bisect_right(range(1, len(body)), limit, key=lambda end: _size(body[:end] + _CUT))
+    return body[:length] + _CUT
 
 
 def _call_monitor(url: str) -> str:
@@ -116,11 +164,21 @@ def _call_monitor(url: str) -> str:
     if credentials:
         token = base64.b64encode(unquote(credentials).encode()).decode()
         request.add_unredirected_header("Authorization", f"Basic {token}")
-    urllib.request.urlopen(request).close()  # noqa: S310 # nosec B310
-    return ""
+    with urllib.request.urlopen(request) as response:  # noqa: S310 # nosec B310
+        # A redirect to HTTPS or to a trailing slash still reaches the monitor.
+        is_elsewhere = urlsplit(response.url).path.rstrip("/") != parts.path.rstrip("/")
+        answer = response.read(_MAX_ANSWER_BYTES).strip()
+    if is_elsewhere and answer.lower().startswith((b"<!doctype html", b"<html")):
+        return "the monitor redirected to a web page, such as a login"
+    with suppress(ValueError, AttributeError, RecursionError):
+        if json.loads(answer).get("ok") is False:  # the form of Uptime Kuma
+            return _REJECTED
+    return _HEALTHCHECKS_REFUSALS.get(answer, "")
 
 
 def _run(request: dict[str, Any]) -> list[str]:
+    if request["messages"]:
+        configure_requests()
     causes = _Causes()
     logging.getLogger("apprise").addHandler(causes)
     attempts = [_prepare_message(url, message, request["seconds"], causes) for url, message in request["messages"]]

@@ -24,6 +24,7 @@ from callfs.runtime.http.connections import Connections
 from callfs.runtime.http.errors import explain, was_cancelled
 from callfs.runtime.http.treq_agent import TreqAgent
 from callfs.runtime.quantities import size_text
+from callfs.runtime.tls_trust import SystemTrust
 from callfs.web.login import id_tokens
 from callfs.web.login.claims import USER_INFO_FAILED, is_complete, with_user_info
 
@@ -173,7 +174,7 @@ class Provider:
         self, url: str, kind: type[T], form: dict[str, str] | None = None, headers: dict[str, str] | None = None
     ) -> T:
         """GET a JSON document, or POST a form to get one. Redirects are not followed."""
-        connections = Connections(self._reactor, BrowserLikePolicyForHTTPS(), TIMEOUT_SECONDS)
+        connections = Connections(self._reactor, BrowserLikePolicyForHTTPS(SystemTrust()), TIMEOUT_SECONDS)
         request = Deferred.fromCoroutine(self._request(connections, url, form, headers or {}))
         try:
             status, body = await request.addTimeout(TIMEOUT_SECONDS, self._reactor, _timed_out)

@@ -1,0 +1,68 @@
+"""
+The CAs that outgoing TLS connections trust: the system's, as Python's ``ssl`` module finds them.
+
+``SSL_CERT_FILE`` replaces the system's file, and ``SSL_CERT_DIR`` its directory. Left alone, requests and botocore
+would trust only their own lists, and pyOpenSSL would drop both places if one variable is set. See
+:mod:`callfs.runtime.tls_trust` for Twisted.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import ssl
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+_CERTIFICATE = re.compile(rb"-----BEGIN ((?:TRUSTED )?CERTIFICATE)-----[^-]+-----END \1-----")
+_HASHED_NAME = "[0-9a-f]" * 8 + ".[0-9]*"
+"""OpenSSL ignores the other files in its directory."""
+
+
+def locations() -> tuple[str | None, str | None]:
+    """Return the file and the directory of the trusted CAs. A missing one is ``None``."""
+    paths = ssl.get_default_verify_paths()
+    return paths.cafile, paths.capath
+
+
+def bundle_file() -> str | None:
+    """
+    Return one file with all trusted CAs, or ``None`` if the system has none. This call blocks.
+
+    The file is in memory, because alerts must work on a full disk. Only this process can use its path.
+    """
+    file, directory = locations()
+    paths = [Path(file)] if file else []
+    if directory:
+        paths += sorted(Path(directory).glob(_HASHED_NAME))
+    certificates: dict[bytes, None] = {}
+    for path in paths:
+        with suppress(OSError):
+            certificates |= dict.fromkeys(each[0] + b"\n" for each in _CERTIFICATE.finditer(path.read_bytes()))
+    return _in_memory(b"".join(certificates)) if certificates else None
+
+
+@cache
+def _in_memory(content: bytes) -> str:
+    descriptor = os.memfd_create("trusted-cas")
+    with open(descriptor, "wb", closefd=False) as file:
+        file.write(content)
+    return f"/proc/self/fd/{descriptor}"
+
+
+def configure_requests() -> None:
+    """Make requests use the trust store in this whole process, unless its own variables name a bundle."""
+    if not (os.environ.get("REQUESTS_CA_BUNDLE") or os.environ.get("CURL_CA_BUNDLE")) and (path := bundle_file()):
+        os.environ["REQUESTS_CA_BUNDLE"] = path
+
+
+def aws_session() -> Any:
+    """Return a botocore session that uses the trust store, unless its own settings name a bundle."""
+    from botocore.session import Session
+
+    session = Session()
+    if not (session.get_config_variable("ca_bundle") or os.environ.get("REQUESTS_CA_BUNDLE")):
+        session.set_config_variable("ca_bundle", bundle_file())
+    return session
