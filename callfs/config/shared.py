@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 from typing import Any
 
-from callfs.config.addresses import tcp_address
+from callfs.config.addresses import is_localhost, tcp_address
 from callfs.config.display import revealed_value
 from callfs.config.schema import VALUE_TYPES, Config
 
@@ -58,7 +58,7 @@ def shared_settings(config: Config, given: Container[str] = ()) -> dict[str, Any
 
 def _offered_keys(config: Config) -> Iterator[str]:
     """Yield the keys that let another node serve the clients of this one's public URL."""
-    if config.external_url == config.advertise_url:
+    if config.external_url == config.advertise_url or is_localhost(config.external_url):
         return
     yield from _SERVICE_KEYS
     if _is_on_all_interfaces(config.s3.listen_addr):
