@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 import msgspec
 
@@ -49,3 +50,8 @@ def as_new_installation(records: Iterable[Record]) -> Iterator[Record]:
             yield record
     child = Lineage(secrets.token_hex(8), (*parent.ancestors, parent.id)[-_MAX_ANCESTORS:])
     yield TableRecord(key=LINEAGE_KEY, value=msgspec.msgpack.encode(child))
+
+
+def restore_record(config_file: Path) -> Path:
+    """Return the file that exists until ``callfs setup --restore`` has succeeded, and delays a takeover."""
+    return config_file.with_name(".unfinished-restore")

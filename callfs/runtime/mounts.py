@@ -69,6 +69,15 @@ def mount_of(path: str, mountinfo: Path = MOUNTED) -> Mount | None:
     return mounts[-1] if mounts else None
 
 
+def is_sandboxed(path: Path | str) -> bool:
+    """Return whether this process has a read-only view of a writable file system, as in a unit or a container."""
+    directory = str(path if os.path.exists(path) else Path(path).parent)
+    with suppress(OSError):
+        if os.statvfs(directory).f_flag & os.ST_RDONLY and (mount := mount_of(directory)):
+            return "rw" in mount.options
+    return False
+
+
 def _mount_id(path: str) -> int | None:
     if not hasattr(os, "O_PATH"):  # the file commands also run on macOS
         return None

@@ -55,10 +55,7 @@ def show(unit):
         print(f"EnvironmentFiles={path.lstrip('-')} (ignore_errors={'yes' if path[0] == '-' else 'no'})")
 
 
-def run(unit):
-    main, settings = read(unit)
-    variables, (user,) = environment(settings), settings["User"]
-    variables["SANDBOXED_UNIT"] = str(main)  # for machine_forks.py
+def restrict_writes(settings):
     # The unit has a writable /tmp of its own, but the source may be below this one.
     for path in (
         "/tmp",
@@ -68,6 +65,21 @@ def run(unit):
         subprocess.run(["mount", "--rbind", path.lstrip("-"), path.lstrip("-")], check=path[0] != "-")
     if settings["ProtectSystem"] == ["strict"]:
         subprocess.run(["mount", "-o", "remount,bind,ro", "/"], check=True)
+
+
+def confine(unit, *command):
+    """Replace this process with a command that has the unit's view of the file system."""
+    _, settings = read(unit)
+    restrict_writes(settings)
+    os.chdir(os.getcwd())
+    os.execvp(command[0], command)
+
+
+def run(unit):
+    main, settings = read(unit)
+    variables, (user,) = environment(settings), settings["User"]
+    variables["SANDBOXED_UNIT"] = str(main)  # for machine_forks.py
+    restrict_writes(settings)
     os.chdir(settings.get("WorkingDirectory", ["/"])[0])
     os.umask(int(settings["UMask"][0], 8))
     for line in (*settings.get("ExecStartPre", ()), *settings["ExecStart"]):
@@ -86,4 +98,4 @@ def run(unit):
 
 
 if __name__ == "__main__":
-    {"show": show, "run": run}[sys.argv[1]](sys.argv[2])
+    {"show": show, "run": run, "confine": confine}[sys.argv[1]](*sys.argv[2:])

@@ -19,6 +19,7 @@ from callfs.backends.interfaces import DiskReadFailed, OutOfResources, ReadDenie
 from callfs.backends.localfs.reservations import ReservationTable
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, PayloadTooLarge, PeerUnavailable
 from callfs.runtime.disk_space import describe_free_space, free_bytes, is_disk_full_error
+from callfs.runtime.mounts import is_sandboxed
 
 _AMPLE_MARGIN_BYTES = 256 * 1024 * 1024
 _SMALL_DECLARATION_BYTES = 1024 * 1024
@@ -218,6 +219,8 @@ class FreeSpace:
         _log_error(error, operation, path, f"; {describe_free_space(Path(self.directory))}" if is_full else "")
         if is_full or error.errno == errno.EROFS:
             self.refused = True
+            if not is_full and is_sandboxed(self.directory):
+                return InsufficientStorage("The server's sandbox makes its data directory read-only.")
             return (
                 no_space_error()
                 if is_full

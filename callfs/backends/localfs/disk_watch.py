@@ -16,6 +16,7 @@ from twisted.logger import Logger
 from callfs.backends.localfs.disk import FreeSpace
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.disk_space import DiskState, disk_state, refuses_writes
+from callfs.runtime.mounts import is_sandboxed
 from callfs.runtime.periodic_job import PeriodicJob
 from callfs.runtime.quantities import size_text
 from callfs.runtime.threads import ThreadRunner
@@ -153,7 +154,8 @@ class DiskWatch(Service):
         free_bytes = status.f_bavail * status.f_frsize
         used_bytes = (status.f_blocks - status.f_bfree) * status.f_frsize
         if status.f_flag & os.ST_RDONLY:
-            return _DiskStatus(_READ_ONLY, free_bytes, used_bytes)
+            problem = _SANDBOXED if is_sandboxed(self._space.directory) else _READ_ONLY
+            return _DiskStatus(problem, free_bytes, used_bytes)
         if free_bytes <= self._space.min_free_bytes:
             return _DiskStatus("the disk is nearly full, so uploads are refused", free_bytes, used_bytes)
         state = DiskState.WRITABLE
@@ -163,7 +165,8 @@ class DiskWatch(Service):
             state = disk_state(Path(self._space.directory))
             self._space.refused = state is not DiskState.WRITABLE
         if state is DiskState.WRITABLE and self._store_file is not None and refuses_writes(self._store_file):
-            return _DiskStatus(_STORE_READ_ONLY, free_bytes, used_bytes)
+            problem = _SANDBOXED if is_sandboxed(self._store_file) else _STORE_READ_ONLY
+            return _DiskStatus(problem, free_bytes, used_bytes)
         return _DiskStatus(_PROBLEMS.get(state, ""), free_bytes, used_bytes)
 
 
@@ -180,6 +183,7 @@ class _DiskStatus(NamedTuple):
 
 
 _READ_ONLY = "the disk is read-only, so uploads are refused"
+_SANDBOXED = "the daemon's sandbox makes its data read-only, so uploads are refused"
 _STORE_READ_ONLY = "the disk of the metadata store is read-only, so uploads are refused"
 _PROBLEMS = {
     DiskState.FULL: "the disk or a quota on it is full, so uploads are refused",

@@ -26,6 +26,7 @@ from callfs.ids import new_store_id
 from callfs.runtime.copy_on_write import btrfs_of, set_copy_on_write
 from callfs.runtime.disk_space import describe_free_space, is_disk_full_error
 from callfs.runtime.durable_files import make_directory, replace_durably, sync_directory
+from callfs.runtime.mounts import is_sandboxed
 
 _LOCK_FLAGS = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
 
@@ -229,6 +230,11 @@ def _explain(path: Path, error: OSError) -> str:
         return (
             f"No permission to use the data directory {path} ({error.filename}). It must belong to the daemon's "
             "user."
+        )
+    if error.errno == errno.EROFS and is_sandboxed(path):
+        return (
+            f"The data directory {path} is read-only in this process's sandbox. Run 'callfs setup', or add it to "
+            "the unit's ReadWritePaths. In a container, mount it for writing."
         )
     if error.errno == errno.EROFS:
         return f"The data directory {path} is on a read-only file system. Remount it for writing."

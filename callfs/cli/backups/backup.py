@@ -6,9 +6,11 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import click
 from click.core import ParameterSource
+from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.backups.creating import create_backup
 from callfs.cli.backups.offsite import OffsiteBackup, refuse_remote
@@ -21,13 +23,20 @@ from callfs.cli.json_report import json_report
 from callfs.cli.keys import command_keys, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.store_job import run_with_store
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.backup import space
 from callfs.offline.backup.retention import DEFAULT_KEEP
 from callfs.offline.generation import (
     CLUSTER,
+    NoBackup,
     Periods,
+    read_manifest,
 )
+from callfs.offline.lineage import read_lineage, restore_record
+from callfs.offline.offsite.transfer import DEFAULT_SHARES
 from callfs.offline.saved_secrets import secrets_of
 from callfs.offline.saved_settings import SettingsOrder
+from callfs.runtime.threads import ThreadRunner
 
 
 def _calendar_option(name: str, periods: str) -> Callable[[F], F]:
@@ -90,6 +99,18 @@ def _calendar_option(name: str, periods: str) -> Callable[[F], F]:
     help="Also send the backup to the restic repository whose variables are in FILE, and apply the --keep options "
     "there. With --prune, only the repository is pruned.",
 )
+@click.option(
+    "--offsite-verify-every",
+    metavar="N",
+    type=click.IntRange(0, 256),
+    help="Download and check 1/N of the repository's data after each backup. With 0, check only its structure. "
+    f"Defaults to an explicit --verify-every, or else to {DEFAULT_SHARES}.",
+)
+@click.option(
+    "--take-over",
+    is_flag=True,
+    help="With --offsite: take the repository back from a restored installation. This run removes no snapshot.",
+)
 @key_file_option
 @json_report()
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False))
@@ -107,6 +128,8 @@ def backup(
     include_secrets: bool,
     include_settings: bool,
     offsite: str | None,
+    offsite_verify_every: int | None,
+    take_over: bool,
 ) -> None:
     """
     Back up this node, or the whole cluster, to a new directory in DIR while the daemon is running.
@@ -157,6 +180,11 @@ def backup(
         refuse_remote(folder)
     if offsite and verify:
         raise click.UsageError("--offsite cannot be combined with --verify; each backup checks the repository")
+    # The unit passes an empty --offsite after 'callfs setup --no-offsite', and must still make its local backup.
+    if (take_over and not offsite) or (offsite_verify_every is not None and offsite is None):
+        raise click.UsageError("--take-over and --offsite-verify-every require --offsite")
+    if prune and (take_over or offsite_verify_every is not None):
+        raise click.UsageError("--prune cannot be combined with --take-over or --offsite-verify-every")
     if prune and not given:
         raise click.UsageError("--prune requires a --keep option")
     if prune and (verify or has_verify_every or include_s3 or include_secrets or include_settings):
@@ -177,7 +205,14 @@ def backup(
         # A restore must not take the rules of a backup by hand for those of the timer.
         saved_keep = keep if is_scheduled(directory) else 0
         settings = SettingsOrder(loaded, directory.absolute(), saved_keep, is_offsite=bool(offsite))
-    remote = OffsiteBackup(config, Path(offsite), verify_every) if offsite else None
+    remote = None
+    if offsite:
+        if offsite_verify_every is None:
+            offsite_verify_every = verify_every if has_verify_every else DEFAULT_SHARES
+        is_deferred = is_scheduled(directory) and loaded.path is not None and restore_record(loaded.path).exists()
+        remote = OffsiteBackup(
+            config, Path(offsite), offsite_verify_every, takes_over=take_over, is_deferred=is_deferred
+        )
     if remote is not None and remote.is_first:
         verify_every = 1
     order = Order(
@@ -194,6 +229,19 @@ def backup(
         offsite=remote,
         omits_secrets=not (include_secrets or include_settings),
     )
-    if prune:
+    if prune and remote is None:
         sys.exit(run_prune(config, order))
-    run_with_store("backup", partial(create_backup, config, order), read_only=True)
+    job = partial(_prune_repository, order) if prune else partial(create_backup, config, order)
+    run_with_store("backup", job, read_only=True)
+
+
+async def _prune_repository(order: Order, store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
+    assert order.offsite is not None
+    if not (series := list(space.series_of(order.directory, order.instance_id))):
+        raise NoBackup(
+            f"{order.directory} has no backups to prune; name the directory that directly contains them, and add "
+            "--cluster only if they were made with it"
+        )
+    await store.open(expected_id=read_manifest(series[-1]).store_id)
+    rules = order.keep, order.periods or Periods(), order.include_s3 is None
+    await ThreadRunner(reactor, pool).run(order.offsite.prune, series[-1], await read_lineage(store), *rules)

@@ -47,6 +47,7 @@ from callfs.offline.generation import (
     NoBackup,
 )
 from callfs.offline.keys import confirm_directory
+from callfs.offline.lineage import read_lineage
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.saved_secrets import omitted_secrets_note
 from callfs.runtime.threads import ThreadRunner
@@ -108,6 +109,7 @@ async def create_backup(
         omits_s3 = order.include_s3 is None and bool(created.builder.inventory.in_s3)
         send = partial(
             order.offsite.run,
+            lineage=await read_lineage(store),
             keep=order.keep,
             has_own_rules=order.periods is not None,
             is_complete=failure is None,
@@ -116,6 +118,7 @@ async def create_backup(
         try:
             await jobs.run(send, created.generation)
         except CommandFailed as error:
+            await record_in_store(config, store, order.directory, error)
             raise CommandFailed(
                 f"{error}. The local backup was made{f', but {failure}' if failure else ''}"
             ) from None

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
+import pwd
 import re
+import shlex
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -11,16 +14,25 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
+from callfs.cli.backups.recording import is_scheduled
 from callfs.cli.interrupt import cleanup_on_signal
 from callfs.cli.json_report import record
 from callfs.cli.store_job import TERMINAL, format_error
 from callfs.config.schema import Config
 from callfs.jobs.health.offsite import OffsiteRecord, read_record, record_path, write_record
-from callfs.offline.generation import NoBackup, Periods, read_manifest
+from callfs.offline.generation import About, NoBackup, Periods, read_manifest
+from callfs.offline.lineage import Lineage
 from callfs.offline.offsite import transfer
 from callfs.offline.offsite.repository import KEEP_ALL, Repository
 from callfs.offline.offsite.restic import Restic
-from callfs.offline.offsite.snapshots import select_expired, series_of
+from callfs.offline.offsite.snapshots import (
+    Snapshot,
+    TakenOver,
+    is_takeover,
+    next_snapshot,
+    select_expired,
+    series_of,
+)
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.clock import system_clock
 from callfs.runtime.disk_check import require_disk
@@ -29,6 +41,7 @@ from callfs.runtime.quantities import count_text, size_text
 
 CACHE = ".offsite-cache"
 _FULL = re.compile(r"quota|no space|\bfull\b|insufficient|cap.exceeded", re.IGNORECASE)
+_DOWNLOAD_LIMIT = re.compile(r"Load\(<data.*(\bcap\b|cap_|quota|limit|denied|forbidden|\(403\))", re.IGNORECASE)
 _TIME_LIMIT_SECONDS = 20 * 3600
 """A slow or stuck upload must not prevent the next night's local backup. Restic later reuses what has arrived."""
 
@@ -49,10 +62,21 @@ class OffsiteBackup:
     The off-site part of one run. Its methods block. Nothing that is wrong with it prevents the local backup.
 
     :param repository_file: the file with restic's variables.
-    :param verify_every: the number of runs that together read back the whole repository.
+    :param verify_every: the number of runs that together read back the whole repository, or 0.
+    :param takes_over: whether to send even if another installation has taken over.
+    :param is_deferred: whether to send nothing, because a restore is making this backup.
     """
 
-    def __init__(self, config: Config, repository_file: Path, verify_every: int) -> None:
+    def __init__(
+        self,
+        config: Config,
+        repository_file: Path,
+        verify_every: int,
+        *,
+        takes_over: bool = False,
+        is_deferred: bool = False,
+    ) -> None:
+        self._takes_over = takes_over
         self._verify_every = verify_every
         self._file = repository_file
         self._record_path = record_path(config, repository_file)
@@ -61,14 +85,23 @@ class OffsiteBackup:
             name = str(Repository.read(repository_file))
         if known is None or name not in (None, known.repository):
             known = OffsiteRecord(repository=name or "the repository", since=system_clock())
-        self._record = known
+        self._record = replace(known, is_deferred=is_deferred)
 
     @property
     def is_first(self) -> bool:
         """Whether restic will read all content, which the local backup must therefore verify."""
         return self._record_path is not None and self._record.at is None
 
-    def run(self, generation: Path, *, keep: int, has_own_rules: bool, is_complete: bool, omits_s3: bool) -> None:
+    def run(
+        self,
+        generation: Path,
+        *,
+        lineage: Lineage,
+        keep: int,
+        has_own_rules: bool,
+        is_complete: bool,
+        omits_s3: bool,
+    ) -> None:
         """
         Send a backup, check the repository, and apply the backup's rules to its series.
 
@@ -79,34 +112,57 @@ class OffsiteBackup:
         """
         with suppress(OSError):  # a full data disk is no reason not to send
             self._save()
+        if self._record.is_deferred:
+            TERMINAL.say("This backup is not sent off-site, because 'callfs setup --restore' has not finished.")
+            return
         try:
             about = read_manifest(generation)
             with self._open(generation.parent) as restic:
-                repository = restic.repository
-                sent = transfer.send(restic, generation, is_complete, has_own_rules)
-                _report(repository, sent)
-                if is_complete:
-                    self._record = replace(self._record, at=about.at)
-                checks = self._record.checks if self._record_path else about.sequence
-                transfer.check(restic, checks, self._verify_every)
-                self._record = replace(self._record, checks=checks + 1, failure="", is_damaged=False)
-                if is_complete and not repository.keeps_all:
-                    expired = select_expired(sent.series, keep, sent.series[-1].about.periods, omits_s3)
+                snapshots = transfer.list_snapshots(restic)
+                new = next_snapshot(about, lineage, snapshots, self._takes_over)
+                new = new._replace(is_complete=is_complete, omits_s3=omits_s3)
+                new = _send(restic, generation, new, snapshots, has_own_rules)
+                self._record = replace(self._record, at=about.at if is_complete else self._record.at, take_back="")
+                self._check(restic, new)
+                snapshots = _owned_snapshots(restic, about, lineage)  # the upload may have taken hours
+                if is_complete and not (restic.repository.keeps_all or self._takes_over):
+                    expired = select_expired(about, snapshots, keep, new.about.periods, omits_s3)
                     transfer.remove(restic, expired)
                     _report_removed(len(expired))
             self._save()
         except (CommandFailed, NoBackup, OSError) as error:
-            cause = os.fsencode(format_error(error)).decode(errors="replace")
-            if _FULL.search(cause):
-                command = f"callfs backup --prune --keep N --offsite {self._file} {generation.parent}"
-                cause += f". If the repository is full, enlarge it, or keep fewer snapshots with '{command}'"
-            is_damaged = self._record.is_damaged or isinstance(error, transfer.RepositoryDamaged)
-            self._record = replace(self._record, failure=cause, is_damaged=is_damaged)
-            with suppress(OSError):
-                self._save()
-            raise CommandFailed(f"the off-site backup failed: {cause}") from error
+            raise CommandFailed(
+                f"the off-site backup failed: {self._record_failure(error, generation.parent)}"
+            ) from error
 
-    def prune(self, newest: Path, keep: int, periods: Periods, omits_s3: bool) -> None:
+    def _check(self, restic: Restic, new: Snapshot) -> None:
+        checks = self._record.checks if self._record_path else new.about.sequence
+        shares = self._verify_every
+        if self._record.is_damaged:  # another share would pass, and end the alarm
+            shares = self._record.shares or shares
+        self._record = replace(self._record, shares=shares)
+        transfer.check(restic, checks, shares)
+        self._record = replace(self._record, checks=checks + 1, failure="", is_damaged=False)
+
+    def _record_failure(self, error: Exception, backups: Path) -> str:
+        """Record an error for the status, and return its message with any advice."""
+        cause, take_back = _as_text(format_error(error)), ""
+        if isinstance(error, TakenOver):
+            take_back = _as_text(_take_back_command(backups))
+        elif _DOWNLOAD_LIMIT.search(cause):
+            cause += (
+                ". If the provider limits downloads, raise that limit, or check less with --offsite-verify-every"
+            )
+        elif _FULL.search(cause):
+            command = f"callfs backup --prune --keep N --offsite {self._file} {backups}"
+            cause += f". If the repository is full, enlarge it, or keep fewer snapshots with '{command}'"
+        is_damaged = self._record.is_damaged or isinstance(error, transfer.RepositoryDamaged)
+        self._record = replace(self._record, failure=cause, is_damaged=is_damaged, take_back=take_back)
+        with suppress(OSError):
+            self._save()
+        return f"{cause}. To reverse that, run '{take_back}'" if take_back else cause
+
+    def prune(self, newest: Path, lineage: Lineage, keep: int, periods: Periods, omits_s3: bool) -> None:
         """Apply rules to the series of a local backup, without sending anything."""
         with self._open(newest.parent) as restic:
             if restic.repository.keeps_all:
@@ -115,8 +171,8 @@ class OffsiteBackup:
                 raise CommandFailed(
                     f"{restic.repository} is damaged, so no snapshot was removed; see 'callfs status'"
                 )
-            series = series_of(read_manifest(newest), transfer.list_snapshots(restic))
-            expired = select_expired(series, keep, periods, omits_s3)
+            about = read_manifest(newest)
+            expired = select_expired(about, _owned_snapshots(restic, about, lineage), keep, periods, omits_s3)
             transfer.make_room(restic, expired)
         _report_removed(len(expired))
 
@@ -135,6 +191,45 @@ class OffsiteBackup:
             write_record(self._record_path, self._record)
 
 
+def _send(
+    restic: Restic, generation: Path, new: Snapshot, snapshots: list[Snapshot], has_own_rules: bool
+) -> Snapshot:
+    series = series_of(new.about, snapshots)
+    same_form = [each for each in series if each.about.instance_id == new.about.instance_id]
+    previous = next(reversed(same_form or series), None)
+    if previous is not None and not has_own_rules:
+        new = new._replace(about=replace(new.about, periods=previous.about.periods))
+    sent = transfer.send(restic, generation, new, previous)
+    _report(restic.repository, sent)
+    if is_takeover(new, snapshots):
+        TERMINAL.say("This installation has taken over the repository. Restores now use its snapshots.")
+    return sent.snapshot
+
+
+def _owned_snapshots(restic: Restic, about: About, lineage: Lineage) -> list[Snapshot]:
+    """Return all snapshots, or raise :class:`CommandFailed` unless this installation may expire its store's."""
+    snapshots = transfer.list_snapshots(restic)
+    if is_takeover(next_snapshot(about, lineage, snapshots), snapshots):
+        raise CommandFailed(
+            "no snapshot was removed, because this restored installation has not taken over the repository yet. "
+            "Send a backup first. If there is no room for that, use 'restic forget --prune'"
+        )
+    return snapshots
+
+
+def _take_back_command(backups: Path) -> str:
+    """Return the running command with ``--take-over``, so that its backup has the usual content and rules."""
+    command = ["callfs", *sys.argv[1:], "--take-over"]
+    if is_scheduled(backups):
+        with suppress(KeyError):
+            command = ["runuser", "-u", pwd.getpwuid(os.geteuid()).pw_name, "--", *command]
+    return shlex.join(command)
+
+
+def _as_text(text: str) -> str:
+    return os.fsencode(text).decode(errors="replace")
+
+
 def _report_removed(count: int) -> None:
     record(removed_snapshots=count)
     if count:
@@ -142,7 +237,7 @@ def _report_removed(count: int) -> None:
 
 
 def _report(repository: Repository, sent: transfer.Sent) -> None:
-    snapshot = sent.series[-1].id[:8]
+    snapshot = sent.snapshot.id[:8]
     record(snapshot=snapshot, sent_files=sent.read_files, sent_bytes=sent.added_bytes, removed_snapshots=0)
     TERMINAL.say(
         f"Sent to {repository} as the snapshot {snapshot}, with {size_text(sent.added_bytes)} of new data."

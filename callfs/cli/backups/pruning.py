@@ -52,14 +52,11 @@ def run_prune(config: Config, order: Order) -> int:
     """Run ``--prune``, and return the exit status."""
     exit_on_signals("backup")
     try:
-        if not (series := space.series_of(order.directory, order.instance_id)):
+        if not space.series_of(order.directory, order.instance_id):
             raise NoBackup(
                 f"{order.directory} has no backups to prune; name the directory that directly contains them, and "
                 "add --cluster only if they were made with it"
             )
-        if order.offsite is not None and order.periods is not None:
-            order.offsite.prune(list(series)[-1], order.keep, order.periods, order.include_s3 is None)
-            return 0
         record(removed_backups=(removed := prune(config, order)))
         if not removed:
             click.echo("No backup was removed.")

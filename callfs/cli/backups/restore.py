@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -11,6 +11,7 @@ from typing import Any
 import click
 from twisted.python.threadpool import ThreadPool
 
+from callfs.cli.backups.from_repository import RemoteBackup
 from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.cluster.unused_store import is_unstarted_cluster, remove_unused
 from callfs.cli.exporting.command import data_dir_option, path_option
@@ -58,6 +59,9 @@ from callfs.runtime.quantities import count_text
 from callfs.storage.placement.rules import S3_BACKEND
 from callfs.telemetry.metrics import Metrics
 
+_TAKEOVER_NOTE = (
+    "This installation's first off-site backup takes over that repository from the original. In a trial, send none."
+)
 _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=False, force=False, backend="localfs")
 
 
@@ -65,6 +69,8 @@ class _BackupDirectory(click.Path):
     """The argument DIR, which users can mistake for the path of the file that they want back."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if ctx is not None and isinstance(ctx.params.get("offsite"), Path):
+            return click.Path(file_okay=False, path_type=Path).convert(value, param, ctx)
         try:
             return super().convert(value, param, ctx)
         except click.BadParameter as error:
@@ -108,6 +114,14 @@ class _BackupDirectory(click.Path):
     help="Whether to add the secrets in the backup to the configuration file. This is the default only after "
     "'callfs cluster init --no-start'.",
 )
+@click.option(
+    "--offsite",
+    metavar="FILE",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Restore from the restic repository whose variables are in FILE. DIR then receives the download.",
+)
+@click.option("--snapshot", metavar="ID", help="With --offsite: the snapshot to restore, instead of the newest.")
+@click.option("--allow-damage", is_flag=True, help="With --offsite: continue if some files are damaged there.")
 @click.argument("folder", metavar="DIR", type=_BackupDirectory(exists=True, file_okay=False, path_type=Path))
 @json_report()
 def restore(
@@ -121,6 +135,9 @@ def restore(
     nodes: str | None,
     bucket_lost: bool,
     with_secrets: bool | None,
+    offsite: Path | None,
+    snapshot: str | None,
+    allow_damage: bool,
 ) -> None:
     """
     Restore this node, or some files, from the backup DIR or from the newest backup in DIR.
@@ -145,10 +162,16 @@ def restore(
     missing content that it references is restored. Deleted files do not come back. In any other case the command
     fails without changing anything. If a restore is interrupted, run it again to resume.
 
+    With --offsite, an interrupted download resumes, and stays in DIR as an ordinary backup. --path and --to
+    download only the metadata and the content that they need, and remove it once they have succeeded.
+
     Exit status: 0 on success, 1 on failure, if some content is missing or damaged or if nothing was restored from
     the backup of a single node, 2 on a usage or configuration error. With --path or --to, also 3 if the path is not
     in the backup, 4 if access is denied, 5 if files already exist, and 6 if the node is not running.
     """
+    if offsite is None and (snapshot is not None or allow_damage):
+        raise click.UsageError("--snapshot and --allow-damage require --offsite")
+    remote = None if offsite is None else RemoteBackup(offsite, snapshot, folder)
     if search and path is None:
         raise click.UsageError("--search requires --path")
     if overwrite and (path is None or to is not None):
@@ -158,7 +181,12 @@ def restore(
             raise click.UsageError("--deep cannot be combined with --path or --to, which always verify content")
         if nodes is not None or bucket_lost or with_secrets is not None:
             raise click.UsageError("--nodes, --bucket-lost and --secrets cannot be combined with --path or --to")
-        restore_path(folder, path or ROOT, to, overwrite, data_dirs, search)
+        if allow_damage:
+            raise click.UsageError("--path and --to always continue after a damaged file; omit --allow-damage")
+        with ExitStack() as stack:
+            if remote is not None:
+                folder = stack.enter_context(remote.fetching_path(path or ROOT, search, to is None))
+            restore_path(folder, path or ROOT, to, overwrite, data_dirs, search)
         return
     if data_dirs:
         raise click.UsageError("--data-dir requires --path or --to")
@@ -167,11 +195,13 @@ def restore(
     except SystemExit:
         # This machine is no node. A path such as /home/NAME can exist both here and on the server.
         with suppress(OSError):
-            if not ((folder / MANIFEST).is_file() or generations(folder)):
+            if not (remote or (folder / MANIFEST).is_file() or generations(folder)):
                 click.echo(f"There is no backup in {folder}.\n{history_hint(str(folder))}", err=True)
         raise
     options = RestoreOptions(deep, frozenset(() if nodes is None else nodes.split(",")), bucket_lost)
     keys = command_keys(loaded.config)
+    if remote is not None:
+        folder = remote.fetch_all(loaded.config, allow_damage)
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         config: Config = loaded.config
@@ -210,6 +240,8 @@ def restore(
         finally:
             if bucket is not None:
                 await bucket.blobs.close()
+        if operation.has_imported:
+            TERMINAL.say(_TAKEOVER_NOTE)
         _report_encryption(config, operation, keys)
         problems = [*operation.problems, *_access_problems(config)]
         if config.backend.localfs_root_path is not None and not has_not_joined(config):

@@ -10,6 +10,7 @@
 - ``installation``: reads the present state of the service, and edits its configuration
 - ``plan``: lists the changes, and applies them or rolls them back
 - ``listener``: examines the running node through its listener
+- ``data_disk``: opens the service's sandbox for data on a separate disk
 - ``backups``: hands over the backup directory, and previews the retention
 - ``encryption``: provides the key file and its saved copy, and enables encryption
 - ``recovery_file``: reads and writes the file that opens the settings in the backups

@@ -17,11 +17,12 @@ from pathlib import Path
 from msgspec.structs import asdict, astuple, replace
 
 from callfs.cli.setup.checks import backup_entries, may_access
+from callfs.config.rules import has_peers
 from callfs.config.schema import Config
 from callfs.jobs.health.arrays import is_on_other_disk
 from callfs.jobs.health.last_backup import read_backups, read_scheduled_failure
 from callfs.offline.backup.retention import DEFAULT_KEEP, select_kept
-from callfs.offline.generation import NoBackup, Periods, history, read_identity
+from callfs.offline.generation import CLUSTER, NoBackup, Periods, history, read_identity
 from callfs.offline.reporting import CommandFailed
 
 _INCOMING = ".offsite-incoming"
@@ -85,27 +86,36 @@ def adopt(directory: Path, names: Iterable[str], account: pwd.struct_passwd) -> 
 
 @contextmanager
 def receiving(directory: Path, name: str) -> Iterator[Path]:
+    """Provide a :func:`private_directory` in which to create the entry ``name``, and then move that out."""
+    with ExitStack() as fds, private_directory(directory, _INCOMING) as place:
+        parent = _open_exactly(directory, fds)
+        shutil.rmtree(place / name, ignore_errors=True)
+        yield place
+        os.rename(place / name, name, dst_dir_fd=parent)
+        os.fsync(parent)
+
+
+@contextmanager
+def private_directory(directory: Path, name: str) -> Iterator[Path]:
     """
-    Provide a place in which root creates the entry ``name``, and then move that into another user's directory.
+    Provide a subdirectory in which root can work below another user's directory. It stays if the block fails.
 
     That user can neither enter the place nor redirect its path, which also works in child processes.
     """
     with ExitStack() as fds:
         parent = _open_exactly(directory, fds)
         with suppress(FileExistsError):
-            os.mkdir(_INCOMING, 0o700, dir_fd=parent)
-        fd = _open_exactly(directory / _INCOMING, fds)
-        was_private = os.fstat(fd).st_uid == 0
+            os.mkdir(name, 0o700, dir_fd=parent)
+        fd = _open_exactly(directory / name, fds)
+        was_private = os.fstat(fd).st_uid == os.geteuid()
         with suppress(PermissionError):  # some file systems have no owners
-            os.fchown(fd, 0, 0)
+            os.fchown(fd, os.geteuid(), os.getegid())
             os.fchmod(fd, 0o700)
-        for each in os.listdir(fd):
-            if each == name or not was_private:
+        if not was_private:
+            for each in os.listdir(fd):
                 shutil.rmtree(each, dir_fd=fd)
         yield Path(f"/proc/{os.getpid()}/fd/{fd}")
-        os.rename(name, name, src_dir_fd=fd, dst_dir_fd=parent)
-        os.fsync(parent)
-        shutil.rmtree(_INCOMING, dir_fd=parent)
+        shutil.rmtree(name, dir_fd=parent)
 
 
 def _open_exactly(path: Path, fds: ExitStack) -> int:
@@ -202,7 +212,8 @@ class Retention:
     def preview(self, config: Config, directory: Path, now: float, store_id: str | None = None) -> tuple[int, int]:
         """Return how many of the node's backups in a directory a new one would remove, and how many there are."""
         store_id = store_id or present_store(config)
-        if not (series := list(history(directory, config.instance_discovery.instance_id, store_id).values())):
+        scope = CLUSTER if has_peers(config) else config.instance_discovery.instance_id
+        if not (series := list(history(directory, scope, store_id).values())):
             return 0, 0
         new = replace(series[-1], at=int(now * 1_000_000), sequence=series[-1].sequence + 1)
         kept = select_kept([*series, new], self.newest, new.periods if self.periods is None else self.periods)

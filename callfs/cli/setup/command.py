@@ -17,6 +17,7 @@ import click
 from callfs.cli.files.failures import EXPECTED_ERRORS, FAILURE_STATUS, USAGE_ERRORS, USAGE_STATUS, UsageFailure
 from callfs.cli.options import config_option, config_path, exit_if_invalid
 from callfs.cli.setup.checks import fetch_terms
+from callfs.cli.setup.data_disk import require_writable
 from callfs.cli.setup.installation import Installation, inspect
 from callfs.cli.setup.listener import name_leads_elsewhere
 from callfs.cli.setup.notifications import HEARTBEAT, URLS
@@ -136,11 +137,14 @@ def setup(**given: Any) -> None:
     Run it again to change an answer. Keys, data and other settings are kept, and encryption is never disabled. If
     the service does not start or the CA refuses, the previous configuration is restored.
 
+    On a cluster's node, it sets up only the backups, which then cover the whole cluster.
+
     The recovery file never needs an update, because its key opens the current settings in each backup. Those stay
     encrypted even if you disable encryption.
 
     On a new machine, --restore verifies a backup, restores it with its settings, starts the server and resumes the
-    backups. It never replaces a store that has files or users. If it is interrupted, run it again.
+    backups. It never replaces a store that has files or users. If it is interrupted, run it again. The next
+    nightly backup takes over the off-site repository. A cluster's backup is restored onto this machine alone.
 
     A restore keeps a surviving configuration, and the newer data on a surviving data disk. The comments of a lost
     configuration do not return. For a backup that was made by hand, the nightly job's options come from the newest
@@ -185,6 +189,8 @@ def _set_up(options: Options) -> None:
     except BlockingIOError:
         raise CommandFailed("another 'callfs setup' is running; wait for it to finish") from None
     installation, prompter = inspect(config_path()), Prompter(options.yes, options.dry_run)
+    if installation.is_cluster:
+        options.check_for_cluster()
     if options.restore is not None:
         _restore(options, installation, prompter)
         return
@@ -249,9 +255,11 @@ def _confirm(acme: ServerConfig | None, yes: bool, refusal: str = "nothing was c
 
 
 def _finish(installation: Installation, answers: Answers, plan: Plan, prompter: Prompter) -> None:
+    if not installation.is_cluster:
+        require_writable(plan.config)
     prompter.forget()
     installation.restore_record.unlink(missing_ok=True)
-    if name_leads_elsewhere(plan.config):
+    if not installation.is_cluster and name_leads_elsewhere(plan.config):
         TERMINAL.warn(
             f"Warning: from this machine, {plan.config.external_url} leads to another server. Unless that is your "
             "proxy or router, check the name and its DNS record before anyone signs in there."

@@ -29,6 +29,7 @@ from callfs.config.rules import has_peers
 from callfs.config.schema import Config
 from callfs.config.secret import Secret
 from callfs.config.sources import ConfigurationError
+from callfs.offline.lineage import restore_record
 from callfs.offline.reporting import CommandFailed
 
 _TIMEOUT_SECONDS = 30.0
@@ -61,6 +62,11 @@ class Installation:
     is_current: bool
 
     @property
+    def is_cluster(self) -> bool:
+        """Whether the node has peers. The setup then manages only its backups."""
+        return has_peers(self.config)
+
+    @property
     def self_signed_files(self) -> tuple[Path, Path]:
         """The certificate and the key that the setup creates."""
         return self.config_file.with_name("self-signed.crt"), self.config_file.with_name("self-signed.key")
@@ -73,13 +79,15 @@ class Installation:
     @property
     def restore_record(self) -> Path:
         """The file that exists from the start of a restore until a setup has succeeded."""
-        return self.config_file.with_name(".unfinished-restore")
+        return restore_record(self.config_file)
 
     @property
     def data_directories(self) -> list[Path]:
         """The directories to which a backup writes, apart from its destination."""
         root, metadata = self.config.backend.localfs_root_path, self.config.metadata_path
-        return list(dict.fromkeys(each for each in (root, metadata and metadata.parent) if each))
+        if metadata is not None and not self.config.raft_metadata:
+            metadata = metadata.parent
+        return list(dict.fromkeys(each for each in (root, metadata) if each))
 
     def edited(self, settings: Mapping[str, Any], stand_ins: Mapping[Path, Path]) -> tuple[bytes, Config]:
         """
@@ -162,11 +170,6 @@ def inspect(given_file: Path | None) -> Installation:
     if given_file is not None and given_file.resolve() != path.resolve():
         raise UsageFailure(f"the service uses {path}, not {given_file}; omit --config")
     config, content = _load(path, service).config, path.read_bytes()
-    if has_peers(config):
-        raise CommandFailed(
-            "this node is part of a cluster, whose nodes share their settings and have certificates from "
-            "'callfs cluster init'. The setup is for a single node; see the manual's pages on clusters"
-        )
     if tcp_address(config.server.listen_addr) is None:
         raise CommandFailed(
             f"server.listen_addr is {config.server.listen_addr}, but the setup needs a TCP port. Change it to an "

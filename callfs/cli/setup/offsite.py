@@ -20,10 +20,11 @@ from callfs.cli.setup.backups import receiving
 from callfs.cli.setup.checks import WrongAnswer
 from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.config.schema import Config
+from callfs.encryption.keys import Keyring
 from callfs.jobs.health.offsite import read_record, record_path
-from callfs.offline import saved_settings
-from callfs.offline.generation import MANIFEST, SECRETS, name_for
+from callfs.offline.generation import name_for
 from callfs.offline.offsite import transfer
+from callfs.offline.offsite.download import fetch, fetch_description
 from callfs.offline.offsite.repository import (
     ADDRESS,
     CA_FILE,
@@ -35,7 +36,7 @@ from callfs.offline.offsite.repository import (
     read_variables,
 )
 from callfs.offline.offsite.restic import Restic
-from callfs.offline.offsite.snapshots import Snapshot, select_snapshot, series_of
+from callfs.offline.offsite.snapshots import Snapshot, choice_warnings, select_snapshot, series_of
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.runtime.durable_files import replace_durably
 
@@ -206,7 +207,7 @@ def _as_service(repository: Repository, account: pwd.struct_passwd) -> Iterator[
         os.chmod(directory, 0o711)  # noqa: S103  # nosec B103
         readable, files = _with_copies(repository, Path(directory))
         _write(files, account)
-        yield Restic(readable, account=account, seconds=_PROBE_SECONDS)
+        yield Restic(readable, account=account, seconds=_PROBE_SECONDS, is_probe=True)
 
 
 def _with_copies(repository: Repository, directory: Path) -> tuple[Repository, dict[Path, bytes]]:
@@ -252,6 +253,12 @@ def has_backup(repository: Repository, config: Config, config_file: Path) -> boo
     return record is not None and record.repository == str(repository) and bool(record.at) and not record.failure
 
 
+def is_deferred(config: Config, config_file: Path) -> bool:
+    """Return whether the node has been restored, and has not tried to send a backup since."""
+    record = read_record(record_path(config, repository_file(config_file)))
+    return record is not None and record.is_deferred
+
+
 def forget(config: Config, config_file: Path) -> None:
     """Remove the off-site backup from the status. The repository and the file with its password stay."""
     if (path := record_path(config, repository_file(config_file))) is not None:
@@ -261,7 +268,10 @@ def forget(config: Config, config_file: Path) -> None:
 def summary(repository: Repository, config: Config, config_file: Path) -> Iterator[str]:
     """Yield the closing lines about a repository."""
     yield f"Each backup is also sent to {repository}."
-    if not has_backup(repository, config, config_file):
+    if is_deferred(config, config_file):
+        yield "The next nightly backup takes over that repository. To start it now: systemctl start callfs-backup"
+        yield "If this is a trial, run 'callfs setup --no-offsite' before then."
+    elif not has_backup(repository, config, config_file):
         yield "The first off-site backup is outstanding. 'callfs status' will show its result."
     yield f"Keep a copy of {repository_file(config_file)} away from this machine, such as in a password manager."
     yield "Without the password and the credentials in it, nobody can restore the off-site backup."
@@ -273,14 +283,18 @@ def summary(repository: Repository, config: Config, config_file: Path) -> Iterat
         yield "Before a restore, install them for both root and that user."
 
 
-def find_snapshot(repository: Repository, wanted: str | None) -> Snapshot:
+def find_snapshot(repository: Repository, wanted: str | None, report: Reporter) -> Snapshot:
     """
-    Return the snapshot to restore. Nothing is changed.
+    Return the snapshot to restore, and warn of those that it passes over. Nothing is changed.
 
     :raises WrongAnswer: the repository cannot be opened, or has no such snapshot.
     """
     with _wrong_answer(f"cannot restore from {repository}: "):
-        return select_snapshot(transfer.list_snapshots(Restic(repository, seconds=_PROBE_SECONDS)), wanted)
+        snapshots = transfer.list_snapshots(Restic(repository, seconds=_PROBE_SECONDS, is_probe=True), report)
+        chosen = select_snapshot(snapshots, wanted)
+    for warning in choice_warnings(chosen, snapshots):
+        report.warn(f"Warning: {warning}.")
+    return chosen
 
 
 def snapshots_like(repository: Repository, snapshot: Snapshot) -> list[Snapshot]:
@@ -291,22 +305,21 @@ def snapshots_like(repository: Repository, snapshot: Snapshot) -> list[Snapshot]
 def earlier_snapshot(repository: Repository, snapshot: Snapshot) -> Snapshot | None:
     """Return the same server's latest snapshot before another that lacked no content when it was sent."""
     series = snapshots_like(repository, snapshot)
-    earlier = [each for each in series if each.is_complete and each.about.sequence < snapshot.about.sequence]
+    earlier = [each for each in series if each.is_complete and each.position < snapshot.position]
     return earlier[-1] if earlier else None
 
 
 def download_description(repository: Repository, snapshot: Snapshot, directory: Path) -> None:
-    """Download only the manifest, the secrets and the settings, so that a wrong key costs no full download."""
-    patterns = [f"--include=/{name}" for name in (MANIFEST, SECRETS, f"{saved_settings.PREFIX}*")]
-    Restic(repository).run("restore", "--quiet", "--no-lock", f"--target={directory}", *patterns, snapshot.id)
+    """See :func:`callfs.offline.offsite.download.fetch_description`."""
+    fetch_description(Restic(repository), snapshot, directory)
 
 
-def download(repository: Repository, snapshot: Snapshot, directory: Path, report: Reporter) -> Path:
-    """See :func:`callfs.offline.offsite.transfer.fetch`. The files keep the user ID that they had."""
+def download(repository: Repository, snapshot: Snapshot, directory: Path, keys: Keyring, report: Reporter) -> Path:
+    """See :func:`callfs.offline.offsite.download.fetch`. The files keep the user ID that they had."""
     report.say(f"Downloading the snapshot {snapshot} to {directory}...")
     name = name_for(snapshot.about.at)
     if (directory / name).exists():
         raise CommandFailed(f"{directory / name} already exists; restore that backup, or move it away")
     with tempfile.TemporaryDirectory(prefix="callfs-restic-") as cache, receiving(directory, name) as place:
-        transfer.fetch(Restic(repository, cache=Path(cache)), snapshot, place)
+        fetch(Restic(repository, cache=Path(cache)), snapshot, place, keys, report)
     return directory / name

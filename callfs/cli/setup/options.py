@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 
 from callfs.cli.files.failures import UsageFailure
 from callfs.cli.setup.settings import ACME, FILES, PROXY
+from callfs.offline.reporting import CommandFailed
 
 _CONFLICTS = (
     ("backup-dir", "no-backup"),
@@ -22,6 +23,18 @@ _CONFLICTS = (
     ("restore", "offsite"),
 )
 _FOR_RESTORE = ("snapshot", "allow-damage")
+_FOR_CLUSTERS = (
+    "backup_dir",
+    "no_backup",
+    "offsite",
+    "no_offsite",
+    "offsite_credentials",
+    "include_secrets",
+    "recovery_file",
+    "no_secrets",
+    "yes",
+    "dry_run",
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -69,6 +82,16 @@ class Options:
             if self._is_given(name) and self.restore is None:
                 raise UsageFailure(f"--{name} requires --restore")
         self.implied_certificate()
+
+    def check_for_cluster(self) -> None:
+        """Raise :class:`CommandFailed` for an option that does not concern the backups."""
+        given = [each.name for each in fields(self) if self._is_given(each.name)]
+        given += [f"no_{name}" for name in ("sftp", "s3") if getattr(self, name) is False]
+        if refused := [f"--{name.replace('_', '-')}" for name in given if name not in _FOR_CLUSTERS]:
+            raise CommandFailed(
+                f"this node is part of a cluster, where the setup manages only the backups; omit "
+                f"{', '.join(refused)}, and see the manual's pages on clusters"
+            )
 
     def _is_given(self, option: str) -> bool:
         return getattr(self, option.replace("-", "_")) not in (None, False)

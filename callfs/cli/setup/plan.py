@@ -22,7 +22,7 @@ from typing import Any
 
 from callfs.cli.encryption.activation import saved_copy_warnings
 from callfs.cli.files.failures import EXPECTED_ERRORS, format_error
-from callfs.cli.setup import checks, encryption, offsite, recovery_file, systemd
+from callfs.cli.setup import checks, data_disk, encryption, offsite, recovery_file, systemd
 from callfs.cli.setup.backups import (
     Retention,
     adopt_backups,
@@ -103,11 +103,16 @@ class Plan:
         self.login_name = self._logins[stores[0]]
         self._new_key_files = [each for each in answers.keys or () if not each.exists()]
         self._unconverted: dict[str, str] = {}
-        self._encryption = list(self._encryption_steps())
-        self._critical = [*self._directory_steps(), *self._key_steps(), *self._service_steps()]
+        self._encryption: list[Step] = []
+        self._critical = list(self._directory_steps())
+        if not installation.is_cluster:
+            self._encryption += self._encryption_steps()
+            self._critical += [*self._key_steps(), *self._service_steps()]
         self._recovery = [*self._secret_steps(), *self._offsite_steps()]
         storage = [*self._encryption, *self._recovery, *self._backup_steps()]
-        if answers.host:
+        if installation.is_cluster:
+            self._additional = storage
+        elif answers.host:
             self._critical += self._certificate_steps()
             self._additional = [*self._node_steps(), *self._login_steps(), *storage]
         else:
@@ -122,7 +127,7 @@ class Plan:
     @property
     def needs_certificate(self) -> bool:
         """Whether the node has yet to get a valid certificate from its CA."""
-        if not self.config.server.acme_domains:
+        if self._before.is_cluster or not self.config.server.acme_domains:
             return False
         issued = read_state(self.config).current
         return issued is None or issued.expires_at <= time.time()
@@ -213,8 +218,13 @@ class Plan:
         return "The previous configuration is in effect again."
 
     def _directory_steps(self) -> Iterator[Step]:
-        directory, account = self._answers.backup_directory, self._before.account
-        if directory is not None and not checks.may_access(account, "-w", directory):
+        directories, account = data_disk.separate_directories(self._before), self._before.account
+        for each in directories:
+            checks.check_mounted(each)
+        directories = [each for each in directories if all(entry.name == "lost+found" for entry in each.glob("*"))]
+        for directory in filter(None, [*sorted(directories), self._answers.backup_directory]):
+            if checks.may_access(account, "-w", directory):
+                continue
             text = f"Give {directory} to" if directory.exists() else f"Create {directory} for"
             yield Step(
                 f"{text} the user {account.pw_name}",
@@ -253,6 +263,11 @@ class Plan:
             )
             yield Step("\n    ".join([f"Change {before.config_file}:", *lines]), self._write_configuration)
         is_stale = not before.is_current or _UNFINISHED.exists()
+        if (drop_in := data_disk.changed_drop_in(before)) is not None:
+            yield Step(
+                f"Write the service's data directories to {data_disk.DROP_IN}", partial(self._open_sandbox, drop_in)
+            )
+            is_stale = True
         # The node may reject a reload, so only a reload whose effect shows can be trusted.
         is_verifiable = self._needs_self_signed or not VERIFIABLE_KEYS.isdisjoint(self.settings)
         if not before.service.is_running:
@@ -303,6 +318,16 @@ class Plan:
             raise CommandFailed(f"{path} has changed since it was read; run the command again")
         self._replace(path, self._content)
 
+    def _open_sandbox(self, content: bytes) -> None:
+        data_disk.DROP_IN.parent.mkdir(exist_ok=True)
+        self._undo.append(partial(systemctl, "daemon-reload"))
+        if (previous := _content_of(data_disk.DROP_IN)) is None:
+            self._undo.append(partial(data_disk.DROP_IN.unlink, missing_ok=True))
+        else:
+            self._undo.append(partial(write_file, data_disk.DROP_IN, previous))
+        _UNFINISHED.touch()
+        write_file(data_disk.DROP_IN, content, 0o644)
+
     def _is_ready(self) -> bool:
         with local_client(self.config) as client:
             return bool(client.policy("/")) and is_in_effect(self.config)
@@ -310,6 +335,8 @@ class Plan:
     def _restart(self) -> None:
         self._has_touched_service = True
         try:
+            if data_disk.DROP_IN.exists():  # it may also come from an interrupted run
+                systemctl("daemon-reload")
             systemctl("restart", SERVICE)
             _wait_until(self._is_ready, _READY_SECONDS, "it does not respond with the new settings")
         except CommandFailed as error:
@@ -438,6 +465,9 @@ class Plan:
         elif present.get("BACKUP_OFFSITE"):
             yield Step("Stop the off-site backups", partial(offsite.forget, self.config, before.config_file))
         optional = {"BACKUP_SETTINGS", "BACKUP_OFFSITE"}
+        if before.is_cluster:
+            variables["BACKUP_SCOPE"] = "--cluster"
+            optional.add("BACKUP_SCOPE")
         if optional.intersection(variables).difference(present):
             raise CommandFailed(f"{BACKUP} is from an older version; copy the units from etc/systemd again")
         repository = answers.repository.directory if answers.repository else None
@@ -469,16 +499,24 @@ class Plan:
                 text += f"\n  Remove {removed} of the {total} backups in {directory} after the next backup"
             yield Step(text, partial(systemctl, "enable", "--now", TIMER))
         if not before.backup.is_running and self._needs_backup(directory):
-            yield Step(f"Back up to {directory} now", partial(self._back_up, directory))
+            text = f"Back up to {directory} now"
+            is_sent = self._answers.repository is not None and not self._answers.is_restore
+            if is_sent and offsite.is_deferred(self.config, before.config_file):
+                text += f", and take over {self._answers.repository} from the old server"
+            yield Step(text, partial(self._back_up, directory))
 
     def _needs_backup(self, directory: Path) -> bool:
         before, answers = self._before, self._answers
         if answers.is_restore or self._encryption or self._recovery:
             return True
+        if before.is_cluster and not before.backup.environment.get("BACKUP_SCOPE"):
+            return True
         if answers.saves_settings and not before.backup.environment.get("BACKUP_SETTINGS"):
             return True
         if answers.repository and not offsite.has_backup(answers.repository, self.config, before.config_file):
-            return True
+            is_named = answers.repository_exists is not None
+            if is_named or not offsite.is_deferred(self.config, before.config_file):
+                return True
         return not has_backup(self.config, directory)
 
     def _back_up(self, directory: Path) -> None:

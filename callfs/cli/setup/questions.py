@@ -86,12 +86,11 @@ class Interview:
         self._may_offer = prompter.is_interactive and options.restore is None and not systemd.DROP_IN.exists()
 
     def answers(self) -> Answers:
-        """Ask all questions."""
+        """Ask all questions. On a cluster's node, those are the ones about backups."""
+        if self._installation.is_cluster:
+            return self._with_repository(self._with_secrets(Answers(backup_directory=self._own_backup_directory())))
         answers = replace(self._listener(present_host(self._config)), password=self._password())
-        present = self._installation.backup.environment.get("BACKUP_DIRECTORY")
-        if not present:
-            present = NONE if systemd.DROP_IN.exists() else None
-        directory = self._backup_directory(present, present_store(self._config))
+        directory = self._own_backup_directory()
         answers = replace(answers, backup_directory=directory, sharing=self._sharing(), keys=self._keys(directory))
         answers = self._with_repository(self._with_secrets(answers))
         return replace(answers, services=self._services(self._config, answers.certificate == PROXY))
@@ -254,6 +253,12 @@ class Interview:
             return checks.check_password(password) if password else None
 
         return until_valid(ask)
+
+    def _own_backup_directory(self) -> Path | None:
+        present = self._installation.backup.environment.get("BACKUP_DIRECTORY")
+        if not present:
+            present = NONE if systemd.DROP_IN.exists() else None
+        return self._backup_directory(present, present_store(self._config))
 
     def _backup_directory(self, present: str | None, store_id: str | None) -> Path | None:
         installation = self._installation

@@ -21,17 +21,9 @@ from callfs.offline.saved_settings import recovery_key_file
 
 def summary(installation: Installation, answers: Answers, plan: Plan) -> Iterator[str]:
     """Yield the lines."""
-    config, sign_in = plan.config, f"Sign in as {installation.administrator}."
-    if is_behind_proxy(config):
-        yield from "\n".join(proxy.instructions(config)).split("\n")
-        yield f"CallFS listens on {config.server.listen_addr} for the proxy at {config.external_url}/. {sign_in}"
-    else:
-        yield f"CallFS is running at {config.external_url}/. {sign_in}"
-    yield from _other_listeners(config)
-    if answers.certificate == SELF_SIGNED:
-        yield f"Devices warn about the certificate until you install {config.server.cert_file} on them."
-    if plan.login_name != DEFAULT_NAME:
-        yield f"For the administrator's login to this server, use --server {plan.login_name}."
+    config = plan.config
+    if not installation.is_cluster:
+        yield from _access(installation, answers, plan)
     if answers.keys is not None:
         yield f"Encryption is on. Keep {answers.keys[1]} away from this machine and from the backups."
         yield "Without it or the key file, nobody can recover the files or the backups."
@@ -53,10 +45,24 @@ def summary(installation: Installation, answers: Answers, plan: Plan) -> Iterato
         path = offsite.repository_file(installation.config_file)
         yield f"No off-site snapshot expires, because {path} sets {KEEP_ALL}."
         yield f"Before you remove that line, check that BACKUP_KEEP in {BACKUP} has the old server's rules."
-    if not config.notifications.urls:
+    if not (config.notifications.urls or installation.is_cluster):
         yield "Nobody is notified of problems. To change that, run 'callfs setup --notify-file FILE'."
     if answers.is_restore:
         yield "Access is as it was at the time of the backup. Repeat any later removals of users, keys and links."
+
+
+def _access(installation: Installation, answers: Answers, plan: Plan) -> Iterator[str]:
+    config, sign_in = plan.config, f"Sign in as {installation.administrator}."
+    if is_behind_proxy(config):
+        yield from "\n".join(proxy.instructions(config)).split("\n")
+        yield f"CallFS listens on {config.server.listen_addr} for the proxy at {config.external_url}/. {sign_in}"
+    else:
+        yield f"CallFS is running at {config.external_url}/. {sign_in}"
+    yield from _other_listeners(config)
+    if answers.certificate == SELF_SIGNED:
+        yield f"Devices warn about the certificate until you install {config.server.cert_file} on them."
+    if plan.login_name != DEFAULT_NAME:
+        yield f"For the administrator's login to this server, use --server {plan.login_name}."
 
 
 def _stopped_offsite(installation: Installation, answers: Answers) -> Iterator[str]:
@@ -68,6 +74,8 @@ def _stopped_offsite(installation: Installation, answers: Answers) -> Iterator[s
     is_public = str(repository) == repository.variables[ADDRESS]  # an address may contain a password
     command += ["--offsite", str(repository) if is_public else "ADDRESS"]
     yield f"No backups are sent off-site. To resume that, run: {shlex.join(command)}"
+    if answers.is_restore:
+        yield "That takes over the repository from the old server."
     if not is_public:
         yield f"ADDRESS is the value of {ADDRESS} in {offsite.repository_file(installation.config_file)}."
     if repository.directory is not None and not checks.may_access(account, "-w", repository.directory):

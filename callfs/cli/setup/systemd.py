@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import subprocess  # nosec B404
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -153,6 +153,19 @@ def drop_in_text(variables: Mapping[str, str], directories: Iterable[Path], repo
     ]
     if repository is not None:
         lines.append("ReadWritePaths=" + _quote(f"-{repository}"))
+    return "\n".join(lines) + "\n"
+
+
+def data_drop_in_text(directories: Sequence[Path]) -> str:
+    """Return the drop-in file that lets the service write to some directories, once their disks are mounted."""
+    lines = [
+        "# Written by 'callfs setup'. For changes of your own, run 'systemctl edit callfs'.",
+        "[Unit]",
+        *(f"RequiresMountsFor={_quote(str(each))}" for each in directories),
+        "[Service]",
+        # With the dash, the service still starts after its data has moved elsewhere.
+        *("ReadWritePaths=" + _quote(f"-{each}") for each in directories),
+    ]
     return "\n".join(lines) + "\n"
 
 

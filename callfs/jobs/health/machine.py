@@ -20,6 +20,7 @@ from callfs.jobs.health.arrays import check_arrays
 from callfs.jobs.health.offsite import check_offsite
 from callfs.runtime.copy_on_write import btrfs_of, has_no_cow
 from callfs.runtime.disk_space import DiskState, describe_free_space, disk_state
+from callfs.runtime.mounts import is_sandboxed
 from callfs.runtime.quantities import size_text
 from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, warning
@@ -68,6 +69,14 @@ def check_directories(config: Config) -> Iterator[Finding]:
         if not directory.is_dir():
             step = "check that its disk is mounted. A new node creates the last path component itself"
             yield warning(Code.DIRECTORY_MISSING, subject, "it does not exist", step)
+        elif is_sandboxed(directory):
+            yield warning(
+                Code.DIRECTORY_SANDBOXED,
+                subject,
+                "its disk is writable, but the daemon's sandbox or mount is read-only",
+                "run callfs setup, or add it to ReadWritePaths with systemctl edit callfs and restart the service; "
+                "in a container, mount it for writing",
+            )
         elif not os.access(directory, os.R_OK | os.W_OK | os.X_OK):
             yield warning(
                 Code.DIRECTORY_DENIED,

@@ -34,6 +34,9 @@ class OffsiteRecord(msgspec.Struct, frozen=True, kw_only=True):
     :param checks: the number of checks that it has passed. A failed check is therefore repeated on the same data.
     :param failure: why the latest attempt failed, if it did.
     :param is_damaged: whether that was because of damage in the repository.
+    :param shares: the number of shares in the latest check, by which the one that found damage is repeated.
+    :param take_back: the command that reverses a takeover, if that is why the attempt failed.
+    :param is_deferred: whether only a restore has made a backup so far, which is not sent.
     """
 
     repository: str
@@ -42,6 +45,9 @@ class OffsiteRecord(msgspec.Struct, frozen=True, kw_only=True):
     checks: int = 0
     failure: str = ""
     is_damaged: bool = False
+    shares: int = 0
+    take_back: str = ""
+    is_deferred: bool = False
 
 
 def record_path(config: Config, repository_file: Path) -> Path | None:
@@ -97,6 +103,9 @@ def describe(path: Path, record: OffsiteRecord | None, now: int, max_age_seconds
         text = f"{record.repository} has no complete backup from this node yet"
     else:
         text = f"{record.repository} has the backup of {time_text(record.at)}"
+    if record.take_back:
+        step = f"if this is the server to keep, stop the other one, and run {record.take_back}"
+        return problem(Code.OFFSITE_TAKEN_OVER, f"{record.repository}: {record.failure}", step)
     if record.is_damaged:
         step = (
             f"start a new repository with callfs setup --offsite REPOSITORY, or repair this one with restic and "

@@ -8,6 +8,7 @@ from pathlib import Path
 from callfs.errors import CallFSError, InsufficientStorage
 from callfs.metadata.sqlite.errors import is_ambiguous, is_full, to_client_error
 from callfs.runtime.disk_space import DiskState, SpaceReserve, describe_free_space, disk_state, free_bytes
+from callfs.runtime.mounts import is_sandboxed
 
 READ_ONLY_MESSAGE = "the disk of the metadata store is read-only; nothing was changed"
 MIN_FREE_BYTES = 1 << 20
@@ -96,5 +97,9 @@ class DatabaseDisk:
                 "enlarge it"
             )
         if self.is_read_only(error):
+            if is_sandboxed(self.directory):
+                return (
+                    f"{self.directory} is read-only in this process's sandbox; add it to the unit's ReadWritePaths"
+                )
             return f"the file system of {self.directory} is mounted read-only"
         return None

@@ -19,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from callfs.offline.offsite import messages
 from callfs.offline.offsite.repository import CA_FILE, Repository
 from callfs.offline.reporting import SILENT, CommandFailed, Reporter
 
@@ -28,9 +29,10 @@ _STALE_SECONDS = 31 * 60
 _LOCK_POLL_SECONDS = 30
 _STOP_SECONDS = 20
 _MAX_MESSAGE = 600
-_ABSENT = re.compile(
-    r"(config file|open repository|Fatal: repository).*"
-    r"((key|bucket|file|repository|object|blob|container|>) does(n't| not) exist|no such file|\b404\b|Not ?Found)"
+_WATCH_SECONDS = 0.5
+_LOCKS_ADVICE = (
+    "the storage refuses to delete restic's lock. Allow the key to delete below locks/, which holds no backups; "
+    "that is necessary even with KEEP_ALL_SNAPSHOTS"
 )
 
 
@@ -54,7 +56,10 @@ class Restic:
     :param cache: the directory for restic's cache, or ``None`` to use none.
     :param account: the user as whom root runs it.
     :param seconds: the time limit of all calls together.
+    :param is_probe: whether the first failure to open the repository is final, because a person is waiting.
     :raises CommandFailed: restic is not installed.
+    :ivar inherited: the descriptors that the program keeps open.
+    :ivar warnings: the messages of the last successful command.
     """
 
     def __init__(
@@ -64,12 +69,16 @@ class Restic:
         cache: Path | None = None,
         account: pwd.struct_passwd | None = None,
         seconds: float | None = None,
+        is_probe: bool = False,
         report: Reporter = SILENT,
     ) -> None:
         program = shutil.which("restic")
         if program is None:
             raise CommandFailed("off-site backups need restic; install it with 'apt install restic'")
         self.repository = repository
+        self.inherited: tuple[int, ...] = ()
+        self.warnings = ""
+        self._is_probe = is_probe
         self._report = report
         self._process: subprocess.Popen[str] | None = None
         self._deadline = None if seconds is None else time.monotonic() + seconds
@@ -95,7 +104,7 @@ class Restic:
             self.run("cat", "config", "--no-lock")
         except ResticFailed as error:
             # Restic also suspects a missing repository after other errors, and creating one could then destroy it.
-            if _ABSENT.search(error.errors):
+            if messages.lacks_repository(error.errors):
                 return False
             raise
         return True
@@ -153,7 +162,6 @@ class Restic:
         return False
 
     def _execute(self, *arguments: str, cwd: Path = Path("/")) -> str:
-        seconds = None if self._deadline is None else max(0, self._deadline - time.monotonic())
         with subprocess.Popen(  # nosec B603
             [*self._command, *arguments],
             stdin=subprocess.DEVNULL,
@@ -163,27 +171,45 @@ class Restic:
             errors="replace",
             env=self._environment,
             cwd=cwd,
+            pass_fds=self.inherited,
             **self._user,
         ) as process:
             self._process = process
             try:
-                output, errors = process.communicate(timeout=seconds)
-            except subprocess.TimeoutExpired as error:
-                cause = self._summarize((error.stderr or b"").decode(errors="replace"))
-                text = (
-                    f"'restic {arguments[0]}' did not finish in time: {cause or 'the connection is slow or down'}"
-                )
-                raise CommandFailed(text) from None
+                output, errors = self._watch(process, arguments[0])
             finally:
                 _stop(process)
+        if messages.cannot_unlock(errors):
+            raise CommandFailed(_LOCKS_ADVICE)
         if process.returncode:
             cause = self._summarize(errors) or f"exit status {process.returncode}"
             raise ResticFailed(f"'restic {arguments[0]}' failed: {cause}", errors, output)
-        return str(output)
+        self.warnings = self._summarize(errors)
+        return output
+
+    def _watch(self, process: subprocess.Popen[str], name: str) -> tuple[str, str]:
+        """Return the output and the errors of a command, or raise as soon as it cannot succeed."""
+        while True:
+            try:
+                return process.communicate(timeout=_WATCH_SECONDS)
+            except subprocess.TimeoutExpired as pending:
+                output, errors = (
+                    (each or b"").decode(errors="replace") for each in (pending.stdout, pending.stderr)
+                )
+            is_uploading = name == "backup" and '"summary"' not in output
+            if messages.cannot_unlock(errors) and not is_uploading:
+                process.kill()  # after a gentler signal, it would try again
+                raise CommandFailed(_LOCKS_ADVICE)
+            if messages.is_hopeless(errors, self._is_probe):
+                raise ResticFailed(f"'restic {name}' failed: {self._summarize(errors)}", errors, output)
+            if self._deadline is not None and time.monotonic() > self._deadline:
+                cause = self._summarize(errors) or "the connection is slow or down"
+                raise CommandFailed(f"'restic {name}' did not finish in time: {cause}")
 
     def _summarize(self, errors: str) -> str:
         """Return restic's messages as one short line, without secrets and stack traces."""
         text = errors.partition("\ngithub.com/restic/")[0].partition("Is there a repository at")[0]
+        text = "\n".join(dict.fromkeys(re.sub(r"returned error, retrying after \S+", "failed:", text).splitlines()))
         text = " ".join(self.repository.redact(text).replace("Fatal: ", "").split()).removesuffix(".")
         if len(text) > _MAX_MESSAGE:
             text = f"{text[: _MAX_MESSAGE // 2]} ... {text[-_MAX_MESSAGE // 2 :]}"

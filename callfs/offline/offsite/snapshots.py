@@ -1,28 +1,44 @@
 """
 The snapshots that CallFS has made, and the decisions about them.
 
-A snapshot holds the content of one backup's directory, and its tags repeat a part of the manifest. The snapshots of
-one store and node form a series. They are numbered within the repository, so that neither a wrong clock nor a new
-backup disk changes their order. Snapshots without these tags are ignored.
+A snapshot holds the content of one backup's directory, and its tags repeat a part of the manifest. Snapshots are
+ordered by their claims and then by their numbers, so that neither a wrong clock nor a new backup disk changes their
+order. Snapshots without these tags are ignored.
+
+A *stray* is a snapshot that a replaced installation sent after the takeover, as version 0.5.0 does. It is restored
+only by its ID, and the owner's rules do not count it.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from callfs.offline.backup.retention import select_kept
 from callfs.offline.generation import CLUSTER, About, Periods
+from callfs.offline.lineage import ORIGINAL, Lineage
+from callfs.offline.offsite.claims import Claim, claim_for
 from callfs.offline.reporting import CommandFailed
 from callfs.storage.findings import time_text
 
 TAG = "callfs"
 _S3_TAG, _INCOMPLETE_TAG = "includes-s3", "incomplete"
+_OMITS_S3_TAG = "omits-s3"
+
+
+class TakenOver(CommandFailed):
+    """Another installation of the store owns its snapshots."""
+
+    def __init__(self, newest: Snapshot) -> None:
+        super().__init__(
+            f"another installation of this store has taken over the repository, and has sent the snapshot "
+            f"{newest}. This one no longer sends or removes snapshots there"
+        )
 
 
 class Snapshot(NamedTuple):
@@ -31,74 +47,155 @@ class Snapshot(NamedTuple):
 
     :param about: the fields of the manifest that its tags have.
     :param is_complete: whether the backup lacked nothing.
+    :param omits_s3: whether it lacks content in S3, although its owner did not choose that.
+    :param is_legacy: whether version 0.5.0 sent it, which numbers the snapshots of nodes and clusters separately.
     """
 
     id: str
     about: About
     is_complete: bool = True
+    omits_s3: bool = False
+    claim: Claim = Claim()
+    is_legacy: bool = False
+
+    @property
+    def position(self) -> tuple[Claim, int, int]:
+        """The key that orders the snapshots of a store."""
+        return self.claim, self.about.sequence, self.about.at
 
     def __str__(self) -> str:
         return f"{self.id[:8]} ({time_text(self.about.at)}{'' if self.is_complete else ', incomplete'})"
 
 
-def tags_for(about: About, is_complete: bool = True) -> list[str]:
-    """Return the tags of a backup's snapshot."""
+def tags_for(snapshot: Snapshot) -> list[str]:
+    """Return the tags of a snapshot."""
+    about, claim = snapshot.about, snapshot.claim
     fields = {"store": about.store_id, "node": about.instance_id, "sequence": about.sequence, "at": about.at}
     fields |= {name: count for name, count in asdict(about.periods).items() if count}
-    tags = [TAG, *(f"{name}={quote(str(value), safe='*')}" for name, value in fields.items())]
+    fields["term"] = claim.term
+    if claim.term:
+        # Version 0.5.0 expires all snapshots that have its own store and node.
+        fields["node"] = f"{about.instance_id}@{claim.term}"
+        fields |= {"installation": claim.installation, "replaces": ".".join(sorted(claim.replaces))}
+    tags = [TAG, *(f"{name}={quote(str(value), safe='*@')}" for name, value in fields.items())]
+    if snapshot.omits_s3:
+        tags.append(_OMITS_S3_TAG)
     if about.includes_s3:
         tags.append(_S3_TAG)
-    if not is_complete:
+    if not snapshot.is_complete:
         tags.append(_INCOMPLETE_TAG)
     return tags
 
 
 def parse_snapshots(listing: str) -> list[Snapshot]:
-    """Return the snapshots of CallFS in the output of ``restic snapshots --json``, in order of creation."""
+    """Return the snapshots of CallFS in the output of ``restic snapshots --json``, oldest first."""
     found = []
     for each in json.loads(listing) or ():
         tags = {name: unquote(value) for name, _, value in (tag.partition("=") for tag in each.get("tags") or ())}
         if TAG not in tags:
             continue
         with suppress(KeyError, ValueError):
+            replaces = frozenset(filter(None, tags.get("replaces", "").split(".")))
+            claim = Claim(int(tags.get("term", 0)), tags.get("installation", ORIGINAL), replaces)
             about = About(
-                instance_id=tags["node"],
+                instance_id=tags["node"].rpartition("@")[0] if claim.term else tags["node"],
                 store_id=tags["store"],
                 at=int(tags["at"]),
                 sequence=int(tags["sequence"]),
                 includes_s3=_S3_TAG in tags,
                 periods=Periods(*(int(tags.get(name, 0)) for name in Periods.__struct_fields__)),
             )
-            found.append(Snapshot(each["id"], about, _INCOMPLETE_TAG not in tags))
-    return sorted(found, key=lambda each: (each.about.sequence, each.about.at))
+            found.append(
+                Snapshot(
+                    each["id"], about, _INCOMPLETE_TAG not in tags, _OMITS_S3_TAG in tags, claim, "term" not in tags
+                )
+            )
+    return sorted(found, key=lambda each: each.position)
 
 
 def series_of(about: About, snapshots: Sequence[Snapshot]) -> list[Snapshot]:
-    """Return the snapshots of the same store and node as a backup."""
-    return [each for each in snapshots if _origin(each.about) == _origin(about)]
+    """Return the snapshots with the content of a backup's node or cluster, in either form, without the strays."""
+    of_store = _of_store(about, snapshots)
+    strays = {each.id for each in _strays(of_store)}
+    return [
+        each
+        for each in of_store
+        if each.id not in strays
+        and (about.instance_id == CLUSTER or each.about.instance_id in (about.instance_id, CLUSTER))
+    ]
 
 
-def select_expired(series: Sequence[Snapshot], keep: int, periods: Periods, omits_s3: bool) -> list[Snapshot]:
+def next_snapshot(
+    about: About, sender: Lineage, snapshots: Sequence[Snapshot], is_forced: bool = False
+) -> Snapshot:
     """
-    Return the snapshots that the rules of the local backups do not select.
+    Return the snapshot that a backup will become, without an ID.
 
-    An incomplete snapshot that stays also keeps the last complete one before it, which may have what it lacks.
+    :raises TakenOver: the sender has been replaced, and does not force a takeover.
+    """
+    of_store = _of_store(about, snapshots)
+    claim = claim_for(sender, [each.claim for each in of_store], _next_number(of_store), is_forced)
+    if claim is None:
+        raise TakenOver(of_store[-1])
+    sequence = max(claim.term, _next_number(series_of(about, snapshots)))
+    return Snapshot("", replace(about, sequence=sequence), claim=claim)
+
+
+def is_takeover(new: Snapshot, snapshots: Sequence[Snapshot]) -> bool:
+    """Return whether a new snapshot replaces the sender of the existing ones."""
+    of_store = _of_store(new.about, snapshots)
+    return bool(of_store) and of_store[-1].claim != new.claim
+
+
+def select_expired(
+    about: About, snapshots: Sequence[Snapshot], keep: int, periods: Periods, omits_s3: bool
+) -> list[Snapshot]:
+    """
+    Return the snapshots that the rules of a backup's node or cluster do not select.
+
+    The rules also cover the server's earlier form: the node that became this cluster, or the cluster that was
+    restored onto this node.
 
     :param omits_s3: whether the newest one lacks content in S3 that is wanted. The last one with it then stays.
     """
+    by_node: dict[str, list[Snapshot]] = {}
+    for each in series_of(about, snapshots):
+        by_node.setdefault(each.about.instance_id, []).append(each)
+    if not (own := by_node.pop(about.instance_id, [])):
+        return []
+    expired = _unselected(own, keep, periods, omits_s3)
+    # Each is judged separately, so that the snapshots of several nodes do not displace each other.
+    for earlier in by_node.values():
+        if later := _continuation(earlier[-1], own):
+            expired += [each for each in _unselected(earlier + later, keep, periods, omits_s3) if each in earlier]
+    return expired
+
+
+def _continuation(last: Snapshot, own: list[Snapshot]) -> list[Snapshot]:
+    """Return the own snapshots that have replaced another series, or none if its job may still be running."""
+    if own[0].about.instance_id == CLUSTER and not own[0].is_legacy and last.position < own[0].position:
+        return own
+    return [each for each in own if each.claim > last.claim]
+
+
+def _unselected(series: Sequence[Snapshot], keep: int, periods: Periods, omits_s3: bool) -> list[Snapshot]:
     kept = select_kept([each.about for each in series], keep, periods)
+    complete = [index for index, each in enumerate(series) if each.is_complete]
+    # An incomplete snapshot that stays also keeps the last complete one before it, which may have what it lacks.
     for index in sorted(kept):
-        kept.update([earlier for earlier in range(index + 1) if series[earlier].is_complete][-1:])
+        kept.update([earlier for earlier in complete if earlier <= index][-1:])
     if omits_s3:
         kept.update([index for index, each in enumerate(series) if each.about.includes_s3][-1:])
+        kept.update([index for index in complete if not series[index].omits_s3][-1:])
     return [each for index, each in enumerate(series) if index not in kept]
 
 
-def select_snapshot(snapshots: Sequence[Snapshot], wanted: str | None) -> Snapshot:
+def select_snapshot(snapshots: Sequence[Snapshot], wanted: str | None, node: str | None = None) -> Snapshot:
     """
     Return the snapshot to restore.
 
-    :param wanted: the start of its ID, or ``None`` for the newest.
+    :param wanted: the start of its ID, or ``None`` for the owner's newest.
+    :param node: the node to prefer if several nodes of one store send their own backups.
     :raises CommandFailed: there is none, or the choice is ambiguous.
     """
     if not snapshots:
@@ -108,13 +205,65 @@ def select_snapshot(snapshots: Sequence[Snapshot], wanted: str | None) -> Snapsh
         if len(matches) != 1:
             raise CommandFailed(f"{wanted} does not identify a snapshot. These exist: {_describe(snapshots)}")
         return matches[0]
-    newest = list({_origin(each.about): each for each in snapshots}.values())
+    owners = {each.about.store_id: each.claim for each in snapshots}
+    owned = [each for each in snapshots if each.claim == owners[each.about.store_id]]
+    last = {_origin(each.about): each for each in owned}.values()
+    newest = [each for each in last if not any(_supersedes(other, each) for other in last)]
+    if len(owners) == 1 and not any(each.about.instance_id == CLUSTER for each in newest):
+        newest = [each for each in newest if each.about.instance_id == node] or newest
     if len(newest) > 1:
         raise CommandFailed(
             "the repository has the backups of several servers; choose one with --snapshot. The newest of each "
             f"are: {_describe(newest)}"
         )
     return newest[0]
+
+
+def choice_warnings(chosen: Snapshot, snapshots: Sequence[Snapshot]) -> Iterator[str]:
+    """Yield the snapshots that a restore passes over, although they may have more."""
+    of_store = _of_store(chosen.about, snapshots)
+    strays = _strays(of_store)
+    # Version 0.5.0 starts again at number 1 if all its snapshots have expired. Only their dates show those.
+    later = [
+        each
+        for each in of_store
+        if each.claim < chosen.claim and (each in strays or each.about.at > chosen.about.at)
+    ]
+    if later:
+        yield (
+            f"these later snapshots are skipped, because a replaced installation sent them: "
+            f"{', '.join(map(str, later))}. Stop that machine's backups. To restore one, add --snapshot ID"
+        )
+    complete = [each for each in series_of(chosen.about, snapshots) if each.is_complete and not each.omits_s3]
+    if complete and (chosen.omits_s3 or not chosen.is_complete):
+        yield f"the snapshot {chosen} lacks some content; the last complete one is {complete[-1]}"
+
+
+def _supersedes(one: Snapshot, other: Snapshot) -> bool:
+    """Return whether a cluster's snapshot is known to be newer than that of a node, or the reverse."""
+    return (
+        one.about.store_id == other.about.store_id
+        and CLUSTER in (one.about.instance_id, other.about.instance_id)
+        and not one.is_legacy
+        and one.about.sequence > other.about.sequence
+    )
+
+
+def _of_store(about: About, snapshots: Sequence[Snapshot]) -> list[Snapshot]:
+    return [each for each in snapshots if each.about.store_id == about.store_id]
+
+
+def _strays(of_store: Sequence[Snapshot]) -> list[Snapshot]:
+    claims = {each.claim for each in of_store}
+    return [
+        each
+        for each in of_store
+        if any(claim > each.claim and claim.term <= each.about.sequence for claim in claims)
+    ]
+
+
+def _next_number(snapshots: Sequence[Snapshot]) -> int:
+    return 1 + max((each.about.sequence for each in snapshots), default=0)
 
 
 def _origin(about: About) -> tuple[str, str]:

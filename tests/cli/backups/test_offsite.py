@@ -1,6 +1,7 @@
 """The file that describes an off-site repository, the choice of snapshots, and the finding."""
 
 import json
+import shutil
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -11,13 +12,22 @@ from msgspec.structs import replace
 from callfs.backends.localfs import syncfs
 from callfs.cli import main
 from callfs.cli.setup.offsite import changes, untrusted_variables
+from callfs.encryption.keys import Keyring
 from callfs.jobs.health.offsite import OffsiteRecord, describe, write_record
-from callfs.offline.generation import About, Periods
+from callfs.offline.generation import About, Periods, read_manifest
 from callfs.offline.offsite import transfer
+from callfs.offline.offsite.download import fetch
 from callfs.offline.offsite.repository import Repository
 from callfs.offline.offsite.restic import Restic, ResticFailed
-from callfs.offline.offsite.snapshots import parse_snapshots, select_expired, select_snapshot, series_of, tags_for
+from callfs.offline.offsite.snapshots import (
+    Snapshot,
+    parse_snapshots,
+    select_expired,
+    select_snapshot,
+    tags_for,
+)
 from callfs.offline.reporting import CommandFailed
+from tests.cli.backups.test_making import Node
 from tests.support.disk_calls import DiskCalls
 
 DAY = 86_400 * 1_000_000
@@ -78,8 +88,15 @@ def test_a_missing_restic_names_its_package(monkeypatch, tmp_path):
 
 
 def snapshots(*backups):
-    foreign = [{"id": "none"}, {"id": "tag", "tags": ["callfs"]}, {"id": "fields", "tags": tags_for(OWN)[1:]}]
-    made = [{"id": f"id{n}", "tags": tags_for(replace(each, sequence=n))} for n, each in enumerate(backups, 1)]
+    foreign = [
+        {"id": "none"},
+        {"id": "tag", "tags": ["callfs"]},
+        {"id": "fields", "tags": tags_for(Snapshot("", OWN))[1:]},
+    ]
+    made = [
+        {"id": f"id{n}", "tags": tags_for(Snapshot("", replace(each, sequence=n)))}
+        for n, each in enumerate(backups, 1)
+    ]
     return parse_snapshots(json.dumps(foreign + made[::-1]))
 
 
@@ -88,22 +105,22 @@ def test_only_the_own_series_expires():
         replace(OWN, includes_s3=True), replace(OWN, store_id="x"), replace(OWN, instance_id="*"), OWN, OWN
     )
     for omits_s3, expected in ((False, ["id1", "id4"]), (True, ["id4"])):
-        assert [each.id for each in select_expired(series_of(OWN, found), 1, Periods(), omits_s3)] == expected
+        assert [each.id for each in select_expired(OWN, found, 1, Periods(), omits_s3)] == expected
     for wanted in (None, "id", "none"):
         with pytest.raises(CommandFailed, match="id5"):
             select_snapshot(found, wanted)
 
 
 def test_an_incomplete_snapshot_keeps_the_last_complete_one():
-    tags = [tags_for(replace(OWN, sequence=number), number not in (2, 3)) for number in range(5)]
+    tags = [tags_for(Snapshot("", replace(OWN, sequence=number), number not in (2, 3))) for number in range(5)]
     found = parse_snapshots(json.dumps([{"id": str(number), "tags": each} for number, each in enumerate(tags)]))
-    assert [each.id for each in select_expired(found, 2, Periods(), False)] == ["0", "2"]
+    assert [each.id for each in select_expired(OWN, found, 2, Periods(), False)] == ["0", "2"]
 
 
 def test_a_wrong_clock_does_not_change_which_snapshot_is_the_newest():
     found = snapshots(replace(OWN, at=9000 * DAY), OWN)
     assert select_snapshot(found, None).id == "id2"
-    assert select_expired(found, 1, Periods(), False) == found[:1]
+    assert select_expired(OWN, found, 1, Periods(), False) == found[:1]
 
 
 @pytest.mark.parametrize(
@@ -148,7 +165,12 @@ def test_the_previous_password_is_kept_durably_before_it_is_replaced(tmp_path):
 @pytest.mark.parametrize(
     ("errors", "expected"),
     [
-        pytest.param("Fatal: repository contains errors", transfer.RepositoryDamaged, id="damage"),
+        pytest.param(
+            "pack 5f: does not exist\nFatal: repository contains errors", transfer.RepositoryDamaged, id="damage"
+        ),
+        pytest.param(
+            "Load(<data/5f>, 404, 0) failed: 500\nFatal: repository contains errors", ResticFailed, id="server"
+        ),
         pytest.param("connection refused\nFatal: repository contains errors", ResticFailed, id="outage"),
         pytest.param("Fatal: wrong password or no key found", ResticFailed, id="password"),
     ],
@@ -160,13 +182,17 @@ def test_a_check_distinguishes_damage_from_other_failures(errors, expected):
 
 
 def test_a_fetched_backup_is_durable_before_it_gets_its_name(tmp_path, monkeypatch):
+    node = Node(tmp_path, "node-1", tmp_path / "backups")
+    node.write("/file", b"content")
+    original = node.backup()[1]
+
     def run(command, *_):
         if command == "restore":
-            (tmp_path / "fetching" / "file").write_bytes(b"content")
+            shutil.copytree(original, tmp_path / "fetching/id1", dirs_exist_ok=True)
         return '{"total_size": 7}'
 
     monkeypatch.setattr(syncfs, "file_system_type", lambda _: "fuse")
     with DiskCalls(tmp_path) as calls:
-        backup = transfer.fetch(Mock(run=run), snapshots(OWN)[0], tmp_path)
-    assert ("fsync", "fetching/file") in calls.seen
-    assert calls.seen[-3:] == [("fsync", "fetching"), ("rename", backup.name), ("fsync", ".")]
+        backup = fetch(Mock(run=run), snapshots(read_manifest(original))[0], tmp_path, Keyring())
+    assert ("fsync", "fetching/id1/metadata.jsonl") in calls.seen
+    assert calls.of("fsync", "rename")[-3:] == [("fsync", "fetching/id1"), ("rename", backup.name), ("fsync", ".")]

@@ -59,7 +59,7 @@ class RestoredConfiguration:
 
     def __init__(self, installation: Installation, source: Source, scratch: Path, omitted: Collection[str]) -> None:
         self._installation = installation
-        self._omitted = omitted
+        self._omitted = {*omitted, *_peer_settings(source)}
         self._acme: dict[str, bytes] = {}
         self._moved: dict[str, Path] = {}
         self._untrusted: list[str] = []
@@ -96,6 +96,8 @@ class RestoredConfiguration:
         settings: dict[str, Any] = {f"{section}.{name}": None for section in tree for name in tree[section] or ()}
         for key, value in saved.values.items():
             group, _, name = key.rpartition(".")
+            if key in self._omitted:
+                continue
             if _refers_to_file(value):  # no backup has this form, and root would read the file
                 raise CommandFailed(f"the saved {key} refers to a file, so the backup has been tampered with")
             if key == "log.audit_path" and value and not Path(value).parent.is_dir():
@@ -105,7 +107,7 @@ class RestoredConfiguration:
             elif key in FILE_SETTINGS and value:
                 paths = [self._place(each, saved) for each in saved.listed(key)]
                 settings[key] = paths if isinstance(value, list) else paths[0]
-            elif value is not None and key not in self._omitted:
+            elif value is not None:
                 settings[key] = value
         return {key: value for key, value in settings.items() if not key.startswith(MACHINE_SETTINGS)}
 
@@ -185,6 +187,15 @@ class RestoredConfiguration:
                 names = (path.with_name(f"{path.name}.old-{number}") for number in count(1))
                 replace_durably(next(each for each in names if not each.exists()), path.read_bytes())
             write_file(path, content, 0o640, (0, self._installation.account.pw_gid))
+
+
+def _peer_settings(source: Source) -> Iterator[str]:
+    """Yield the saved settings that a cluster no longer needs once it is restored onto this one machine."""
+    if source.settings is None or source.about.instance_id != CLUSTER:
+        return
+    yield "instance_discovery.peer_endpoints"
+    if source.settings.listed("server.cert_file") != source.settings.listed("raft.tls_cert_file"):
+        yield "backend.internal_proxy_ca_file"
 
 
 def _refers_to_file(value: object) -> bool:

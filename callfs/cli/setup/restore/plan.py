@@ -28,7 +28,7 @@ from callfs.cli.setup.restore.configuration import RestoredConfiguration
 from callfs.cli.setup.restore.source import Source
 from callfs.cli.setup.restore.target import Target
 from callfs.cli.setup.settings import Answers
-from callfs.offline.generation import generations, history
+from callfs.offline.generation import CLUSTER, generations, history
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.offline.saved_secrets import add_secrets
 from callfs.runtime.file_owner import preserve_ownership
@@ -103,6 +103,7 @@ class RestorePlan:
         if (repository := self.answers.repository) is not None:
             action = "keep" if repository.keeps_all else "expire"
             yield f"Send each backup to {repository}, and {action} the old server's snapshots there"
+            yield "Take over that repository with the next nightly backup (for a trial, add --no-offsite)"
         restored = dict(self.config.items())
         for key, name in ((URLS, "notifications"), (HEARTBEAT, "heartbeats")):
             if restored[key] and key not in self.answers.services:
@@ -118,6 +119,8 @@ class RestorePlan:
                 "backup are not restored. Newer content on the disk is kept; to get it back afterwards, stop the "
                 "service, and run 'callfs fsck --adopt-unclaimed'"
             )
+        if self._source.about.instance_id == CLUSTER:
+            yield "the cluster is restored onto this machine; to add nodes, run 'callfs cluster init --convert'"
         yield from self._configuration.warnings()
         if not (self._source.remote or self._source.scheduled or self._configuration.repository):
             yield (

@@ -144,7 +144,7 @@ class Source:
         if offsite.is_repository(text):
             # Root runs restic here, so the saved variables do not count: they may come from a backup.
             repository = offsite.ask_repository(text, options.offsite_credentials, is_restore=True)
-            self.remote = repository, offsite.find_snapshot(repository, options.snapshot)
+            self.remote = repository, offsite.find_snapshot(repository, options.snapshot, self._report)
             offsite.download_description(*self.remote, scratch)
             return scratch
         directory = Path(os.path.realpath(os.path.expanduser(text)))
@@ -263,7 +263,7 @@ class Source:
         assert self.remote is not None
         self.generation = directory / name_for(self.about.at)
         if not self.generation.exists() or read_manifest(self.generation) != self.about:
-            offsite.download(*self.remote, directory, self._report)
+            offsite.download(*self.remote, directory, self.keyring, self._report)
             self.verify()
             return
         try:

@@ -1,0 +1,292 @@
+"""Takeovers, restores from a repository, and providers that refuse requests, with the real restic."""
+
+import json
+import os
+import random
+import shlex
+import signal
+import threading
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from callfs.offline.offsite.repository import Repository
+from callfs.offline.offsite.restic import Restic, ResticFailed
+from callfs.offline.offsite.transfer import list_snapshots
+from tests.acceptance.test_offsite import FILES, PASSWORD, SIZE, Site
+from tests.support.advice import follows_advice
+from tests.support.daemon import Daemon, callfs, callfs_begun
+from tests.support.diskless import RecordedBucket
+from tests.support.postgres import shared_server
+from tests.support.releases import extract_release
+from tests.support.restic import Provider, create_repository, use_restic
+from tests.support.s3_api import s3_endpoint, s3_settings
+from tests.support.waiting import eventually
+
+pytestmark = [pytest.mark.tools, pytest.mark.slow]
+
+
+@pytest.fixture(params=["debian", "current"])
+def _both_versions(request, monkeypatch):
+    use_restic(monkeypatch, request.param)
+
+
+both_versions = pytest.mark.usefixtures("_both_versions")
+
+
+@pytest.fixture
+def provider(tmp_path):
+    with closing(Provider(create_repository(tmp_path / "repository", PASSWORD))) as provider:
+        yield provider
+
+
+@pytest.fixture
+def site(tmp_path, provider):
+    with closing(Site(tmp_path)) as site:
+        site.restic = site.use(provider.address)
+        yield site
+
+
+@pytest.fixture
+def new_node(site, tmp_path_factory):
+    """Return a function that configures an empty node with the secrets of the site."""
+    with ExitStack() as stack:
+
+        def create(**settings):
+            node = Daemon(tmp_path_factory.mktemp("node"), {"auth": site.node.settings["auth"], **settings})
+            node.keys = site.node.keys
+            node.config_path.write_text(json.dumps(node.settings))
+            return stack.enter_context(closing(node))
+
+        yield create
+
+
+def arguments(command, site, node, *options):
+    return map(str, [command, "-c", node.config_path, "--offsite", site.file, *options, node.folder / "backups"])
+
+
+def run(*words, status=0, **options):
+    done = callfs(*arguments(*words), timeout_seconds=120, **options)
+    assert done.returncode == status, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def ids(site):
+    return [each.id[:8] for each in list_snapshots(site.restic)]
+
+
+def content(number):
+    return random.Random(number).randbytes(SIZE)
+
+
+def intact_files(node):
+    with closing(node.start().client()) as client:
+        return sum(client.request("GET", f"/v1/files/{number}").body == content(number) for number in range(FILES))
+
+
+def put(node, path, data):
+    with closing(node.client()) as client:
+        assert client.request("PUT", f"/v1/files{path}", data).status == 201
+
+
+def store_small_files_apart(site):
+    """Keep them out of the packs with blobs. Restic also downloads what lies between two parts that it needs."""
+    assert callfs("backup", "-c", str(site.node.config_path), str(site.backups)).returncode == 0
+    site.restic.run("backup", "--exclude=blobs", ".", cwd=site.backups)
+
+
+def largest_pack(provider):
+    return max(provider.directory.glob("data/*/*"), key=os.path.getsize)
+
+
+@follows_advice("callfs.jobs.health.offsite", "the server to keep")
+def test_a_takeover_and_its_reversal(site, new_node):
+    run("backup", site, site.node)
+    assert "takes over" in run("restore", site, new := new_node())
+    run("backup", site, site.node)
+    assert "has not taken over" in run("backup", site, new, "--prune", "--keep=1", status=1)
+    assert len(ids(site)) == 2
+
+    assert "has taken over" in run("backup", site, new, "--keep=2")
+    before, result = ids(site), site.back_up("--keep=1")
+    assert (result["exit_status"], Path(result["path"]).is_dir()) == (1, True)
+    assert "another installation" in run("backup", site, site.node, "--prune", "--keep=1", status=1)
+    assert (ids(site), site.finding()["code"]) == (before, "offsite_taken_over")
+
+    advice = site.finding()["next_step"].partition("run callfs ")[2].partition(";")[0]
+    assert callfs(*shlex.split(advice)).returncode == 0
+    assert (ids(site)[:-1], site.finding()["alarm"]) == (before, None)
+    assert site.back_up("--keep=1")["removed_snapshots"] == 3
+    assert "another installation" in run("backup", site, new, status=1)
+
+
+@pytest.mark.postgres
+@pytest.mark.moto
+def test_nodes_without_disks_take_over(site, new_node):
+    with closing(RecordedBucket()) as bucket:
+        stores = [{"type": "postgres", "dsn": shared_server().new_schema()} for _ in range(2)]
+        old, new = (new_node(metadata_store=each, **bucket.settings()) for each in stores)
+        put(old.start(), "/0", content(0))
+        run("backup", site, old, "--cluster", "--include-s3")
+        run("restore", site, new)
+        assert "has taken over" in run("backup", site, new, "--include-s3")
+        assert "--take-over" in run("backup", site, old, "--cluster", "--include-s3", status=1)
+        with closing(old.client("carol")) as client:
+            assert b"has taken over" in client.request("GET", "/v1/status").body
+        old.kill()
+        assert intact_files(new) == 1
+        new.kill()
+
+
+def test_a_takeover_during_an_upload_stops_the_expiry(site, provider, new_node):
+    first = site.back_up()["snapshot"]
+    run("restore", site, new := new_node())
+
+    def take_over_first(method, *_):
+        if method == "POST":
+            provider.refuses = lambda *_: False
+            run("backup", site, new)
+
+    provider.refuses = take_over_first
+    assert "another installation" in run("backup", site, site.node, "--keep=1", status=1)
+    assert (len(ids(site)), ids(site)[0]) == (3, first)
+
+
+def test_release_0_5_neither_expires_nor_hides_its_successor(site, new_node, tmp_path):
+    released = {"environment": {"PYTHONPATH": str(extract_release(tmp_path, "0.5.0"))}, "fresh": True}
+    with closing(Daemon(new_node().folder, {"auth": site.node.settings["auth"]}, **released).start()) as old:
+        run("backup", site, old, folder=tmp_path, **released)
+    new = new_node()
+    assert callfs("restore", "-c", str(new.config_path), str(old.folder / "backups")).returncode == 0
+    put(new.start(), "/moved", b"new")
+    run("backup", site, new)
+    successor = ids(site)[-1]
+    assert "Removed 1 older snapshot" in run("backup", site, old, "--keep=1", folder=tmp_path, **released)
+    stray, kept = ids(site)
+    assert kept == successor
+    assert f"sent them: {stray}" in run("restore", site, new_node(), "--to", tmp_path / "out")
+    assert (tmp_path / "out/moved").read_bytes() == b"new"
+
+
+@both_versions
+def test_a_killed_download_resumes(site, provider, new_node):
+    store_small_files_apart(site)
+    run("backup", site, site.node)
+    put(site.node, "/later", content(FILES))
+    run("backup", site, site.node)
+    new, killed, arrived = new_node(), threading.Event(), {content(number) for number in range(FILES)}
+    provider.refuses = lambda _method, _kind, size: SIZE <= size < 2 * SIZE and killed.wait(120)
+
+    def blobs():
+        return list(new.folder.glob("backups/.offsite-incoming/**/blobs/*/*"))
+
+    with callfs_begun(*arguments("restore", site, new)) as command:
+        eventually(lambda: {each.read_bytes() for each in blobs()} == arrived, within_seconds=60, what="a pack")
+        children = Path(f"/proc/{command.pid}/task/{command.pid}/children").read_text().split()
+        for pid in (command.pid, *map(int, children)):
+            os.kill(pid, signal.SIGKILL)
+    killed.set()
+    blobs()[0].write_bytes(bytes(SIZE))  # as restic allocates it
+    provider.refuses, provider.sent = lambda *_: False, 0
+    run("restore", site, new)
+    assert 2 * SIZE < provider.sent < 3 * SIZE
+    assert (intact_files(new), len(os.listdir(new.folder / "backups"))) == (FILES, 1)
+
+
+@both_versions
+def test_a_flipped_bit_costs_one_file(site, provider, new_node):
+    run("backup", site, site.node)
+    pack = largest_pack(provider)
+    data = bytearray(pack.read_bytes())
+    data[SIZE // 2] ^= 1
+    pack.write_bytes(data)
+    assert "--allow-damage" in run("restore", site, new := new_node(), status=1)
+    assert not new.database.exists()
+    provider.sent = 0
+    assert "the content of 1 file is missing" in run("restore", site, new, "--allow-damage", status=1)
+    assert (provider.sent, intact_files(new)) == (0, FILES - 1)
+    for share in (1, 0):
+        run("backup", site, site.node, f"--offsite-verify-every={share}", status=1)
+        assert site.finding()["code"] == "offsite_damaged"
+
+
+@both_versions
+def test_a_download_cap_is_not_damage(site, provider, new_node):
+    provider.refuses = lambda method, _kind, size: method == "GET" and size > SIZE
+    assert "--offsite-verify-every" in run("backup", site, site.node, "--verify-every=1", status=1)
+    assert site.finding()["code"] == "offsite_failed"
+    run("backup", site, site.node, "--verify-every=1", "--offsite-verify-every=0")
+    assert site.finding()["alarm"] is None
+    assert "continue the download" in run("restore", site, new := new_node(), "--allow-damage", status=1)
+    assert not new.database.exists()
+
+
+def test_a_thirtieth_is_checked_by_default(site, provider):
+    run("backup", site, site.node)
+    (record,) = site.node.root.glob(".offsite-backup-*")
+    share = int(largest_pack(provider).name[:2], 16) % 30
+    for checks, is_read in ((share + 15, False), (share + 30, True)):
+        record.write_text(json.dumps(json.loads(record.read_text()) | {"checks": checks}))
+        provider.sent = 0
+        run("backup", site, site.node)
+        assert (provider.sent > SIZE) == is_read
+
+
+@both_versions
+def test_locks_must_be_deletable(site, provider):
+    site.use(provider.address, KEEP_ALL_SNAPSHOTS="yes")
+    provider.refuses = lambda method, *_: method == "DELETE"
+    assert "delete below locks/" in run("backup", site, site.node, status=1)
+    provider.refuses = lambda method, kind, _: method == "DELETE" and kind != "locks"
+    run("backup", site, site.node, "--keep=1")
+    assert (len(ids(site)), site.finding()["alarm"]) == (2, None)
+
+
+@both_versions
+def test_the_probe_decides_at_the_first_message(tmp_path):
+    with closing(Daemon(tmp_path, s3_settings()).start()) as far:
+        address = f"s3:{s3_endpoint(far)}/new-bucket"
+
+        def exists(key):
+            access = {"AWS_ACCESS_KEY_ID": "alice", "AWS_SECRET_ACCESS_KEY": key}
+            repository = Repository({"RESTIC_REPOSITORY": address, "RESTIC_PASSWORD": PASSWORD, **access})
+            return Restic(repository, seconds=50, is_probe=True).exists()
+
+        assert not exists(far.keys["alice"])
+        with pytest.raises(ResticFailed, match="signature"):
+            exists("wrong")
+
+
+@pytest.mark.parametrize(("version", "scope"), [("debian", []), ("current", ["--cluster"])])
+def test_a_path_needs_only_its_own_content(site, provider, monkeypatch, version, scope):
+    use_restic(monkeypatch, version)
+    store_small_files_apart(site)
+    run("backup", site, site.node, *scope)
+    with closing(site.node.client()) as client:
+        assert client.request("DELETE", "/v1/files/3").status == 204
+    run("backup", site, site.node, *scope)
+    before = os.listdir(site.backups)
+    assert "--search" in run("restore", site, site.node, "--path=/3", status=3)
+    provider.sent = 0
+    run("restore", site, site.node, "--path=/3", "--search")
+    assert SIZE < provider.sent < 2 * SIZE
+    assert set(os.listdir(site.backups)) == set(before)
+    with closing(site.node.client()) as client:
+        assert client.request("GET", "/v1/files/3").body == content(3)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "restore --snapshot=1",
+        "restore --allow-damage",
+        "restore --offsite=file --path=/a --allow-damage",
+        "backup --take-over",
+        "backup --offsite-verify-every=0",
+        "backup --offsite=file --prune --keep=1 --take-over",
+    ],
+)
+def test_an_option_without_effect_is_refused(tmp_path, command):
+    done = callfs(*command.split(), str(tmp_path))
+    assert (done.returncode, command.split()[-1].partition("=")[0] in done.stderr) == (2, True)
