@@ -232,6 +232,7 @@ def test_a_damaged_backup_of_a_store_that_stopped_encrypting(old):
     node.run("find /backup/*/blobs -type f -size -100k -delete")
     reinstall(node)
     fail(node, f"{RESTORE} --saved-copy /mnt/keys --allow-damage", 1, "the server is running, but the restore")
+    fail(node, "systemctl start callfs-backup", 1, "failed")  # sends an incomplete snapshot
     node.run(f"{read_link}; callfs repair --remove-lost /backup; systemctl start callfs-backup")
     assert "sent to /srv/repository" in node.run("callfs setup --yes")
     assert "repository" not in node.run("callfs setup --yes --no-offsite")
