@@ -70,7 +70,7 @@ def put(node, name, data=b"content"):
 def test_a_rollout_leaves_nothing_behind(tmp_path, settings, kind):
     with running_cluster(tmp_path, kind, settings=settings, nodes=2) as cluster:
         put(cluster.nodes[0], "file")
-        run(cluster.nodes[0], "backup", tmp_path / "backups")
+        run(cluster.nodes[0], "backup", "--exclude-s3", tmp_path / "backups")
         for old in list(cluster.nodes):
             cluster.add_node().start()
             assert old.terminate() == 0
