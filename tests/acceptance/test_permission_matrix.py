@@ -250,6 +250,7 @@ ADMINISTER = {
     "SFTP chown": sftp("chown", "{path}", 12345, 12345),
     "set a policy": http("PATCH", "/v1/policy{path}", {"storage": {"survive": 0}}),
     "preview a policy": http("PATCH", "/v1/policy{path}?dry_run=true", {"storage": {"survive": 0}}),
+    "recall": http("POST", "/v1/recall{path}", {"dry_run": True}),
 }
 DESTROY = {"permanent DELETE": http("DELETE", FILES + "?recursive=true&permanent=true")}
 HISTORY = "/v1/history{path}"
