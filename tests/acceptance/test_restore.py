@@ -25,6 +25,7 @@ from tests.acceptance.test_salvage import SETTINGS, Snapshot, call, overwrite
 from tests.cli.test_fsck_bucket import Bucket
 from tests.support.daemon import callfs
 from tests.support.disk_calls import DiskCalls
+from tests.support.ports import free_port
 from tests.support.s3 import end_shared_servers
 from tests.support.s3_api import RawS3, s3_client, s3_settings
 from tests.support.waiting import eventually
@@ -327,3 +328,16 @@ def test_a_missing_bucket_policy_is_named(start_daemon, backups):
     done = command(node, "restore", backups, "--path", "/media")
     assert (done.returncode, "bucket policy and ACLs were not restored" in done.stderr) == (1, True), done.stderr
     assert (node.client("carol").content("/media/a"), RawS3(node, None)("GET", "/media/a").status) == (b"a", 403)
+
+
+def test_an_import_into_raft_needs_the_id_of_the_data_directory(start_daemon):
+    node = start_daemon({"instance_discovery": {"instance_id": "used"}})
+    node.terminate()
+    succeeds(node, "metadata", "export", "export.jsonl")
+    raft = {"bind_addr": f"127.0.0.1:{free_port()}", "data_dir": str(node.folder / "raft"), "bootstrap": True}
+    node.write_config({"metadata_store": {"type": "raft"}, "dlm": {"type": "raft"}, "raft": raft})
+    node.write_config({"instance_discovery": {"instance_id": "node-1"}})
+    done = command(node, "metadata", "import", "export.jsonl")
+    assert (done.returncode, "instance_id to used" in done.stderr) == (1, True), done.stderr
+    node.write_config({"instance_discovery": {"instance_id": "used"}})
+    succeeds(node, "metadata", "import", "export.jsonl")

@@ -7,8 +7,9 @@ import shutil
 import sys
 import tempfile
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -19,19 +20,21 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.interrupt import cleanup_on_signal
 from callfs.cli.keys import command_keys
-from callfs.cli.options import config_option
+from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text
 from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
+from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.ids import is_blob_id
 from callfs.metadata.export.copy_store import encryption_in, export_metadata
 from callfs.metadata.export.reader import ExportReader
-from callfs.metadata.export_format import Counts, InodeRecord, Record, batch_records
+from callfs.metadata.export_format import Counts, InodeRecord, InstanceRecord, Record, batch_records
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.timeline import read_timeline
 from callfs.model import ROOT_INODE_ID
 from callfs.offline.catalog import FileFinder, read_records
+from callfs.offline.generation import NoBackup, read_identity
 from callfs.offline.keys import confirm_store
 from callfs.offline.new_store import NewStore
 from callfs.offline.reporting import CommandFailed
@@ -133,7 +136,10 @@ def import_command(file: str, again: bool) -> None:
                 # starts.
                 stream = await deferToThreadPool(reactor, pool, spool, stream)
             is_seekable = file != STDIO or not supports_all
-            prescanned = await deferToThreadPool(reactor, pool, validate_export, stream) if is_seekable else None
+            check = partial(_check_node_id, load_configuration(config_path(), warn=False).config)
+            prescanned = (
+                await deferToThreadPool(reactor, pool, validate_export, stream, check) if is_seekable else None
+            )
             if not is_seekable:  # a store that is in use must be reported before the command waits for input
                 await store.open(importing=True)
             reader, finder, environment = ExportReader(), FileFinder(keys), job_environment(reactor, pool)
@@ -185,6 +191,19 @@ def find_command(blob_id: str) -> None:
         click.echo(await display_path(store, inode.path))
 
     run_with_store("metadata find", job, read_only=True)
+
+
+def _check_node_id(config: Config, record: Record) -> None:
+    """Refuse to start a Raft log, which keeps its node's ID, under an ID that the data directory rejects."""
+    root, own = config.backend.localfs_root_path, config.instance_discovery.instance_id
+    if not (isinstance(record, InstanceRecord) and config.raft_metadata and root is not None):
+        return
+    with suppress(NoBackup):
+        if record.instance.id != own and record.instance.root_id == read_identity(root).root_id:
+            raise CommandFailed(
+                f"{root} belongs to node {record.instance.id}, but this node is named {own}; set "
+                f"instance_discovery.instance_id to {record.instance.id}. Nothing was changed"
+            )
 
 
 def _fail_if_damaged(finder: FileFinder, outcome: str) -> None:
@@ -259,16 +278,17 @@ def open_input(name: str) -> Iterator[BinaryIO]:
         yield file
 
 
-def validate_export(stream: BinaryIO) -> ExportReader:
+def validate_export(stream: BinaryIO, check: Callable[[Record], None] = lambda _: None) -> ExportReader:
     """
     Validate a whole export before it is used, then rewind the stream. This call blocks.
 
+    :param check: called with each record.
     :return: the reader, which holds the export's header and totals.
     :raises callfs.metadata.export.reader.ExportUnreadable: the export is invalid.
     :raises OSError: the stream cannot be read.
     """
     reader = ExportReader()
-    deque(read_records(stream, reader), 0)
+    deque(map(check, read_records(stream, reader)), 0)
     stream.seek(0)
     return reader
 

@@ -171,7 +171,7 @@ def prune_backups(
         return 0
     store_id = list(found.values())[-1].store_id
     if continued is not None:
-        first_at = min(about.at for about in found.values() if about.store_id == store_id)
+        first_at = min(each.at for each in found.values() if each.store_id == store_id)
         earlier = history(directory, continued, store_id)
         found = {generation: about for generation, about in earlier.items() if about.at < first_at} | found
     series, keys_of = {}, {}
