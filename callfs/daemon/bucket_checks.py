@@ -5,10 +5,12 @@ from __future__ import annotations
 import hashlib
 import os
 import secrets
+import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, partial
+from pathlib import Path
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -28,6 +30,19 @@ from callfs.runtime.deferreds import gather_all
 from callfs.storage.cluster_state import ALIVE_SECONDS
 from callfs.storage.context import StorageContext, microseconds
 from callfs.storage.placement.rules import S3_BACKEND
+
+_SO_NETNS_COOKIE = 71
+_DSN_VARIABLES = (
+    "PGHOST",
+    "PGHOSTADDR",
+    "PGPORT",
+    "PGDATABASE",
+    "PGUSER",
+    "PGSERVICE",
+    "PGSERVICEFILE",
+    "PGOPTIONS",
+)
+"""The variables from which libpq takes what a DSN omits."""
 
 
 @dataclass(frozen=True)
@@ -119,10 +134,21 @@ def _seat(config: Config) -> str:
     store = config.metadata_store
     try:
         # A path or a host name can mean something else in another container.
-        found = os.stat(config.metadata_path or "/proc/self/ns/net")
+        place = _network_id() if config.metadata_path is None else _file_id(config.metadata_path)
     except OSError:
         return secrets.token_hex(8)
     address = store.type, store.dsn and store.dsn.reveal(), store.redis_addr, store.redis_db, store.redis_key_prefix
     # The machine's ID is random, so the hash does not help the provider to guess a password.
-    parts = machine_id() or secrets.token_hex(16), found.st_dev, found.st_ino, address
+    parts = machine_id() or secrets.token_hex(16), place, address, [os.environ.get(name) for name in _DSN_VARIABLES]
     return hashlib.sha256(repr(parts).encode()).hexdigest()[:16]
+
+
+def _file_id(path: Path) -> str:
+    found = path.stat()
+    return f"{found.st_dev}:{found.st_ino}"
+
+
+def _network_id() -> str:
+    """Identify the network namespace. Its inode number is no ID, because the next container inherits it."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        return probe.getsockopt(socket.SOL_SOCKET, _SO_NETNS_COOKIE, 8).hex()  # fails before Linux 5.14

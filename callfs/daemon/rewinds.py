@@ -33,7 +33,7 @@ def build_rewind_watch(
     Build this process's service.
 
     :param store: the metadata store, without instrumentation.
-    :param is_sole: returns whether no second database uses the bucket. Its witness would look like a rewind.
+    :param is_sole: returns whether no second database uses the bucket.
     """
 
     def check_content() -> None:
@@ -45,9 +45,7 @@ def build_rewind_watch(
         file = WitnessFile(disk.root.path, context.jobs, disk.root.fingerprints)
         keepers[LOCAL_BACKEND] = Keeper(file, context.has_disk, check_content)
     if bucket is not None:
-        keepers[S3_BACKEND] = Keeper(
-            bucket.bucket, lambda: succeed(bucket.gate.is_open and is_sole()), check_content
-        )
+        keepers[S3_BACKEND] = Keeper(bucket.bucket, lambda: succeed(bucket.gate.is_open), check_content, is_sole)
     watch = RewindWatch(context, store.receipts, lambda: store.connections_opened, keepers, on_alarm)
     on_uncounted_change = processes.notifier("uncounted_change", watch.note_uncounted_change)
     on_loss = processes.notifier("lost_command", watch.note_lost_command)

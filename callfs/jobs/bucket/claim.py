@@ -15,11 +15,11 @@ Own, and this node's seat is confirmed  Proceed.
 Own, and the seat is new                Write a claim, and wait. This database may be a fresh copy.
 Foreign, from this node's seat          Write a claim, and proceed. The database was restored in place.
 Foreign                                 Answer it with a claim, and wait.
-Foreign, and answers an own token       Likewise, and raise the alarm. No rewind can produce this claim.
+Foreign, new, and answers an own token  Likewise, and raise the alarm. No rewind can produce this claim.
 ======================================  ================================================================
 
 A *seat* is a database's address on one running machine. A node that waits deletes nothing from the bucket, and
-leaves its witness alone. It proceeds once the claim has had no answer for :data:`QUIET_INTERVALS` intervals. An
+only reads its witness. It proceeds once the claim has had no answer for :data:`QUIET_INTERVALS` intervals. An
 idle cluster only reads the claim, once per interval.
 """
 
@@ -198,7 +198,8 @@ class Claimant:
 
     async def _answer(self, claim: Claim, known: _Claims) -> None:
         self.is_sole = False
-        rival = claim.node if claim.answers in known.tokens else ""
+        # The first claim that a process sees may be from a database that has long since crashed.
+        rival = claim.node if self._last is not None and claim.answers in known.tokens else ""
         await self._change(lambda old: replace(old, seats=(), rival=old.rival or rival))
         if rival and not known.rival:
             text = "{other} uses the bucket with a second database; see 'callfs status'"

@@ -7,6 +7,7 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from callfs.encryption.keys import Fingerprints
+from callfs.jobs.bucket.claim import check_second_database
 from callfs.jobs.maintenance.fsck_hold import extend_hold
 from callfs.jobs.rewinds.witness import Witness
 from callfs.metadata.accounts import REVISION_NAME, REVISIONS
@@ -63,6 +64,10 @@ async def check_rewind(store: IMetadataStore, has_bucket: bool = False) -> list[
     """Return the alarm if it is active."""
     if not store.may_rewind or not (timeline := await read_timeline(store)).is_alarming:
         return []
+    if has_bucket and await check_second_database(store):  # an adoption would take the other database's files
+        text = "the database lacks acknowledged changes, as a copy does. Expiry and lifecycle rules are paused"
+        lacking = Finding(Code.REWIND, SUBJECT, text, verdict=Verdict.UNAVAILABLE)
+        return [lacking.as_planned("the alarm about the second database comes first")]
     text = (
         f"the database went back in time, as noticed at {time_text(timeline.began_at)}. Acknowledged changes are "
         "undone, so revoked keys, links and grants may work again. The blobs of lost files are kept, and "

@@ -66,6 +66,8 @@ class Keeper:
 
     :param is_usable: returns whether the place is known to belong to this store.
     :param take_inventory: schedules the search for the blobs that a rewound store references again in vain.
+    :param may_write: returns false while a second database may use the place, because it would take this one's
+        witness for a rewind. The witness is still verified.
     :ivar checked_connections: the store's number of connections at the last check for this backend's garbage.
     :ivar timeline: the store's timeline at the last successful check, or ``None`` before the first.
     """
@@ -73,6 +75,7 @@ class Keeper:
     place: WitnessPlace
     is_usable: Callable[[], Awaitable[bool]]
     take_inventory: Callable[[], None]
+    may_write: Callable[[], bool] = lambda: True
     checked_connections: int | None = None
     timeline: int | None = None
     lock: DeferredLock = field(default_factory=DeferredLock)
@@ -249,6 +252,8 @@ class RewindWatch(Service):
         # Read the new state before verifying the old one. A rewind in between could otherwise escape both.
         new = await current_witness(store)
         is_rewound = old is not None and old != new and await proves_rewind(store, self._receipts, old)
+        if is_rewound and not keeper.may_write() and (await read_timeline(store)).is_alarming:
+            is_rewound = False  # a second database renews the evidence, which stays until this one may write
         if is_rewound:
             if not await self._record(name, old):
                 return True
@@ -261,7 +266,8 @@ class RewindWatch(Service):
             # Nodes would otherwise write plaintext if the command that enabled encryption is lost.
             await restore_keys(store, self._context.now(), await keeper.place.fingerprints())
         keeper.timeline = new.timeline
-        if new != old and store.supports(Feature.FORMAT_5):  # older nodes would report a foreign file
+        # Older nodes would report a foreign file.
+        if new != old and keeper.may_write() and store.supports(Feature.FORMAT_5):
             return await save_witness(keeper.place, new)
         return True
 
@@ -270,7 +276,7 @@ class RewindWatch(Service):
         for keeper in self._keepers.values():
             async with keeper.lock:
                 with suppress(OSError, PeerUnavailable):
-                    if await keeper.is_usable():
+                    if keeper.may_write() and await keeper.is_usable():
                         await _until_saved(self._context, partial(self._add_evidence, keeper.place, receipts))
 
     async def _add_evidence(self, place: WitnessPlace, receipts: Sequence[Receipt]) -> bool:

@@ -2,9 +2,11 @@
 
 import sqlite3
 import subprocess
+import sys
 from contextlib import closing
 
 import pytest
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from tests.support.advice import follows_advice
 from tests.support.daemon import merged
@@ -14,6 +16,14 @@ from tests.support.tiering import EAGER, bucket_settings, findings, objects, run
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.moto, pytest.mark.timeout(180)]
+WAITING = (
+    sys.executable,
+    "-c",
+    "from callfs import __main__; from callfs.jobs.bucket import claim\n"
+    "claim.QUIET_INTERVALS = 99; __main__.main()",
+    "server",
+)
+"""A launcher for a daemon whose wait for a second database outlasts the test."""
 
 
 @pytest.fixture
@@ -35,6 +45,7 @@ def check_both_sides(production, copy):
             lambda node=node, before=before: collections(node) != before, within_seconds=60, what="the janitor"
         )
         assert "second database" in run(node, "fsck", 1)
+        assert "rewind" not in [each["alarm"] for each in findings(node).values()]
     assert (production.client().content("/a"), copy.client().content("/b")) == (b"a", b"b")
 
     assert copy.terminate() == 0
@@ -43,7 +54,8 @@ def check_both_sides(production, copy):
     eventually(lambda: len(shared & objects(production)) == 1, within_seconds=30, what="the delayed deletion")
     assert production.client().content("/a") == b"a"
     assert "rewind" not in findings(production.restart())
-    assert "store_rewound" not in production.log_text() + copy.log_text()
+    assert "store_rewound" not in production.log_text()
+    assert copy.log_text().count("store_rewound") <= 1  # until the original answers, it may be a restore
 
 
 def collections(node):
@@ -58,16 +70,44 @@ def with_files(node):
     return node
 
 
+def dump(server):
+    """Copy the database to one named ``staging``, and return its DSN."""
+    server.execute("CREATE DATABASE staging")
+    dsn, script = server.dsn(dbname="staging"), subprocess.check_output([binaries() / "pg_dump", server.dsn()])
+    subprocess.run([binaries() / "psql", "-q", dsn], input=script, check=True)
+    return dsn
+
+
 @pytest.mark.postgres
 @follows_advice("callfs.jobs.bucket.claim", "stop the nodes of the database that you do not want to keep")
 def test_a_dump_of_postgres(start_daemon, diskless):
     with running() as server:
         settings = diskless | {"metadata_store": {"type": "postgres", "dsn": server.dsn()}}
         production = with_files(start_daemon(settings, launcher=EAGER))
-        server.execute("CREATE DATABASE staging")
-        dsn, dump = server.dsn(dbname="staging"), subprocess.check_output([binaries() / "pg_dump", server.dsn()])
-        subprocess.run([binaries() / "psql", "-q", dsn], input=dump, check=True)
+        dsn = dump(server)
         check_both_sides(production, start_daemon(merged(settings, {"metadata_store": {"dsn": dsn}}), start=False))
+
+
+@pytest.mark.postgres
+def test_a_rewind_is_reported_during_the_wait(start_daemon, diskless):
+    with running() as server:
+        node = start_daemon(diskless | {"metadata_store": {"type": "postgres", "dsn": server.dsn()}})
+        dsn = dump(server)
+        with_files(node).restart().kill()  # the stop advances the witness, and the crash leaves a claim
+        node.write_config({"metadata_store": {"dsn": dsn}})
+        assert wait_for(node.start(launcher=WAITING), "rewind")["needs_action"]
+
+
+@pytest.mark.postgres
+def test_an_idle_original_notices_a_copy_with_the_same_settings(start_daemon, diskless):
+    with running() as server:
+        parts = conninfo_to_dict(server.dsn())
+        name = parts.pop("dbname")
+        settings = diskless | {"metadata_store": {"type": "postgres", "dsn": make_conninfo(**parts)}}
+        production = start_daemon(settings, launcher=("env", f"PGDATABASE={name}", *EAGER))
+        dump(server)
+        copy = start_daemon(settings, launcher=("env", "PGDATABASE=staging", *EAGER))
+        assert str(copy.port) in str(wait_for(production, "second_database"))
 
 
 @pytest.mark.full

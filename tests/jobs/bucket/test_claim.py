@@ -101,6 +101,14 @@ class ClaimTests(EngineCase):
         await restored.release()
         assert (await self.start(self.store, "elsewhere")).is_sole
 
+    async def test_a_return_to_the_former_database_after_crashes_raises_no_alarm(self):
+        await self.start(self.store, "former")
+        await self.intervals(5, await self.start(self.other, "migrated"))
+        returned = await self.start(self.store, "former")
+        assert await self.alarms() == [False, False]
+        await self.intervals(5, returned)
+        assert returned.is_sole
+
     async def test_older_nodes_see_no_claim(self):
         self.store.supports = lambda feature: feature < Feature.FORMAT_6
         assert ((await self.start(self.store, "a")).is_sole, self.bucket.data) == (True, None)
