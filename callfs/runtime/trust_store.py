@@ -34,9 +34,14 @@ def bundle_file() -> str | None:
     The file is in memory, because alerts must work on a full disk. Only this process can use its path.
     """
     file, directory = locations()
-    paths = [Path(file)] if file else []
-    if directory:
-        paths += sorted(Path(directory).glob(_HASHED_NAME))
+    paths = sorted(Path(directory).glob(_HASHED_NAME)) if directory else []
+    if not paths and os.environ.get("SSL_CERT_FILE"):
+        # The variable may name only a bucket's private CA. Up to 0.5.0, alerts reached public services anyway.
+        from requests.utils import DEFAULT_CA_BUNDLE_PATH
+
+        paths.append(Path(DEFAULT_CA_BUNDLE_PATH))
+    if file:
+        paths.append(Path(file))
     certificates: dict[bytes, None] = {}
     for path in paths:
         with suppress(OSError):

@@ -1,11 +1,16 @@
 """Outgoing connections trust the same CAs, whichever library makes them."""
 
 import os
+import ssl
 import subprocess
 import sys
 
 import pytest
+import requests
 
+from callfs.config.schema import ServerConfig
+from callfs.daemon.tls.acme_order import _Trust
+from callfs.runtime.trust_store import bundle_file
 from tests.support.manual import ROOT
 from tests.support.receivers import HttpReceiver, MailReceiver, new_certificate
 
@@ -72,6 +77,20 @@ def test_a_private_ca(tmp_path, place):
         assert ["certificate" in each for each in results] == [True] * 5, results
     else:
         assert results == ["trusted"] * 5
+
+
+def test_a_file_with_one_private_ca_does_not_cut_off_public_services(tmp_path, monkeypatch):
+    new_certificate(tmp_path / "own.pem")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "own.pem"))
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
+    assert "ISRG Root" in str(ssl.create_default_context(cafile=bundle_file()).get_ca_certs())
+
+
+def test_acme_still_trusts_the_bundle_of_requests(tmp_path, monkeypatch):
+    monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(tmp_path / "own.pem"))
+    with HttpReceiver(new_certificate(tmp_path / "own.pem")) as authority, requests.Session() as session:
+        session.mount("https://", _Trust(ServerConfig()))
+        assert session.get(f"https://{authority.address}").status_code == 200
 
 
 def test_no_module_uses_the_default_of_its_library():

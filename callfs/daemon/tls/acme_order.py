@@ -74,7 +74,9 @@ class _Trust(HTTPAdapter):
         super().init_poolmanager(*args, **kwargs, ssl_context=self._context)
 
     def cert_verify(self, conn: Any, url: Any, verify: Any, cert: Any) -> None:
-        super().cert_verify(conn, url, bundle_file() or True, cert)
+        if not isinstance(verify, str):  # a path is from REQUESTS_CA_BUNDLE
+            verify = bundle_file() or True
+        super().cert_verify(conn, url, verify, cert)
 
 
 class _Network(client.ClientNetwork):

@@ -85,6 +85,53 @@ class _Causes(logging.Handler):
             self.by_thread.setdefault(threading.current_thread(), cause)
 
 
+class _Redirects(threading.local):
+    """
+    Notices each thread's requests that a redirect has diverted. Apprise sees only the last status, which is 200.
+
+    Other redirects must work, because a receiver can move, or redirect to its result.
+    """
+
+    error = ""
+
+    def watch(self) -> None:
+        """Examine all responses in this process. Apprise has no hook for that."""
+        import requests
+
+        examine = self._examine
+
+        class WatchedSession(requests.Session):
+            def request(self, *args: Any, **kwargs: Any) -> requests.Response:
+                response = super().request(*args, **kwargs)
+                examine(response)
+                return response
+
+        requests.sessions.Session = WatchedSession  # type: ignore[misc]
+
+    def _examine(self, response: Any) -> None:
+        if not response.history:
+            return
+        first = response.history[0].request
+        if _has_same_path(first.url, response.url):
+            if first.method != response.request.method:
+                self.error = "a redirect dropped the message; use the receiver's final URL, such as HTTPS"
+        elif _is_page(response.content, response.headers.get("Content-Type", "")):
+            self.error = "the receiver redirected to a web page, such as a login"
+
+
+_redirects = _Redirects()
+
+
+def _has_same_path(url: str, other: str) -> bool:
+    """Return whether a redirect still reaches the receiver, as one to HTTPS or to a trailing slash does."""
+    return urlsplit(url).path.rstrip("/") == urlsplit(other).path.rstrip("/")
+
+
+def _is_page(answer: bytes, content_type: str) -> bool:
+    start = answer[:_MAX_ANSWER_BYTES].strip().lower()
+    return start.startswith((b"<!doctype html", b"<html")) or (b"<" in start and "text/html" in content_type)
+
+
 def _prepare_message(
     url: str, message: dict[str, str] | None, seconds: float, causes: _Causes
 ) -> Callable[[], str]:
@@ -122,7 +169,7 @@ def _prepare_message(
         if apprise.Apprise(service, asset=asset).notify(
             body, message["title"], message["kind"], body_format=apprise.NotifyFormat.TEXT
         ):
-            return ""
+            return "" if _has_option(url, "redirect") else _redirects.error
         return causes.by_thread.get(threading.current_thread(), _REJECTED)
 
     return send
@@ -165,10 +212,8 @@ def _call_monitor(url: str) -> str:
         token = base64.b64encode(unquote(credentials).encode()).decode()
         request.add_unredirected_header("Authorization", f"Basic {token}")
     with urllib.request.urlopen(request) as response:  # noqa: S310 # nosec B310
-        # A redirect to HTTPS or to a trailing slash still reaches the monitor.
-        is_elsewhere = urlsplit(response.url).path.rstrip("/") != parts.path.rstrip("/")
         answer = response.read(_MAX_ANSWER_BYTES).strip()
-    if is_elsewhere and answer.lower().startswith((b"<!doctype html", b"<html")):
+    if not _has_same_path(url, response.url) and _is_page(answer, response.headers.get("Content-Type", "")):
         return "the monitor redirected to a web page, such as a login"
     with suppress(ValueError, AttributeError, RecursionError):
         if json.loads(answer).get("ok") is False:  # the form of Uptime Kuma
@@ -179,6 +224,7 @@ def _call_monitor(url: str) -> str:
 def _run(request: dict[str, Any]) -> list[str]:
     if request["messages"]:
         configure_requests()
+        _redirects.watch()
     causes = _Causes()
     logging.getLogger("apprise").addHandler(causes)
     attempts = [_prepare_message(url, message, request["seconds"], causes) for url, message in request["messages"]]

@@ -67,3 +67,22 @@ def test_status_200_is_not_always_success(answer, error):
     with HttpReceiver() as monitor:
         monitor.answers = {f"/{TOKEN}": answer, "/login": "200 OK\r\n\r\n<!DOCTYPE html>"}
         assert delivery.deliver([], Secret(monitor.heartbeat_url)) == [error]
+
+
+def test_a_redirect_is_a_delivery_only_if_the_message_arrives():
+    login = "the receiver redirected to a web page, such as a login"
+    dropped = "a redirect dropped the message; use the receiver's final URL, such as HTTPS"
+    cases = {
+        "/a": (302, "/login", login),
+        "/b": (307, "/login", login),
+        "/c": (301, "/c/", dropped),
+        "/d": (308, "/d/", ""),
+        "/e": (302, "/result", ""),
+        "/f?redirect=yes": (303, "/login", ""),
+    }
+    with HttpReceiver() as hook:
+        hook.answers["/login"] = "200 OK\r\nContent-Type: text/html\r\n\r\n<!-- notice --><html>"
+        for path, (status, target, _) in cases.items():
+            hook.answers[path.partition("?")[0]] = f"{status} Moved\r\nLocation: {target}\r\n\r\n"
+        errors = send("pass", [f"json://{hook.address}{path}" for path in cases])
+    assert errors == [error for _, _, error in cases.values()]
