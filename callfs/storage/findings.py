@@ -16,6 +16,11 @@ from callfs.storage.finding_codes import Verdict as Verdict
 PLANNED = "planned"
 """The variant of a problem that follows from a planned change. It needs no action, but is not resolved either."""
 
+IN_PROGRESS = "in_progress"
+"""The variant of an incomplete assessment that ends without help. Its reason ends with one of these texts."""
+WALKING = "files are still being examined after a policy change, a new node or an upgrade"
+CHECKING = "is still checking its disk, so its content does not count"
+
 _SEVERITIES = {
     Verdict.UNAVAILABLE: "critical",
     Verdict.AT_RISK: "critical",

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from callfs.runtime.quantities import count_text
 from callfs.storage.finding_codes import Code, Kind, about
-from callfs.storage.findings import Finding, Verdict, limitation, warning
+from callfs.storage.findings import CHECKING, IN_PROGRESS, WALKING, Finding, Verdict, limitation, warning
 
 SUBJECT = about(Kind.REDUNDANCY)
 
@@ -132,10 +132,18 @@ def _full_nodes(status: Any) -> list[str]:
 def check_gaps(status: Any) -> list[Finding]:
     """Return a finding for each reason why the assessment is incomplete."""
     step = "check again when this is resolved; until then, the numbers of files may be too low"
-    return [
-        Finding(Code.ASSESSMENT_INCOMPLETE, SUBJECT, f"incomplete: {reason}", step, Verdict.UNKNOWN)
-        for reason in status["incomplete"]
-    ]
+    found = []
+    for reason in status["incomplete"]:
+        text, variant = f"incomplete: {reason}", IN_PROGRESS if reason.endswith((WALKING, CHECKING)) else ""
+        found.append(Finding(Code.ASSESSMENT_INCOMPLETE, SUBJECT, text, step, Verdict.UNKNOWN, variant=variant))
+    return found
+
+
+def is_in_progress(finding: Finding) -> bool:
+    """Return whether a background job is ending a problem, and has all the nodes and the space that it needs."""
+    if finding.code in (Code.FILES_AT_RISK, Code.FILES_BELOW_TARGET):
+        return finding.variant == "up:"  # see explain_files
+    return finding.variant == IN_PROGRESS
 
 
 def check_capacity(status: Any) -> list[Finding]:

@@ -321,7 +321,8 @@ class Notifier(Service):
 
     async def _call_monitor(self) -> None:
         url, seconds = self._settings.heartbeat_url, self._clock.seconds()
-        if url is not None and self.running and self._monitor.is_due(self._seen.problems, seconds):
+        problems = [each for each in self._seen.problems if not self._seen.can_wait(each)]
+        if url is not None and self.running and self._monitor.is_due(problems, seconds):
             (error,) = await self._network.run(delivery.deliver, [], url)
             if url == self._settings.heartbeat_url:
                 self._monitor.record(error, seconds)

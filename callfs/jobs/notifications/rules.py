@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from callfs.jobs.health.redundancy import is_in_progress
 from callfs.jobs.notifications.legacy_advice import legacy_advice
 from callfs.jobs.notifications.messages import Message, is_about_kind, is_about_node, status_message, topic_of
 from callfs.jobs.notifications.receipts import Receipt
@@ -33,6 +34,8 @@ FLAPPING_SECONDS = 1800.0
 """A problem that returns within this time is not reported as resolved again until it has been gone for as long."""
 RESTART_SECONDS = 180.0
 """The time that jobs get after a start to raise their alarms again."""
+PATIENCE_SECONDS = 3600.0
+"""The time that jobs get to end a problem that offers nothing to do. ``CallFSNeedsAction`` waits as long."""
 
 _CONFIRM_SECONDS = 2 * ROUND_SECONDS / 3
 _GONE_SECONDS = 1.5 * ROUND_SECONDS
@@ -120,6 +123,11 @@ class Sightings:
         first_seen = min(self._first_seen[topic_of(problem), each] for each in signatures_of(problem))
         return self._seconds - first_seen >= _CONFIRM_SECONDS
 
+    def can_wait(self, problem: Finding) -> bool:
+        """Return whether a job is ending a current problem, as after a planned change, and is not overdue."""
+        first_seen = max(self._first_seen[topic_of(problem), each] for each in signatures_of(problem))
+        return is_in_progress(problem) and self._seconds - first_seen < PATIENCE_SECONDS
+
     def is_gone(self, topic: str, is_flapping: bool) -> bool:
         """Return whether a topic has been without a problem for long enough."""
         if any(each.verdict is Verdict.UNKNOWN and each.subject.kind is not Kind.NODE for each in self.problems):
@@ -148,6 +156,8 @@ def plan(receipt: Receipt, seen: Sightings, now: float, server_url: str, name: s
     :param is_urgent: whether to wait neither for a confirmation nor for the time of a retry.
     """
     problems = [each for each in seen.problems if each.subject != about(Kind.RECEIVER, name)]
+    if not is_urgent:
+        problems = [each for each in problems if is_told(receipt, each) or not seen.can_wait(each)]
     current: dict[str, frozenset[str]] = {}
     for each in problems:
         current[topic_of(each)] = current.get(topic_of(each), frozenset()) | signatures_of(each)

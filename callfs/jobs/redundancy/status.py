@@ -68,13 +68,12 @@ class Survey:
         if self.is_upgrading:
             return ["repair and assessment are paused during the rolling upgrade; upgrade the remaining nodes"]
         absent = [f"{node} has not started since the upgrade or rebuild; start or drain it" for node in self.absent]
-        walking = ["files are still being examined after a policy change, a new node or an upgrade"]
-        return absent + walking * self.is_walking
+        return absent + [findings.WALKING] * self.is_walking
 
     def gaps(self) -> list[str]:
         """Return the reasons why an assessment may miss problems."""
         unchecked = [node for node in self.cluster.nodes.values() if node.is_up and not node.report.is_checked]
-        checking = [f"{node.id} is still checking its disk, so its content does not count" for node in unchecked]
+        checking = [f"{node.id} {findings.CHECKING}" for node in unchecked]
         return self.index_gaps() + checking
 
 

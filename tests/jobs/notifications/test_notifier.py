@@ -10,13 +10,14 @@ from twisted.internet.task import Clock
 
 from callfs.config.schema import BackendConfig, Config, NotificationsConfig
 from callfs.config.secret import Secret
+from callfs.jobs.health.redundancy import FILE_PROBLEMS, check_gaps, explain_files
 from callfs.jobs.health.store import unreachable
 from callfs.jobs.notifications import delivery, receipts, without_daemon
 from callfs.jobs.notifications.notifier import Notifier, startup_problem
 from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.alarms import Alarms
 from callfs.storage.finding_codes import Code, Kind, about
-from callfs.storage.findings import Assessment, Finding, Verdict, limitation, warning
+from callfs.storage.findings import CHECKING, WALKING, Assessment, Finding, Verdict, limitation, warning
 from callfs.telemetry.metrics import Metrics
 from tests.support.advice import follows_advice
 from tests.support.disk_calls import DiskCalls
@@ -141,6 +142,41 @@ def test_another_code_is_news_and_other_words_are_not(world):
     assert world.after(60, LATE) == [NEEDED]
     assert world.after(300, replace(LATE, text="other words", next_step="other advice")) == []
     assert world.after(60, replace(LATE, code=Code.BACKUP_FAILED)) == [NEEDED]
+
+
+def files(condition, state="up", free_bytes=None):
+    node = {"instance_id": "b", "state": state, "free_bytes": free_bytes}
+    return explain_files({"nodes": [node], "files": dict.fromkeys(FILE_PROBLEMS, 0) | {condition: 1}})
+
+
+IN_PROGRESS = [*check_gaps({"incomplete": [WALKING, f"b {CHECKING}"]}), *files("at_risk"), *files("below_target")]
+
+
+@pytest.mark.parametrize("work", IN_PROGRESS)
+def test_the_work_after_a_planned_change_is_reported_only_if_it_lasts(world, work):
+    world.start()
+    assert work.needs_action  # callfs status still fails
+    assert world.after(3000, work) == []
+    assert len(world.inbox[MONITOR]) >= 10
+    assert world.after(300) + world.after(3500, work) == []
+    assert world.after(200, work) == [NEEDED]
+    world.start()
+    assert world.after(600, work) + world.after(60) == [RESOLVED]
+
+
+@pytest.mark.parametrize(
+    "problem",
+    [
+        *files("at_risk", state="down"),
+        *files("at_risk", free_bytes=0),
+        *files("damaged"),
+        *check_gaps({"incomplete": ["b has not started"]}),
+    ],
+)
+def test_such_work_delays_no_other_problem(world, problem):
+    world.start()
+    assert world.after(300, *IN_PROGRESS) == []
+    assert world.after(60, *IN_PROGRESS, problem) == [NEEDED]
 
 
 class OneRecord:
