@@ -23,6 +23,8 @@ class Providers:
     def __init__(self, request):
         self.old, self.new = S3Server(own=True), S3Server(own=True)
         self._environment = {"PATH": os.environ["PATH"], "RCLONE_CONFIG": "", "AWS_EC2_METADATA_DISABLED": "true"}
+        # These nodes probe twice a second, not hourly, and rclone fails if a listed object vanishes.
+        self._environment["RCLONE_EXCLUDE"] = "callfs-probe-*"
         for name, server in (("OLD", self.old), ("NEW", self.new)):
             server.bucket = "example-callfs"
             request.addfinalizer(server.start().stop)
