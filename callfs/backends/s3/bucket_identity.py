@@ -235,7 +235,8 @@ class S3Identity:
         return (
             "The metadata store references files on S3, but the bucket's prefix is new and empty, so they must "
             "be elsewhere. Correct backend.s3_bucket_name, backend.s3_key_prefix or backend.s3_endpoint. If the "
-            f"bucket is lost and has been replaced, create an object {self._keys.identity} in it whose content is "
+            "bucket is lost and has been replaced, run callfs restore --bucket-lost with a backup that includes "
+            f"S3. Without one, create an object {self._keys.identity} in the bucket whose content is "
             f"{_encode_marker(store_id).decode()}; files whose only copy was on S3 are then lost. "
             f"({self._location})"
         )

@@ -81,7 +81,9 @@ async def copy_advice(store: IMetadataStore) -> str:
     if not (former := (await _LOCATIONS.read(store)).former):
         return ""
     return (
-        f"copy the missing objects from the former bucket ({former}) with rclone copy --metadata --ignore-existing"
+        f"copy the missing objects from the former bucket ({former}) with rclone copy --metadata --ignore-existing "
+        "(only if that bucket is lost: run callfs repair --deep --remove-lost with your backups' directory, or "
+        "with --no-backup)"
     )
 
 

@@ -1,6 +1,7 @@
 """A bucket that is removed from the configuration, copied, or moved to another provider with the real rclone."""
 
 import os
+import re
 import shutil
 import subprocess
 
@@ -121,14 +122,27 @@ def test_objects_that_stayed_behind_are_to_be_copied(providers, start_daemon, co
     paths = [node.client().stored(f"/{number}", b"late") for number in range(count)]
     providers.switch(node).restart()
     for said in (str(wait_for(node, code)), run(node, "fsck", 1), run(node, "repair --deep --no-backup", 1)):
-        assert (providers.old.endpoint in said, "rclone copy" in said, "remove" in said) == (True, True, False), (
-            said
-        )
+        assert (providers.old.endpoint in said, "rclone copy" in said) == (True, True), said
+        assert "remove" not in re.sub(r"\(only if that bucket is lost.*?\)", "", said)
     providers.copy_missing()
     run(node, "repair")
     run(node, "redundancy scrub")
     wait_for_end(node, code)
     assert {node.client().content(path) for path in paths} == {b"late"}
+
+
+@pytest.mark.parametrize(("count", "code"), [(1, "files_lost"), (3, "s3_objects_missing")])
+def test_the_alarm_can_end_although_the_former_bucket_is_lost(providers, start_daemon, count, code):
+    node = start_daemon(bucket_settings(providers.old, default_backend="s3"))
+    node.client().stored("/copied", b"copied")
+    providers.copy()
+    for number in range(count):
+        node.client().stored(f"/{number}", b"late")
+    assert "repair --deep --remove-lost" in wait_for(providers.switch(node).restart(), code)["next_step"]
+    run(node, "repair --deep --remove-lost --no-backup")
+    run(node, "redundancy scrub")
+    wait_for_end(node, code)
+    assert node.client().content("/copied") == b"copied"
 
 
 @follows_advice("callfs.jobs.bucket.location", "in backend.s3_*, and restart the node")

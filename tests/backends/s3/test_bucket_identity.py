@@ -77,6 +77,7 @@ class RecognitionTests(FaultyServer, TestCase):
         error = await self.assertFailure(self.backend().verify_or_claim(STORE, False, names_some), S3Unusable)  # type: ignore[func-returns-value]
         assert "s3_bucket_name" in str(error)
         assert self.server.keys(self.prefix) == []
+        assert "callfs restore --bucket-lost" in str(error)
         mark = re.search(r"\{.*?\}", str(error))
         assert mark is not None
         key = f"{self.prefix}callfs-store"
