@@ -99,10 +99,11 @@ async def bucket_notice(loaded: LoadedConfig, bucket: SharedBucket) -> str | Non
     url = f"s3://{backend.s3_bucket_name}/{prefix}"
     other = "store/" if prefix.startswith("c") else "callfs/"
     setting = f"backend.s3_key_prefix to {other}" if prefix else "backend.s3_bucket_name to an empty bucket"
+    excluded = [word for name in ("store", "witness", "claim") for word in ("--exclude", f"callfs-{name}")]
     advice = (
         "they must be outside of this node's prefix. If the node has content in S3, move them elsewhere and import "
         f"them from there. Otherwise set {setting}, restart the node, and run: "
-        f"{_import_command(loaded, '--exclude', 'callfs-store', '--exclude', 'callfs-witness', url)}"
+        f"{_import_command(loaded, *excluded, url)}"
     )
     return _notice(url, [key.removeprefix(prefix) for key in keys], advice)
 
