@@ -126,3 +126,14 @@ def test_a_server_that_was_off(start_daemon, backups, has_timer, days_off, needs
         connection.execute("UPDATE instances SET last_seen_at = last_seen_at - ?", (days_off * DAY,))
     found = backup_finding(node.start())
     assert (found["code"], found["needs_action"]) == ("backup_overdue", needs_action)
+
+
+def test_a_backup_by_hand_does_not_hide_the_gap_of_the_job(start_daemon, new_bucket, backups):
+    node = start_daemon(new_bucket().settings())
+    node.client().stored("/file")
+    scheduled_backup(node, backups)
+    for options in ([], [], ["--cluster"]):
+        succeeds(node, "backup", "--include-s3", *options, backups)
+        assert backup_finding(node)["code"] == "backup_incomplete"
+    scheduled_backup(node, backups, "--include-s3")
+    assert backup_finding(node)["code"] != "backup_incomplete"

@@ -71,9 +71,10 @@ def record_success(config: Config, generation: Path, inventory: Inventory) -> La
         omits_s3=bool(inventory.in_s3) and not about.includes_s3,
         s3_choice="include" if about.includes_s3 else "exclude" if about.excludes_s3 else "default",
         files_elsewhere=inventory.elsewhere,
+        is_scheduled=is_scheduled(generation.parent),
     )
     try:
-        record_backup(config, last, is_scheduled=is_scheduled(generation.parent))
+        record_backup(config, last, is_scheduled=last.is_scheduled)
     except OSError as error:
         click.echo(f"Warning: the status will not show this backup: {os_error_text(error)}", err=True)
     return last

@@ -7,7 +7,7 @@ from collections.abc import Collection
 
 from callfs.config.schema import Config
 from callfs.jobs.health.bucket_hold import hold_duration
-from callfs.jobs.health.coverage import BucketUse, Records, find_gaps, newest_of
+from callfs.jobs.health.coverage import BucketUse, Records, as_scheduled, find_gaps, newest_of
 from callfs.jobs.health.last_backup import FAILURE_FILE, LastBackup, read_scheduled_failure, record_directory
 from callfs.runtime.quantities import count_text
 from callfs.storage.finding_codes import Code, Kind, about
@@ -68,9 +68,13 @@ def check_backups(
     step = f"run callfs backup{' --cluster' * (len(disks) > 1)} regularly, with a destination on another disk"
     scope = "cluster" if len(disks) > 1 else "node"
     gap = None
-    if (gaps := find_gaps(records, disks, bucket)) and (newest := newest_of(records)):
+    gaps, lack = find_gaps(records, disks, bucket), "and does not cover the whole store"
+    if not gaps:
+        gaps = find_gaps(as_scheduled(records, now - max_age_seconds * 1_000_000), disks, bucket)
+        lack = "but the last scheduled one does not cover the whole store"
+    if gaps and (newest := newest_of(records)):
         kinds, texts, steps = zip(*gaps, strict=True)
-        text = f"{_describe(newest, now)}, and does not cover the whole store: {'; '.join(texts)}"
+        text = f"{_describe(newest, now)}, {lack}: {'; '.join(texts)}"
         if newest.failure:
             text += f"; a later one failed: {newest.failure}"
         gap = problem(Code.BACKUP_INCOMPLETE, text, "; also ".join(dict.fromkeys(steps)), "+".join(kinds))

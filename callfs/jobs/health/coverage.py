@@ -2,7 +2,8 @@
 Compares the newest backup with the places that have content now. This module does no I/O.
 
 A *gap* is content of the backup's time that it cannot restore, or that the next backup will omit. The next backup
-is assumed to have the options of the newest. An omission that the owner has chosen is not a gap.
+is assumed to have the options of the newest, or of the timer's last. An omission that the owner has chosen is not a
+gap.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from callfs.jobs.health.last_backup import LastBackup
+from callfs.jobs.health.last_backup import LastBackup, last_scheduled
 from callfs.runtime.quantities import count_text
 
 Records = Mapping[str, Sequence[LastBackup]]
@@ -77,6 +78,19 @@ def find_gaps(records: Records, disks: Collection[str], bucket: BucketUse | None
     elif newest.s3_choice == "default" and bucket is not None and bucket.has_only_copies:
         gaps.append(Gap("s3", "later ones will lack the content that is only in S3", f"{CHOOSE_S3}, and {_AGAIN}"))
     return gaps
+
+
+def as_scheduled(records: Records, since: float) -> Records:
+    """
+    Return the records without the backups by hand, as far as those can be told apart.
+
+    :param since: a timer that has made no backup since then counts as stopped.
+    """
+    jobs = {node: [job] for node, found in records.items() if (job := last_scheduled(found)) and job.at >= since}
+    if not jobs or any(job.scope == "cluster" for (job,) in jobs.values()):
+        return jobs
+    # The other nodes may make their own backups from cron.
+    return {node: [each for each in found if each.scope == "node"] for node, found in records.items()} | jobs
 
 
 def _omitted_disks(records: Records, disks: Collection[str]) -> list[str]:

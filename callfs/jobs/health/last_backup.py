@@ -7,6 +7,7 @@ It is a hidden file beside the node's data, so that a backup can write it withou
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import product
 from pathlib import Path
@@ -40,6 +41,8 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     :param cause: a stable name for the cause of a failure that has a remedy.
     :param shortage: the warning and the next step, if the disk was filling up after the last backup or pruning.
     :param shortage_kind: a stable name for that next step.
+    :param is_scheduled: whether the timer made it. Versions up to 0.5.0 did not record that.
+    :param last_scheduled: otherwise the timer's last backup, whose own record this one may have replaced.
     """
 
     at: int
@@ -55,6 +58,14 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     cause: str = ""
     shortage: tuple[str, str] | None = None
     shortage_kind: str = ""
+    is_scheduled: bool = False
+    last_scheduled: LastBackup | None = None
+
+
+def last_scheduled(backups: Iterable[LastBackup]) -> LastBackup | None:
+    """Return the timer's last backup according to one node's records. It shows the options of the next one."""
+    found = (each if each.is_scheduled else each.last_scheduled for each in backups)
+    return max(filter(None, found), key=lambda each: each.at, default=None)
 
 
 class ScheduledFailure(msgspec.Struct, frozen=True):
@@ -92,6 +103,7 @@ def record_backup(config: Config, backup: LastBackup, *, is_scheduled: bool = Fa
     is_external = destination.exists() and is_on_other_disk(destination, config.data_paths())
     if not is_scheduled:
         _preserve_failure(config, directory, destination.parent)
+        backup = replace(backup, last_scheduled=last_scheduled(read_backups(config, backup.store_id)))
     _write_record(directory, replace(backup, destination=_printable(backup.destination), is_external=is_external))
     _supersede_failure(config, directory, destination.parent, is_scheduled)
     if is_scheduled:

@@ -37,6 +37,12 @@ def backup(hour=99, scope="node", **fields):
         ({"a": [backup()], "b": [backup(98, "cluster")]}, NO_BUCKET, "nodes"),
         ({"a": [backup(97)], "b": [backup(98, "cluster")]}, NO_BUCKET, ""),
         ({"a": [backup(files_elsewhere=1)], "b": [backup(98)]}, NO_BUCKET, ""),
+        ({"a": [backup(s3_choice="include", last_scheduled=backup(90))]}, USED, "s3"),
+        ({"a": [backup(s3_choice="include", last_scheduled=backup(40))]}, USED, ""),
+        ({"a": [backup(98, is_scheduled=True), backup(99, "cluster")], "b": []}, NO_BUCKET, "nodes"),
+        ({"a": [backup(98, is_scheduled=True)], "b": [backup(99, "cluster")]}, NO_BUCKET, "nodes"),
+        ({"a": [backup(98, is_scheduled=True)], "b": [backup(97), backup(99, "cluster")]}, NO_BUCKET, ""),
+        ({"a": [backup(98, is_scheduled=True), backup(99, "cluster", is_scheduled=True)], "b": []}, NO_BUCKET, ""),
     ],
 )
 def test_gaps(records, bucket, gap):
