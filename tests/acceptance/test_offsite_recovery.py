@@ -14,6 +14,7 @@ import pytest
 from callfs.offline.offsite.repository import Repository
 from callfs.offline.offsite.restic import Restic, ResticFailed
 from callfs.offline.offsite.transfer import list_snapshots
+from callfs.runtime.certificates import CertificateAuthority, certificate_pem
 from tests.acceptance.test_offsite import FILES, PASSWORD, SIZE, Site
 from tests.support.advice import follows_advice
 from tests.support.daemon import Daemon, callfs, callfs_begun
@@ -290,3 +291,29 @@ def test_a_path_needs_only_its_own_content(site, provider, monkeypatch, version,
 def test_an_option_without_effect_is_refused(tmp_path, command):
     done = callfs(*command.split(), str(tmp_path))
     assert (done.returncode, command.split()[-1].partition("=")[0] in done.stderr) == (2, True)
+
+
+def test_pruning_needs_neither_the_daemon_nor_the_database(site, new_node):
+    site.back_up()
+    run("restore", site, new := new_node())
+    run("backup", site, new)
+    site.node.terminate()
+    for node in (site.node, new):
+        node.database.write_bytes(b"damaged" * 1000)
+    assert "another installation" in run("backup", site, site.node, "--prune", "--keep=1", status=1)
+    assert "Removed 1 older snapshot" in run("backup", site, new, "--prune", "--keep=1")
+
+
+def test_only_the_scheduled_cluster_backup_expires_the_snapshots_of_the_node(site, provider):
+    first = site.back_up()["snapshot"]
+    run("backup", site, site.node, "--cluster", "--keep=1")
+    assert first in ids(site)
+    run("backup", site, site.node, "--cluster", "--keep=1", environment={"BACKUP_DIRECTORY": str(site.backups)})
+    assert len(ids(site)) == 1
+
+
+def test_a_restore_finds_the_ca_beside_the_variables(site, provider, new_node):
+    site.back_up()
+    site.use(provider.address, RESTIC_CACERT="/lost/offsite-ca.pem")
+    site.file.with_name("offsite-ca.pem").write_text(certificate_pem(CertificateAuthority.create().certificate))
+    run("restore", site, new_node())

@@ -23,6 +23,7 @@ from callfs.cli.json_report import json_report
 from callfs.cli.keys import command_keys, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.store_job import run_with_store
+from callfs.errors import CallFSError, StartupError
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.backup import space
 from callfs.offline.backup.retention import DEFAULT_KEEP
@@ -211,7 +212,12 @@ def backup(
             offsite_verify_every = verify_every if has_verify_every else DEFAULT_SHARES
         is_deferred = is_scheduled(directory) and loaded.path is not None and restore_record(loaded.path).exists()
         remote = OffsiteBackup(
-            config, Path(offsite), offsite_verify_every, takes_over=take_over, is_deferred=is_deferred
+            config,
+            Path(offsite),
+            offsite_verify_every,
+            takes_over=take_over,
+            is_deferred=is_deferred,
+            is_cluster=cluster,
         )
     if remote is not None and remote.is_first:
         verify_every = 1
@@ -242,6 +248,12 @@ async def _prune_repository(order: Order, store: IMetadataStore, reactor: Any, p
             f"{order.directory} has no backups to prune; name the directory that directly contains them, and add "
             "--cluster only if they were made with it"
         )
-    await store.open(expected_id=read_manifest(series[-1]).store_id)
+    try:
+        await store.open(expected_id=read_manifest(series[-1]).store_id)
+        lineage = await read_lineage(store)
+    except (CallFSError, StartupError, OSError):  # a full disk can be the cause, and the reason for pruning
+        if (recorded := order.offsite.last_sender()) is None:
+            raise
+        lineage = recorded
     rules = order.keep, order.periods or Periods(), order.include_s3 is None
-    await ThreadRunner(reactor, pool).run(order.offsite.prune, series[-1], await read_lineage(store), *rules)
+    await ThreadRunner(reactor, pool).run(order.offsite.prune, series[-1], lineage, *rules)

@@ -106,14 +106,13 @@ async def create_backup(
     elif order.omits_secrets:
         click.echo(omitted_secrets_note(config))
     if order.offsite is not None:
-        omits_s3 = order.include_s3 is None and bool(created.builder.inventory.in_s3)
         send = partial(
             order.offsite.run,
             lineage=await read_lineage(store),
             keep=order.keep,
             has_own_rules=order.periods is not None,
             is_complete=failure is None,
-            omits_s3=omits_s3,
+            has_gap=created.builder.inventory.has_gap(counts_s3=order.include_s3 is None),
         )
         try:
             await jobs.run(send, created.generation)

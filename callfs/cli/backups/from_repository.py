@@ -26,7 +26,7 @@ from callfs.offline.catalog import open_backup
 from callfs.offline.generation import NoBackup, name_for, read_manifest
 from callfs.offline.keys import confirm_backup
 from callfs.offline.offsite.download import Download, fetch, workspace
-from callfs.offline.offsite.repository import Repository
+from callfs.offline.offsite.repository import Repository, has_backend, with_files_beside
 from callfs.offline.offsite.restic import Restic
 from callfs.offline.offsite.snapshots import Snapshot, choice_warnings, select_snapshot, series_of
 from callfs.offline.offsite.transfer import list_snapshots
@@ -100,7 +100,7 @@ class RemoteBackup:
                 series = series_of(chosen.about, snapshots)
                 candidates += [each for each in reversed(series) if each.position < chosen.position]
             with (
-                private_directory(directory, _PARTIAL) as private,
+                private_directory(directory, f"{_PARTIAL}-{os.geteuid()}") as private,
                 workspace(restic, private, TERMINAL) as (place, _),
             ):
                 download = _first_with(path, candidates, restic, place, command_keys(config))
@@ -119,7 +119,12 @@ class RemoteBackup:
     def _open(self) -> Iterator[tuple[Restic, Path]]:
         exit_on_signals("restore")
         try:
-            repository, directory = Repository.read(self.file), self.directory.resolve()
+            if has_backend(str(self.file)) and not self.file.exists():
+                raise CommandFailed(
+                    "--offsite needs a file with restic's variables, such as offsite.env, not an address"
+                )
+            repository = Repository(with_files_beside(Repository.read(self.file).variables, self.file))
+            directory = self.directory.resolve()
             require_disk(directory)
             directory.mkdir(mode=0o700, exist_ok=True)
             with tempfile.TemporaryDirectory(prefix="callfs-restic-") as cache:

@@ -19,9 +19,10 @@ from callfs.cli.interrupt import cleanup_on_signal
 from callfs.cli.json_report import record
 from callfs.cli.store_job import TERMINAL, format_error
 from callfs.config.schema import Config
+from callfs.jobs.health.last_backup import last_scheduled, read_backups
 from callfs.jobs.health.offsite import OffsiteRecord, read_record, record_path, write_record
 from callfs.offline.generation import About, NoBackup, Periods, read_manifest
-from callfs.offline.lineage import Lineage
+from callfs.offline.lineage import ORIGINAL, Lineage
 from callfs.offline.offsite import transfer
 from callfs.offline.offsite.repository import KEEP_ALL, Repository
 from callfs.offline.offsite.restic import Restic
@@ -65,6 +66,7 @@ class OffsiteBackup:
     :param verify_every: the number of runs that together read back the whole repository, or 0.
     :param takes_over: whether to send even if another installation has taken over.
     :param is_deferred: whether to send nothing, because a restore is making this backup.
+    :param is_cluster: whether the backups are those of the cluster.
     """
 
     def __init__(
@@ -75,7 +77,10 @@ class OffsiteBackup:
         *,
         takes_over: bool = False,
         is_deferred: bool = False,
+        is_cluster: bool = False,
     ) -> None:
+        self._config = config
+        self._is_cluster = is_cluster
         self._takes_over = takes_over
         self._verify_every = verify_every
         self._file = repository_file
@@ -92,6 +97,12 @@ class OffsiteBackup:
         """Whether restic will read all content, which the local backup must therefore verify."""
         return self._record_path is not None and self._record.at is None
 
+    def last_sender(self) -> Lineage | None:
+        """Return the installation that made this node's last attempt, if that is recorded."""
+        if (known := read_record(self._record_path)) is None:
+            return None
+        return Lineage(known.installation or ORIGINAL)
+
     def run(
         self,
         generation: Path,
@@ -100,16 +111,17 @@ class OffsiteBackup:
         keep: int,
         has_own_rules: bool,
         is_complete: bool,
-        omits_s3: bool,
+        has_gap: bool,
     ) -> None:
         """
         Send a backup, check the repository, and apply the backup's rules to its series.
 
         :param has_own_rules: whether a --keep option was given. Otherwise the earlier calendar rules continue.
         :param is_complete: whether no content is missing. Otherwise the backup is sent, but displaces no other.
-        :param omits_s3: see :func:`select_expired`.
+        :param has_gap: see :func:`select_expired`.
         :raises CommandFailed: one of the steps has failed, which has been recorded.
         """
+        self._record = replace(self._record, installation=lineage.id)
         with suppress(OSError):  # a full data disk is no reason not to send
             self._save()
         if self._record.is_deferred:
@@ -120,13 +132,13 @@ class OffsiteBackup:
             with self._open(generation.parent) as restic:
                 snapshots = transfer.list_snapshots(restic)
                 new = next_snapshot(about, lineage, snapshots, self._takes_over)
-                new = new._replace(is_complete=is_complete, omits_s3=omits_s3)
+                new = new._replace(is_complete=is_complete, has_gap=has_gap)
                 new = _send(restic, generation, new, snapshots, has_own_rules)
                 self._record = replace(self._record, at=about.at if is_complete else self._record.at, take_back="")
                 self._check(restic, new)
                 snapshots = _owned_snapshots(restic, about, lineage)  # the upload may have taken hours
                 if is_complete and not (restic.repository.keeps_all or self._takes_over):
-                    expired = select_expired(about, snapshots, keep, new.about.periods, omits_s3)
+                    expired = self._select_expired(about, snapshots, keep, new.about.periods, has_gap)
                     transfer.remove(restic, expired)
                     _report_removed(len(expired))
             self._save()
@@ -134,6 +146,14 @@ class OffsiteBackup:
             raise CommandFailed(
                 f"the off-site backup failed: {self._record_failure(error, generation.parent)}"
             ) from error
+
+    def _select_expired(
+        self, about: About, snapshots: list[Snapshot], keep: int, periods: Periods, has_gap: bool
+    ) -> list[Snapshot]:
+        job, continued = last_scheduled(read_backups(self._config, about.store_id)), None
+        if job is not None and job.scope == "cluster":
+            continued = self._config.instance_discovery.instance_id
+        return select_expired(about, snapshots, keep, periods, has_gap, continued)
 
     def _check(self, restic: Restic, new: Snapshot) -> None:
         checks = self._record.checks if self._record_path else new.about.sequence
@@ -154,7 +174,8 @@ class OffsiteBackup:
                 ". If the provider limits downloads, raise that limit, or check less with --offsite-verify-every"
             )
         elif _FULL.search(cause):
-            command = f"callfs backup --prune --keep N --offsite {self._file} {backups}"
+            scope = " --cluster" if self._is_cluster else ""
+            command = f"callfs backup{scope} --prune --keep N --offsite {self._file} {backups}"
             cause += f". If the repository is full, enlarge it, or keep fewer snapshots with '{command}'"
         is_damaged = self._record.is_damaged or isinstance(error, transfer.RepositoryDamaged)
         self._record = replace(self._record, failure=cause, is_damaged=is_damaged, take_back=take_back)
@@ -162,7 +183,7 @@ class OffsiteBackup:
             self._save()
         return f"{cause}. To reverse that, run '{take_back}'" if take_back else cause
 
-    def prune(self, newest: Path, lineage: Lineage, keep: int, periods: Periods, omits_s3: bool) -> None:
+    def prune(self, newest: Path, lineage: Lineage, keep: int, periods: Periods, counts_s3: bool) -> None:
         """Apply rules to the series of a local backup, without sending anything."""
         with self._open(newest.parent) as restic:
             if restic.repository.keeps_all:
@@ -172,7 +193,9 @@ class OffsiteBackup:
                     f"{restic.repository} is damaged, so no snapshot was removed; see 'callfs status'"
                 )
             about = read_manifest(newest)
-            expired = select_expired(about, _owned_snapshots(restic, about, lineage), keep, periods, omits_s3)
+            recorded = [each for each in read_backups(self._config) if each.at == about.at]
+            has_gap = counts_s3 or any(each.files_elsewhere for each in recorded)
+            expired = self._select_expired(about, _owned_snapshots(restic, about, lineage), keep, periods, has_gap)
             transfer.make_room(restic, expired)
         _report_removed(len(expired))
 

@@ -28,12 +28,14 @@ from callfs.offline.offsite.download import fetch, fetch_description
 from callfs.offline.offsite.repository import (
     ADDRESS,
     CA_FILE,
+    COPIED_FILES,
     KEEP_ALL,
     PASSWORD,
     PASSWORD_FILE,
     Repository,
     has_backend,
     read_variables,
+    with_files_beside,
 )
 from callfs.offline.offsite.restic import Restic
 from callfs.offline.offsite.snapshots import Snapshot, choice_warnings, select_snapshot, series_of
@@ -58,8 +60,6 @@ _ASKED = {
     "azure": ("AZURE_ACCOUNT_NAME", "AZURE_ACCOUNT_KEY"),
 }
 """The usual name and secret, by backend."""
-_COPIED = {CA_FILE: "offsite-ca.pem", "GOOGLE_APPLICATION_CREDENTIALS": "offsite-google.json"}
-"""The variables that name a file, and the name of the copy that the service reads."""
 
 
 def repository_file(config_file: Path) -> Path:
@@ -78,8 +78,8 @@ def untrusted_variables(repository: Repository, config_file: Path) -> list[str]:
     """Return the variables with which a forged backup could make root run a program, or read another file."""
 
     def is_harmless(name: str, value: str) -> bool:
-        if name in _COPIED:
-            return value in ("", str(config_file.with_name(_COPIED[name])))
+        if name in COPIED_FILES:
+            return value in ("", str(config_file.with_name(COPIED_FILES[name])))
         if name in (ADDRESS, PASSWORD, KEEP_ALL, "RESTIC_COMPRESSION", "RESTIC_PACK_SIZE"):
             return True
         is_credential = any(name.startswith(each) for backend, each in _PREFIXES.items() if backend != "rclone")
@@ -118,11 +118,7 @@ def ask_repository(
     if credentials_file is not None:
         with _wrong_answer():
             variables = _with_password(read_variables(Path(credentials_file).expanduser()))
-        for name in _COPIED.keys() & variables.keys():
-            # The owner's copy of the file names paths on the lost machine.
-            beside = Path(credentials_file).expanduser().parent / os.path.basename(variables[name])
-            if not os.path.exists(variables[name]) and beside.is_file():
-                variables[name] = str(beside)
+        variables = with_files_beside(variables, Path(credentials_file).expanduser())
     else:
         prefixes = (PASSWORD, CA_FILE, *_PREFIXES.get(backend, ()))
         variables = _with_password({name: text for name, text in os.environ.items() if name.startswith(prefixes)})
@@ -138,7 +134,7 @@ def ask_repository(
     for name, text in variables.items():
         if not text.isprintable():
             raise WrongAnswer(f"{name} has a control character or is not UTF-8")
-        if name in _COPIED and text:
+        if name in COPIED_FILES and text:
             variables[name] = os.path.abspath(text)
             if not os.path.isfile(text):
                 raise WrongAnswer(f"{text}, which {name} names, does not exist or is not a file")
@@ -213,7 +209,7 @@ def _as_service(repository: Repository, account: pwd.struct_passwd) -> Iterator[
 def _with_copies(repository: Repository, directory: Path) -> tuple[Repository, dict[Path, bytes]]:
     """Return a repository that refers to copies of its files in a directory, and the content of those."""
     variables, files = dict(repository.variables), {}
-    for name, copy in _COPIED.items():
+    for name, copy in COPIED_FILES.items():
         if variables.get(name):
             files[directory / copy] = Path(variables[name]).read_bytes()
             variables[name] = str(directory / copy)
@@ -275,7 +271,7 @@ def summary(repository: Repository, config: Config, config_file: Path) -> Iterat
         yield "The first off-site backup is outstanding. 'callfs status' will show its result."
     yield f"Keep a copy of {repository_file(config_file)} away from this machine, such as in a password manager."
     yield "Without the password and the credentials in it, nobody can restore the off-site backup."
-    for name, copy in _COPIED.items():
+    for name, copy in COPIED_FILES.items():
         if repository.variables.get(name):
             yield f"Keep {config_file.with_name(copy)} beside that copy."
     if repository.variables[ADDRESS].startswith(("sftp:", "rclone:")):

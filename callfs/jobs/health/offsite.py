@@ -37,6 +37,7 @@ class OffsiteRecord(msgspec.Struct, frozen=True, kw_only=True):
     :param shares: the number of shares in the latest check, by which the one that found damage is repeated.
     :param take_back: the command that reverses a takeover, if that is why the attempt failed.
     :param is_deferred: whether only a restore has made a backup so far, which is not sent.
+    :param installation: the ID of the one that made the latest attempt. Version 0.5.0 did not record it.
     """
 
     repository: str
@@ -48,6 +49,7 @@ class OffsiteRecord(msgspec.Struct, frozen=True, kw_only=True):
     shares: int = 0
     take_back: str = ""
     is_deferred: bool = False
+    installation: str = ""
 
 
 def record_path(config: Config, repository_file: Path) -> Path | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from collections.abc import Mapping
@@ -15,6 +16,8 @@ ADDRESS, PASSWORD, CA_FILE = "RESTIC_REPOSITORY", "RESTIC_PASSWORD", "RESTIC_CAC
 PASSWORD_FILE = f"{PASSWORD}_FILE"
 KEEP_ALL = "KEEP_ALL_SNAPSHOTS"
 BACKENDS = ("s3", "b2", "azure", "gs", "swift", "sftp", "rest", "rclone", "local")
+COPIED_FILES = {CA_FILE: "offsite-ca.pem", "GOOGLE_APPLICATION_CREDENTIALS": "offsite-google.json"}
+"""The variables that name a file, and the name of the copy that the service reads."""
 
 _MAX_BYTES = 65_536
 _ASSIGNMENT = re.compile(r"(?:export\s+)?([A-Za-z_]\w*)\s*=\s*([^\0]*)", re.ASCII)
@@ -110,6 +113,16 @@ def read_variables(path: Path) -> dict[str, str]:
     if variables.get(KEEP_ALL, "no") not in ("yes", "no"):
         raise CommandFailed(f"{KEEP_ALL} in {path} must be yes or no")
     return variables
+
+
+def with_files_beside(variables: Mapping[str, str], file: Path) -> dict[str, str]:
+    """Return a file's variables. Paths on the lost machine are replaced with the copies beside that file."""
+    found = dict(variables)
+    for name in COPIED_FILES.keys() & variables.keys():
+        beside = file.absolute().parent / os.path.basename(variables[name])
+        if not os.path.exists(variables[name]) and beside.is_file():
+            found[name] = str(beside)
+    return found
 
 
 def _unquote(text: str) -> str:

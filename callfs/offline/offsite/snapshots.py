@@ -28,7 +28,7 @@ from callfs.storage.findings import time_text
 
 TAG = "callfs"
 _S3_TAG, _INCOMPLETE_TAG = "includes-s3", "incomplete"
-_OMITS_S3_TAG = "omits-s3"
+_GAP_TAG = "gap"
 
 
 class TakenOver(CommandFailed):
@@ -47,14 +47,14 @@ class Snapshot(NamedTuple):
 
     :param about: the fields of the manifest that its tags have.
     :param is_complete: whether the backup lacked nothing.
-    :param omits_s3: whether it lacks content in S3, although its owner did not choose that.
+    :param has_gap: whether it omits content on other nodes or, unless its owner chose that, in S3.
     :param is_legacy: whether version 0.5.0 sent it, which numbers the snapshots of nodes and clusters separately.
     """
 
     id: str
     about: About
     is_complete: bool = True
-    omits_s3: bool = False
+    has_gap: bool = False
     claim: Claim = Claim()
     is_legacy: bool = False
 
@@ -78,8 +78,8 @@ def tags_for(snapshot: Snapshot) -> list[str]:
         fields["node"] = f"{about.instance_id}@{claim.term}"
         fields |= {"installation": claim.installation, "replaces": ".".join(sorted(claim.replaces))}
     tags = [TAG, *(f"{name}={quote(str(value), safe='*@')}" for name, value in fields.items())]
-    if snapshot.omits_s3:
-        tags.append(_OMITS_S3_TAG)
+    if snapshot.has_gap:
+        tags.append(_GAP_TAG)
     if about.includes_s3:
         tags.append(_S3_TAG)
     if not snapshot.is_complete:
@@ -107,7 +107,7 @@ def parse_snapshots(listing: str) -> list[Snapshot]:
             )
             found.append(
                 Snapshot(
-                    each["id"], about, _INCOMPLETE_TAG not in tags, _OMITS_S3_TAG in tags, claim, "term" not in tags
+                    each["id"], about, _INCOMPLETE_TAG not in tags, _GAP_TAG in tags, claim, "term" not in tags
                 )
             )
     return sorted(found, key=lambda each: each.position)
@@ -148,7 +148,12 @@ def is_takeover(new: Snapshot, snapshots: Sequence[Snapshot]) -> bool:
 
 
 def select_expired(
-    about: About, snapshots: Sequence[Snapshot], keep: int, periods: Periods, omits_s3: bool
+    about: About,
+    snapshots: Sequence[Snapshot],
+    keep: int,
+    periods: Periods,
+    has_gap: bool,
+    continued: str | None = None,
 ) -> list[Snapshot]:
     """
     Return the snapshots that the rules of a backup's node or cluster do not select.
@@ -156,37 +161,38 @@ def select_expired(
     The rules also cover the server's earlier form: the node that became this cluster, or the cluster that was
     restored onto this node.
 
-    :param omits_s3: whether the newest one lacks content in S3 that is wanted. The last one with it then stays.
+    :param has_gap: whether the newest one omits content that is wanted. The last one with it then stays.
+    :param continued: the node whose scheduled backups have become those of the cluster, if any.
     """
     by_node: dict[str, list[Snapshot]] = {}
     for each in series_of(about, snapshots):
         by_node.setdefault(each.about.instance_id, []).append(each)
     if not (own := by_node.pop(about.instance_id, [])):
         return []
-    expired = _unselected(own, keep, periods, omits_s3)
+    expired = _unselected(own, keep, periods, has_gap)
     # Each is judged separately, so that the snapshots of several nodes do not displace each other.
     for earlier in by_node.values():
-        if later := _continuation(earlier[-1], own):
-            expired += [each for each in _unselected(earlier + later, keep, periods, omits_s3) if each in earlier]
+        if later := _continuation(earlier[-1], own, continued):
+            expired += [each for each in _unselected(earlier + later, keep, periods, has_gap) if each in earlier]
     return expired
 
 
-def _continuation(last: Snapshot, own: list[Snapshot]) -> list[Snapshot]:
+def _continuation(last: Snapshot, own: list[Snapshot], continued: str | None) -> list[Snapshot]:
     """Return the own snapshots that have replaced another series, or none if its job may still be running."""
-    if own[0].about.instance_id == CLUSTER and not own[0].is_legacy and last.position < own[0].position:
-        return own
+    if last.about.instance_id == continued:
+        return [each for each in own if not each.is_legacy and each.position > last.position]
     return [each for each in own if each.claim > last.claim]
 
 
-def _unselected(series: Sequence[Snapshot], keep: int, periods: Periods, omits_s3: bool) -> list[Snapshot]:
+def _unselected(series: Sequence[Snapshot], keep: int, periods: Periods, has_gap: bool) -> list[Snapshot]:
     kept = select_kept([each.about for each in series], keep, periods)
     complete = [index for index, each in enumerate(series) if each.is_complete]
     # An incomplete snapshot that stays also keeps the last complete one before it, which may have what it lacks.
     for index in sorted(kept):
         kept.update([earlier for earlier in complete if earlier <= index][-1:])
-    if omits_s3:
+    if has_gap:
         kept.update([index for index, each in enumerate(series) if each.about.includes_s3][-1:])
-        kept.update([index for index in complete if not series[index].omits_s3][-1:])
+        kept.update([index for index in complete if not series[index].has_gap][-1:])
     return [each for index, each in enumerate(series) if index not in kept]
 
 
@@ -234,8 +240,8 @@ def choice_warnings(chosen: Snapshot, snapshots: Sequence[Snapshot]) -> Iterator
             f"these later snapshots are skipped, because a replaced installation sent them: "
             f"{', '.join(map(str, later))}. Stop that machine's backups. To restore one, add --snapshot ID"
         )
-    complete = [each for each in series_of(chosen.about, snapshots) if each.is_complete and not each.omits_s3]
-    if complete and (chosen.omits_s3 or not chosen.is_complete):
+    complete = [each for each in series_of(chosen.about, snapshots) if each.is_complete and not each.has_gap]
+    if complete and (chosen.has_gap or not chosen.is_complete):
         yield f"the snapshot {chosen} lacks some content; the last complete one is {complete[-1]}"
 
 

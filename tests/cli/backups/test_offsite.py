@@ -104,8 +104,8 @@ def test_only_the_own_series_expires():
     found = snapshots(
         replace(OWN, includes_s3=True), replace(OWN, store_id="x"), replace(OWN, instance_id="*"), OWN, OWN
     )
-    for omits_s3, expected in ((False, ["id1", "id4"]), (True, ["id4"])):
-        assert [each.id for each in select_expired(OWN, found, 1, Periods(), omits_s3)] == expected
+    for has_gap, expected in ((False, ["id1", "id4"]), (True, ["id4"])):
+        assert [each.id for each in select_expired(OWN, found, 1, Periods(), has_gap)] == expected
     for wanted in (None, "id", "none"):
         with pytest.raises(CommandFailed, match="id5"):
             select_snapshot(found, wanted)

@@ -36,7 +36,7 @@ class Tags:
         about = About(instance_id=node, store_id="store", at=self.at)
         new = next_snapshot(about, sender, self.snapshots if seen is None else seen, is_forced)._replace(**gaps)
         self.tags[name] = tags_for(new)
-        for each in select_expired(about, self.snapshots, keep, Periods(), new.omits_s3):
+        for each in select_expired(about, self.snapshots, keep, Periods(), new.has_gap, continued="node"):
             del self.tags[each.id]
 
     def newest(self, node=None):
@@ -104,7 +104,7 @@ def test_the_separate_numbers_of_release_0_5_are_not_compared(tags):
 
 
 @pytest.mark.parametrize("node", ["node", CLUSTER])
-@pytest.mark.parametrize("gap", [{"is_complete": False}, {"omits_s3": True}], ids=str)
+@pytest.mark.parametrize("gap", [{"is_complete": False}, {"has_gap": True}], ids=str)
 def test_backups_with_gaps_keep_the_last_complete_snapshot(tags, node, gap):
     tags.send("whole", node="node")
     for name in "abc":
