@@ -1,6 +1,8 @@
 """A complete backup restores into a new bucket, onto nodes without disks, and back onto a disk."""
 
 import os
+import shutil
+import socket
 from pathlib import Path
 
 import pytest
@@ -143,3 +145,48 @@ def test_a_refusal_changes_nothing_and_a_killed_restore_resumes(start_daemon, ne
     succeeds(new, "restore", backups)
     assert len(bucket.keys()) == len(files)
     check(new, files)
+
+
+def test_a_disk_is_lost_after_a_recall(start_daemon, new_bucket, backups):
+    store = {"metadata_store": {"type": "postgres", "dsn": postgres_server().new_schema()}}
+    node, files = start_daemon(new_bucket().settings(default_backend="localfs") | store), {}
+    for path in ("/tiered-before", "/tiered-after"):
+        files[path] = os.urandom(20_000)
+        node.client().stored(path, files[path])
+    assert node.client("carol").patch("/tiered-before", backend="s3").status == 200
+    succeeds(node, "backup", "--include-s3", backups)
+    assert node.client("carol").patch("/tiered-after", backend="s3").status == 200
+    for path in files:
+        assert node.client("carol").patch(path, backend="localfs").status == 200
+    node.terminate()
+    shutil.rmtree(node.root)
+    succeeds(node, "restore", backups)
+    check(node, files)
+
+
+def test_a_bucket_that_is_gone_is_no_success(start_daemon, new_bucket, backups):
+    node = start_daemon((bucket := new_bucket()).settings())
+    node.client().stored("/file")
+    succeeds(node, "backup", "--include-s3", backups)
+    new = start_daemon(bucket.settings(s3_bucket_name="deleted"), start=False)
+    done = command(new, "restore", backups)
+    assert (done.returncode, "Nothing was changed" in done.stderr) == (1, True), done.stderr
+    new.write_config(new_bucket().settings())
+    succeeds(node, "backup", "--exclude-s3", f"{backups}2")
+    assert "Nothing was changed" in command(new, "restore", f"{backups}2").stderr
+    succeeds(new, "restore", backups)
+    check(new, {"/file": b"content"})
+
+
+def test_an_unreachable_bucket_is_no_success(start_daemon, new_bucket, backups):
+    node = start_daemon((bucket := new_bucket()).settings())
+    node.client().stored("/file")
+    succeeds(node, "backup", "--include-s3", backups)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        new = start_daemon(bucket.settings(s3_endpoint=f"http://127.0.0.1:{closed.getsockname()[1]}"), start=False)
+        done = command(new, "restore", backups)
+    assert (done.returncode, "was not checked" in done.stderr, "--bucket-lost" in done.stderr) == (1, True, True)
+    new.write_config(new_bucket().settings())
+    succeeds(new, "restore", backups, "--bucket-lost")
+    check(new, {"/file": b"content"})

@@ -6,6 +6,7 @@ The options and output of ``callfs backup`` and ``callfs restore``. :mod:`callfs
 - ``report``, ``recording``: its results, for the terminal and for the status
 - ``offsite``: sends a backup to a restic repository
 - ``restore``: restores a node or a path
+- ``restore_checks``: checks the restored node
 - ``from_repository``: downloads a snapshot for it
 - ``repair``: sends the content of lost files from the backups to the running node
 """

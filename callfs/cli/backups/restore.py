@@ -12,27 +12,25 @@ import click
 from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.backups.from_repository import RemoteBackup
+from callfs.cli.backups.restore_checks import access_problems, bucket_problems, report_encryption
 from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.cluster.unused_store import is_unstarted_cluster, remove_unused
 from callfs.cli.exporting.command import data_dir_option, path_option
 from callfs.cli.exporting.from_backup import restore_path
 from callfs.cli.files.undo import history_hint
-from callfs.cli.fsck.command import Options, Storage, check_all, list_unclaimed, select_storage
+from callfs.cli.fsck.command import Options, check_all, list_unclaimed, select_storage
 from callfs.cli.json_report import json_report, record
-from callfs.cli.keys import command_keys, has_key_file_option, key_file_option
+from callfs.cli.keys import command_keys, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
 from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_shared_bucket
-from callfs.encryption.key_file import load_keyring
 from callfs.encryption.keys import Keyring
-from callfs.errors import CallFSError, KeysUnusable
-from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
+from callfs.errors import KeysUnusable
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.generation import (
-    BLOBS,
     CLUSTER,
     MANIFEST,
     About,
@@ -44,9 +42,9 @@ from callfs.offline.generation import (
     read_manifest,
     select_backup,
 )
-from callfs.offline.keys import confirm_directory, warn_of_plaintext
+from callfs.offline.keys import confirm_directory
 from callfs.offline.reporting import CommandFailed
-from callfs.offline.restore.base import Restore, RestoreOptions
+from callfs.offline.restore.base import RestoreOptions
 from callfs.offline.restore.bucket import BucketTarget
 from callfs.offline.restore.cluster import ClusterRestore
 from callfs.offline.restore.node import NodeRestore, changes_shape
@@ -54,13 +52,13 @@ from callfs.offline.salvage.survey import locked_disk
 from callfs.offline.saved_secrets import add_secrets, read_secrets, secret_problems
 from callfs.offline.store_files import has_not_joined, is_made_by_init
 from callfs.paths import ROOT
-from callfs.runtime.file_owner import intended_owner, preserve_ownership, unreadable_files
-from callfs.runtime.quantities import count_text
+from callfs.runtime.file_owner import preserve_ownership
 from callfs.storage.placement.rules import S3_BACKEND
 from callfs.telemetry.metrics import Metrics
 
 _TAKEOVER_NOTE = (
-    "This installation's first off-site backup takes over that repository from the original. In a trial, send none."
+    "If the original has an off-site repository, this installation's first backup there takes over that "
+    "repository. In a trial, send none."
 )
 _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=False, force=False, backend="localfs")
 
@@ -165,9 +163,10 @@ def restore(
     With --offsite, an interrupted download resumes, and stays in DIR as an ordinary backup. --path and --to
     download only the metadata and the content that they need, and remove it once they have succeeded.
 
-    Exit status: 0 on success, 1 on failure, if some content is missing or damaged or if nothing was restored from
-    the backup of a single node, 2 on a usage or configuration error. With --path or --to, also 3 if the path is not
-    in the backup, 4 if access is denied, 5 if files already exist, and 6 if the node is not running.
+    Exit status: 0 on success, 1 on failure, if some content is missing, damaged or in an unreachable bucket or if
+    nothing was restored from the backup of a single node, 2 on a usage or configuration error. With --path or --to,
+    also 3 if the path is not in the backup, 4 if access is denied, 5 if files already exist, and 6 if the node is
+    not running.
     """
     if offsite is None and (snapshot is not None or allow_damage):
         raise click.UsageError("--snapshot and --allow-damage require --offsite")
@@ -242,8 +241,8 @@ def restore(
                 await bucket.blobs.close()
         if operation.has_imported:
             TERMINAL.say(_TAKEOVER_NOTE)
-        _report_encryption(config, operation, keys)
-        problems = [*operation.problems, *_access_problems(config)]
+        report_encryption(config, operation, keys)
+        problems = [*operation.problems, *access_problems(config)]
         if config.backend.localfs_root_path is not None and not has_not_joined(config):
             storage = select_storage(reactor, pool, config, _CHECK_ONLY, keys)
             if not (is_cluster or problems):
@@ -253,65 +252,13 @@ def restore(
                 await list_unclaimed(store, storage, config)
         if operation.left_in_s3 and config.backend.s3_bucket_name is not None and not has_not_joined(config):
             storage = select_storage(reactor, pool, config, replace(_CHECK_ONLY, backend=S3_BACKEND), keys)
-            if lost := await _count_lost_in_bucket(store, storage, config):
-                problems.append(_bucket_problem(lost, manifest.includes_s3))
+            problems += await bucket_problems(store, storage, config, manifest.includes_s3, wall_clock)
         if operation.has_imported and with_secrets is not False:
             problems += await secret_problems(store, config, generation, operation.backup_keys, wall_clock())
         if problems:
             raise CommandFailed(". Also, ".join(problems))
 
     run_with_store("restore", job, read_only=False)
-
-
-def _access_problems(config: Config) -> list[str]:
-    """Check that the owner of the data directory can read the content that root has verified."""
-    root = config.backend.localfs_root_path
-    if root is None or not (root / BLOBS).exists():
-        return []
-    owner = intended_owner(root)
-    if owner is None or owner[0] == 0 or not (paths := unreadable_files(root / BLOBS, owner)):
-        return []
-    return [
-        f"the owner of {root} cannot read {count_text(len(paths), 'file')} in it, such as {paths[0]}; run "
-        f"'chown -R --reference={root} {root}' and 'chmod -R u+rX {root}'"
-    ]
-
-
-async def _count_lost_in_bucket(store: IMetadataStore, storage: Storage, config: Config) -> int:
-    """List and count the files that need an object which the bucket lacks. An unreachable bucket is no failure."""
-    assert storage.bucket is not None
-    storage.bucket.gate.open_gate()  # the bucket is only read, and one of another store lacks all objects
-    check = ConsistencyCheck(
-        metadata=store,
-        backends=storage.backends(),
-        instance_id=config.instance_discovery.instance_id,
-        now=wall_clock,
-        keys=storage.keys,
-    )
-    paths = set()
-    try:
-        async for step in check.check_files():
-            if not isinstance(step, Finding) or step.backend != S3_BACKEND or step.is_replaceable:
-                continue
-            if step.kind is not FindingKind.SET_ASIDE_BLOB:
-                paths.add(step.path)
-                TERMINAL.warn(f"{step.kind.value} in S3: {step.path}")
-    except CallFSError as error:
-        TERMINAL.warn(f"Warning: the content that is only in S3 was not checked ({error}). Run 'callfs fsck'.")
-    finally:
-        await storage.bucket.blobs.close()
-    return len(paths)
-
-
-def _bucket_problem(lost: int, is_in_backup: bool) -> str:
-    if not is_in_backup:
-        advice = "This backup does not have it; use a newer backup, or one that was made with --include-s3"
-    else:
-        advice = "To take it from the backup, run the command again"
-    return (
-        f"the bucket lacks the content of {count_text(lost, 'file')}, as listed above. It may have been deleted or "
-        f"rewritten since the backup. {advice}"
-    )
 
 
 def _confirm_target(config: Config, backup: About, keys: Keyring) -> None:
@@ -328,33 +275,6 @@ def _confirm_target(config: Config, backup: About, keys: Keyring) -> None:
         raise KeysUnusable(
             f"{error}. This backup needs no key if the data directory and the store are empty"
         ) from None
-
-
-def _report_encryption(config: Config, operation: Restore, keys: Keyring) -> None:
-    """Report what the restored node needs before it can start, and whether it encrypts."""
-    key_file, root = config.encryption.key_file, config.backend.localfs_root_path
-    needed = {number: key.fingerprint for number, key in keys.confirmed.items()}
-    with suppress(NoBackup):
-        needed |= {} if root is None else read_identity(root).fingerprints
-    if operation.has_imported and 0 < (active := operation.encryption.active) < (
-        newest := max(keys.loaded, default=0)
-    ):
-        TERMINAL.warn(
-            f"Warning: the restored store encrypts new content with key {active}, but the key file has the newer "
-            f"key {newest}. To use that one, start the node and run 'callfs encryption enable'."
-        )
-    expects_encryption = needed or key_file is not None or has_key_file_option()
-    if operation.has_imported and not operation.encryption.active and expects_encryption:
-        TERMINAL.warn(
-            "Warning: encryption was not enabled when this backup was made, so the restored store is not "
-            "encrypted. Start the node, and run 'callfs encryption enable' and 'callfs encryption rewrite'."
-        )
-    warn_of_plaintext(operation.encryption, root, TERMINAL)
-    try:
-        load_keyring(key_file).check(needed, "this node")
-    except KeysUnusable as error:
-        advice = "" if needed else " The restored store needs no key, so you can also remove encryption.key_file."
-        TERMINAL.warn(f"Warning: the daemon cannot start yet: {error}.{advice}")
 
 
 def _remove_unused_store(config: Config, store_id: str) -> None:

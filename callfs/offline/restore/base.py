@@ -10,7 +10,7 @@ from pathlib import Path
 
 from callfs.config.schema import Config
 from callfs.encryption.keys import Keyring
-from callfs.errors import CallFSError, Conflict, KeysUnusable, PeerUnavailable, S3Unusable
+from callfs.errors import Conflict, KeysUnusable, PeerUnavailable, S3Unusable
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import NO_ENCRYPTION
 from callfs.model import BlobRef, Instance, LocalPlacement, Placement, S3Placement
@@ -153,6 +153,7 @@ class Restore:
                 self.encryption = await confirm_store(self._keys, self._store)
                 await self._repair_live_store()
                 return
+            self._require_importable()
             self._fills_bucket = await self._should_fill_bucket(is_live=False)
             await new.begin(required_feature=self._inventory.reader.required_feature)
         except (Conflict, CommandFailed, KeysUnusable) as error:
@@ -174,6 +175,9 @@ class Restore:
         self.encryption = await confirm_store(self._keys, self._store)
         self.has_imported = True
         self._report_metadata()
+
+    def _require_importable(self) -> None:
+        """Raise :class:`CommandFailed` if this kind of backup cannot start a new store with these options."""
 
     async def _repair_live_store(self) -> None:
         """Restore the bucket. Refuse options that change the placement, unless an earlier run has applied them."""
@@ -204,20 +208,27 @@ class Restore:
             return False
         leaves_disks = not is_live and self._is_diskless and any(each.root_id for each in inventory.instances)
         has_objects = self._manifest.includes_s3 or not inventory.in_s3
-        if not (is_lost or leaves_disks or (has_objects and inventory.uses_s3)):
+        fills = is_lost or leaves_disks or (has_objects and inventory.uses_s3)
+        if not fills and (is_live or not inventory.in_s3):
             return False
         try:
             is_new = await self._bucket.is_new(self._manifest.store_id)
         except (PeerUnavailable, S3Unusable) as error:
-            if is_lost or leaves_disks or self._is_diskless:
+            if fills and (is_lost or self._is_diskless):
                 raise CommandFailed(f"cannot restore into the bucket: {error} Nothing was changed") from error
+            if isinstance(error, S3Unusable) and inventory.in_s3 and not is_live:  # the daemon would not start
+                raise CommandFailed(
+                    f"cannot restore into the bucket: {error} If it is lost, use a backup that was made with "
+                    "--include-s3. Then configure a new bucket, or restore to the disks with --bucket-lost. "
+                    "Nothing was changed"
+                ) from error
             return False  # the disks can still be restored, and the final check reports the bucket
         if is_new and not is_lost and (is_live or not has_objects):
             raise CommandFailed(
                 "the configured bucket is new, and this backup may not have all the content of the former one. "
                 "Configure that one or, if it is lost, add --bucket-lost. Nothing was changed"
             )
-        return True
+        return fills
 
     async def _saved_objects(self) -> AsyncIterator[list[Entry]]:
         entries = self._blobs_at(S3Placement())
@@ -226,19 +237,9 @@ class Restore:
 
     async def _fill_bucket(self, pages: AsyncIterator[list[Entry]]) -> None:
         """Write the missing objects, and report the files that are unreadable without those that remain so."""
-        bucket, deep, failed = self._bucket, self._options.deep, []
+        bucket, fingerprints = self._bucket, self._manifest.fingerprints | self.encryption.fingerprints
         assert bucket is not None
-        try:
-            await bucket.claim(self._manifest.store_id, self._manifest.fingerprints | self.encryption.fingerprints)
-            async for page in pages:
-                failed += await bucket.restore(page, self._content, deep, {})
-            # A file may have been tiered or rewritten since the backup.
-            forms = await self._in_thread(self._content.forms_of, [file.content.sha256 for file, _ in failed])
-            failed = await bucket.restore(failed, self._content, deep, forms)
-        except (CallFSError, S3Unusable) as error:
-            raise CommandFailed(
-                f"cannot restore into the bucket: {error} Fix the cause, and run the command again to resume"
-            ) from error
+        failed = await bucket.fill(self._manifest.store_id, fingerprints, pages, self._content, self._options.deep)
         if bucket.restored.count:
             self._report.say(f"Wrote {bucket.restored} to the bucket.")
         lost = sorted({file.path for file, _ in failed if self._is_diskless or needs_bucket(file.content)})

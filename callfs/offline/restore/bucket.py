@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
@@ -14,7 +14,7 @@ from callfs.backends.crc_hasher import CrcHasher, hasher_for
 from callfs.backends.interfaces import BlobDamaged, BlobMissing, IBlobBackend
 from callfs.crc_digests import nonce_of
 from callfs.encryption.keys import Fingerprints
-from callfs.errors import ContentLost
+from callfs.errors import CallFSError, ContentLost, S3Unusable
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.storage.stored import damaged_ids, written_at
 from callfs.model import BlobRef
@@ -64,13 +64,36 @@ class BucketTarget:
             )
         return owner is None
 
-    async def claim(self, store_id: str, fingerprints: Fingerprints) -> None:
-        """Mark the prefix as the store's, and record the keys of the objects that it will get."""
-        await self._backend.verify_or_claim(store_id, False, lambda: succeed(False))
-        if fingerprints:
-            await self._backend.mark_encrypted(fingerprints, {})
+    async def fill(
+        self,
+        store_id: str,
+        fingerprints: Fingerprints,
+        pages: AsyncIterator[list[Entry]],
+        source: ClusterContent,
+        deep: bool,
+    ) -> list[Entry]:
+        """
+        Claim the prefix for a store, write the missing objects, and return those that the backup cannot provide.
 
-    async def restore(
+        :param fingerprints: those of the objects' keys.
+        :raises CommandFailed: the bucket has failed.
+        """
+        failed = []
+        try:
+            await self._backend.verify_or_claim(store_id, False, lambda: succeed(False))
+            if fingerprints:
+                await self._backend.mark_encrypted(fingerprints, {})
+            async for page in pages:
+                failed += await self._restore(page, source, deep, {})
+            # A file may have been tiered or rewritten since the backup.
+            forms = await self._in_thread(source.forms_of, [file.content.sha256 for file, _ in failed])
+            return await self._restore(failed, source, deep, forms)
+        except (CallFSError, S3Unusable) as error:
+            raise CommandFailed(
+                f"cannot restore into the bucket: {error} Fix the cause, and run the command again to resume"
+            ) from error
+
+    async def _restore(
         self, entries: Sequence[Entry], source: ClusterContent, deep: bool, forms: Mapping[bytes, list[InodeRecord]]
     ) -> list[Entry]:
         """

@@ -29,8 +29,6 @@ class NodeRestore(Restore):
         """
         if self._options.nodes:
             raise CommandFailed(f"--nodes needs a cluster backup, but {self._generation} is that of one node")
-        if self._is_bucket_lost and sum(bool(each.root_id) for each in self._inventory.instances) > 1:
-            raise CommandFailed("only a cluster backup can restore the bucket's content to several nodes")
         target = _target(self._config, self._generation, self._manifest, self._keys)
         self._place_on(self._inventory.instances)
         with nullcontext() if target is None else closing(target):
@@ -41,8 +39,8 @@ class NodeRestore(Restore):
             await self._restore_metadata(target)
             if target is not None:
                 await self._mark_encrypted(target)
-                may_be_rewritten = self.encryption.fingerprints and not self.has_imported
-                await (self._restore_by_digest if may_be_rewritten else self._restore_by_id)(target)
+                # In a store that has survived, encryption, tiering or a recall may have changed the IDs.
+                await (self._restore_by_id if self.has_imported else self._restore_by_digest)(target)
                 await self._in_thread(target.finish)
                 self._report_result(target)
             elif self.has_imported:
@@ -50,6 +48,11 @@ class NodeRestore(Restore):
                 self._report.say(f"Recovered the metadata of {self._inventory.files}.")
             elif not self._bucket_needed_work:
                 raise self._nothing_restored()
+
+    def _require_importable(self) -> None:
+        disks = sum(bool(each.root_id) for each in self._inventory.instances)
+        if self._is_bucket_lost and self._inventory.uses_s3 and disks > 1:
+            raise CommandFailed("only a cluster backup can restore the bucket's content to several nodes")
 
     async def _restore_by_id(self, target: RestoreTarget) -> None:
         """Restore the backup's blobs that the store references."""
