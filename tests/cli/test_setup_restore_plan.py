@@ -326,3 +326,11 @@ def test_the_attempt_is_recorded_durably(site):
         store.begin()
     name = site.installation.restore_record.name
     assert calls.seen == [("fsync", f"{name}.new"), ("rename", name), ("fsync", ".")]
+
+
+def test_the_choice_to_exclude_s3_is_restored(site):
+    site.backend = {"s3_bucket_name": "bucket", "s3_access_key": "name", "s3_secret_key": "secret"}
+    site.configure()
+    site.backup(timer_keeps=7, excludes_s3=True)
+    site.write_settings()
+    assert "--exclude-s3" in site.drop_in

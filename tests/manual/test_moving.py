@@ -4,6 +4,7 @@ import pytest
 
 from tests.manual.test_setup import SELF_SIGNED, fail
 from tests.manual.test_setup_restore import add_file, reinstall
+from tests.manual.test_stores import BUCKET, start_s3
 from tests.support.advice import follows_advice
 from tests.support.manual import block
 from tests.support.restic import create_repository
@@ -71,3 +72,41 @@ def test_a_cluster_gets_backups_and_comes_back_as_one_server(old):
     assert "has taken over" in old.run("systemctl start callfs-backup; cat /var/log/callfs-backup.log")
     old.run("callfs cluster init --convert")
     old.run(read_link)
+
+
+@pytest.mark.moto
+def test_a_server_whose_bucket_is_replaced_and_then_lost(old):
+    backend = {"default_backend": "s3", "s3_endpoint": (url := start_s3(old)), "s3_bucket_name": BUCKET}
+    backend |= {"s3_access_key": "name", "s3_secret_key": "secret"}
+    restore = "callfs setup --yes --restore /mnt/backup/callfs --recovery-file /mnt/recovery"
+
+    def lose_everything():
+        reinstall(old)
+        old.run(f"curl -fsS -X POST {url}/moto-api/reset")
+
+    old.configure({"backend": backend})
+    old.run(f"{SELF_SIGNED} --backup-dir /mnt/backup/callfs --recovery-file /mnt/recovery")
+    read_link = add_file(old)
+    options = "[Service]\nEnvironment=BACKUP_OPTIONS=--include-s3\n"
+    old.write("/etc/systemd/system/callfs-backup.service.d/override.conf", options)
+    old.run("systemctl start callfs-backup")
+
+    lose_everything()
+    old.configure({"backend": backend | {"s3_bucket_name": "second"}})
+    old.run(f"curl -fsS -X PUT {url}/second")
+    assert "Wrote 1 object" in old.run(restore)
+    old.run(read_link)
+
+    lose_everything()
+    fail(old, restore, 1, "to the disks with --bucket-lost")
+    old.run(f"{restore} --bucket-lost; {read_link}; seq 90000 | callfs put - /numbers")
+
+
+def test_the_backup_of_a_node_without_the_public_certificate(old):
+    old.configure({"server": {"external_url": "https://10.0.0.1"}})
+    old.run("mkdir -p /run/systemd/system; callfs cluster init")
+    old.run(f"callfs setup --yes {BACKUPS}")
+    reinstall(old)
+    fail(old, RESTORE, 2, "--certificate")
+    old.run(f"{RESTORE} --certificate self-signed")
+    old.run("curl -fsS --cacert /etc/callfs/self-signed.crt https://10.0.0.1/health/ready")

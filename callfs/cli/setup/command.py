@@ -119,6 +119,11 @@ _LOCK = "/run/callfs-setup.lock"
     "--allow-damage", is_flag=True, help="With --restore: continue if some files are damaged in the backup."
 )
 @click.option(
+    "--bucket-lost",
+    is_flag=True,
+    help="With --restore: put the content that was in S3 on the disk, and use no bucket.",
+)
+@click.option(
     "-y",
     "--yes",
     is_flag=True,
@@ -149,7 +154,7 @@ def setup(**given: Any) -> None:
     A restore keeps a surviving configuration, and the newer data on a surviving data disk. The comments of a lost
     configuration do not return. For a backup that was made by hand, the nightly job's options come from the newest
     nightly backup beside it. KEEP_ALL_SNAPSHOTS stays in offsite.env unless the file of --offsite-credentials sets
-    it to no.
+    it to no. A bucket that this machine's configuration names replaces the old server's.
 
     Exit status: 0 on success, 1 on failure, 2 on a wrong or missing answer or key, or a configuration error.
     """

@@ -22,7 +22,7 @@ _CONFLICTS = (
     ("restore", "include-secrets"),
     ("restore", "offsite"),
 )
-_FOR_RESTORE = ("snapshot", "allow-damage")
+_FOR_RESTORE = ("snapshot", "allow-damage", "bucket-lost")
 _FOR_CLUSTERS = (
     "backup_dir",
     "no_backup",
@@ -70,6 +70,7 @@ class Options:
     restore: str | None
     snapshot: str | None
     allow_damage: bool
+    bucket_lost: bool
     yes: bool
     dry_run: bool
 

@@ -95,15 +95,19 @@ class Interview:
         answers = self._with_repository(self._with_secrets(answers))
         return replace(answers, services=self._services(self._config, answers.certificate == PROXY))
 
-    def restore_answers(self, restored: Config, directory: str | None, store_id: str) -> Answers:
+    def restore_answers(
+        self, restored: Config, directory: str | None, store_id: str, lacks_listener: bool
+    ) -> Answers:
         """
         Ask what a backup does not tell.
 
         :param restored: the configuration after the restore.
         :param directory: the directory in which the old server's backups are or were.
+        :param lacks_listener: whether its port and its certificate are not those of its public URL.
         """
         options, answers, has_proxy = self._options, Answers(), is_behind_proxy(restored)
-        if not present_host(restored) or options.host or options.port or options.implied_certificate():
+        is_chosen = options.host or options.port or options.implied_certificate()
+        if lacks_listener or is_chosen or not present_host(restored):
             answers = self._listener(present_host(restored))
             has_proxy = answers.certificate == PROXY
         if options.password_file is not None:

@@ -40,7 +40,15 @@ from callfs.offline.saved_settings import (
 from callfs.runtime.durable_files import make_directories, replace_durably
 
 _LOGS = Path("/var/log/callfs")
-_PLACES = ("log.audit_path", "backend.localfs_root_path", "metadata_store.type", "metadata_store.sqlite_path")
+_PLACES = (
+    "log.audit_path",
+    "backend.localfs_root_path",
+    "metadata_store.type",
+    "metadata_store.sqlite_path",
+    "backend.s3_bucket_name",
+    "backend.s3_endpoint",
+)
+_BUCKET_SETTINGS = "backend.s3_"
 
 
 class RestoredConfiguration:
@@ -52,12 +60,20 @@ class RestoredConfiguration:
 
     :param scratch: a private directory for temporary files.
     :param omitted: the full keys of the saved settings that are not restored.
+    :param is_bucket_lost: whether the server continues without a bucket.
     :ivar files: the content of the files that change, by path, with the configuration last.
     :ivar config: the configuration afterwards. The settings that name new files name a stand-in.
     :ivar repository: the old server's off-site repository, if it is known.
     """
 
-    def __init__(self, installation: Installation, source: Source, scratch: Path, omitted: Collection[str]) -> None:
+    def __init__(
+        self,
+        installation: Installation,
+        source: Source,
+        scratch: Path,
+        omitted: Collection[str],
+        is_bucket_lost: bool,
+    ) -> None:
         self._installation = installation
         self._omitted = {*omitted, *_peer_settings(source)}
         self._acme: dict[str, bytes] = {}
@@ -71,6 +87,8 @@ class RestoredConfiguration:
         if saved is not None and not (source.is_configured and present_host(config)):
             _refuse_other_place(saved, installation, source.about.store_id)
             settings, self._acme = self._replace_settings(saved), saved.acme
+        if is_bucket_lost:
+            settings |= _without_bucket(dict(config.items()) | settings)
         if source.offsite_files and source.remote is None:
             self._add_repository(source.offsite_files, scratch, source.is_configured)
         if not source.shows_rules:
@@ -109,7 +127,10 @@ class RestoredConfiguration:
                 settings[key] = paths if isinstance(value, list) else paths[0]
             elif value is not None:
                 settings[key] = value
-        return {key: value for key, value in settings.items() if not key.startswith(MACHINE_SETTINGS)}
+        own: tuple[str, ...] = MACHINE_SETTINGS
+        if self._installation.config.backend.s3_bucket_name is not None:
+            own += (_BUCKET_SETTINGS,)
+        return {key: value for key, value in settings.items() if not key.startswith(own)}
 
     def _place(self, name: str, saved: SavedSettings) -> Path:
         """Return the new path of a file that a setting names."""
@@ -157,7 +178,7 @@ class RestoredConfiguration:
         present = dict(self.config.items())
         for key in _PLACES:
             value = revealed_value(key, present[key])
-            if self._saved is not None and self._saved.values.get(key, value) != value:
+            if value is not None and self._saved is not None and self._saved.values.get(key, value) != value:
                 yield f"{key} was {self._saved.values[key]}, but this machine's {value} is used"
         if self._untrusted:
             yield (
@@ -173,7 +194,10 @@ class RestoredConfiguration:
             except checks.WrongAnswer as error:
                 yield f"the service may not start with the restored {key}: {error}"
         if bucket := self.config.backend.s3_bucket_name:
-            yield f"this server takes over the bucket {bucket}; if the old one still runs, both will lose files"
+            yield (
+                f"this server takes over the bucket {bucket}; if the old one still runs, both will lose files. If "
+                "that bucket is lost, first configure another, or add --bucket-lost"
+            )
 
     def write(self) -> None:
         """Write the files, and keep those that they replace."""
@@ -189,12 +213,22 @@ class RestoredConfiguration:
             write_file(path, content, 0o640, (0, self._installation.account.pw_gid))
 
 
+def _without_bucket(values: dict[str, Any]) -> dict[str, None]:
+    """Return the changes that remove the bucket, and the settings that need one."""
+    # A replica is on another backend than its file, so one of them is in the bucket.
+    keys = ["backend.tier_below_free", "ha.replication_enabled", "ha.replica_backend", "ha.require_replica_success"]
+    keys += [key for key in ("backend.default_backend", "erasure.shard_backend") if values[key] == "s3"]
+    return dict.fromkeys([*keys, *(key for key in values if key.startswith(_BUCKET_SETTINGS))])
+
+
 def _peer_settings(source: Source) -> Iterator[str]:
     """Yield the saved settings that a cluster no longer needs once it is restored onto this one machine."""
     if source.settings is None or source.about.instance_id != CLUSTER:
         return
     yield "instance_discovery.peer_endpoints"
-    if source.settings.listed("server.cert_file") != source.settings.listed("raft.tls_cert_file"):
+    if source.lacks_public_listener or source.settings.listed("server.cert_file") != source.settings.listed(
+        "raft.tls_cert_file"
+    ):
         yield "backend.internal_proxy_ca_file"
 
 

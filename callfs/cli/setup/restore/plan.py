@@ -56,9 +56,11 @@ class RestorePlan:
         self._target = Target(installation, source.about, named, source.is_configured, is_chosen)
         if self._target.lacks_database:
             self._target.refuse_other_database(source.settings)
+        if options.bucket_lost:
+            self._target.give_up_bucket()
         # The URLs are never written, so that not even a failed or interrupted trial uses them.
         omitted = (URLS, HEARTBEAT) if options.no_notifications else ()
-        self._configuration = RestoredConfiguration(installation, source, scratch, omitted)
+        self._configuration = RestoredConfiguration(installation, source, scratch, omitted, options.bucket_lost)
         self._download = self._target.root.resolve() / ".download"
         self.config = self._configuration.config
         self.answers = self._ask(prompter)
@@ -78,7 +80,9 @@ class RestorePlan:
         elif source.generation in generations(source.generation.parent):
             directory = str(source.generation.parent)
         interview = Interview(self._options, self._installation, prompter)
-        answers = interview.restore_answers(self.config, directory, source.about.store_id)
+        answers = interview.restore_answers(
+            self.config, directory, source.about.store_id, source.lacks_public_listener
+        )
         if self._options.no_offsite or answers.backup_directory is None:
             repository = None
         has_key = bool(source.recovery_key or source.fingerprints)
@@ -113,6 +117,7 @@ class RestorePlan:
         """Yield the doubts that do not prevent the restore."""
         if not self._target.is_restored:
             yield from self._source.age_warnings()
+            yield from self._source.s3_warnings()
         if self._target.lacks_database:
             yield (
                 f"{self._target.root} has this server's content but its database is missing, so changes since the "
@@ -201,6 +206,8 @@ class RestorePlan:
         if source.fingerprints and not checks.may_access(installation.account, "-r", installation.key_file):
             encryption.provide_key_file(installation.key_file, installation.account.pw_gid)
         arguments = ["restore", str(source.generation)]
+        if self._options.bucket_lost:
+            arguments.append("--bucket-lost")
         if self._target.is_restored:
             arguments = ["fsck"]
             if not self._options.no_secrets:
@@ -249,8 +256,8 @@ class RestorePlan:
                 yield Step(*change)
         if self._retention != Retention.of_unit(installation.backup.environment):
             variables["BACKUP_KEEP"] = self._retention.as_options()
-        if self._source.includes_s3 and self.config.backend.s3_bucket_name is not None:
-            variables["BACKUP_OPTIONS"] = "--include-s3"
+        if self._source.s3_option and self.config.backend.s3_bucket_name is not None:
+            variables["BACKUP_OPTIONS"] = self._source.s3_option
         if variables:
             path, content = systemd.RESTORED_DROP_IN, systemd.environment_text(variables).encode()
             yield Step(f"Write the old server's backup rules to {path}", partial(write_drop_in, path, content))

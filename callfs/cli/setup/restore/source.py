@@ -117,11 +117,32 @@ class Source:
         return self.scheduled.settings.offsite if self.scheduled else {}
 
     @property
-    def includes_s3(self) -> bool:
-        """Whether the timer saved the content in S3. If that is unknown, any backup with such content counts."""
-        if self.scheduled is not None:
-            return self.scheduled.about.includes_s3
-        return any(each.includes_s3 for each in (self.about, *self.backups.values()))
+    def s3_option(self) -> str | None:
+        """The timer's option for the content in S3. If that is unknown, any backup with such content counts."""
+        if self.scheduled is None:
+            known = [self.about, *self.backups.values()]
+        elif self.scheduled.about.excludes_s3:
+            return "--exclude-s3"
+        else:
+            known = [self.scheduled.about]
+        return "--include-s3" if any(each.includes_s3 for each in known) else None
+
+    @property
+    def lacks_public_listener(self) -> bool:
+        """Whether a cluster's node made the backup, and another machine answered at the public URL."""
+        if (saved := self.settings) is None or not (own := saved.listed("raft.tls_cert_file")):
+            return False
+        url = saved.listed("server.external_url")
+        return saved.listed("server.cert_file") == own and url != saved.listed("instance_discovery.advertise_url")
+
+    def s3_warnings(self) -> Iterator[str]:
+        """Yield what this backup may lack, and the last one that has it."""
+        if self.about.includes_s3:
+            return
+        if self._options.bucket_lost:
+            yield "this backup was made without --include-s3, so any files that were only in the bucket are lost"
+        if whole := [name for name, about in self.backups.items() if about.includes_s3]:
+            yield f"the last backup with --include-s3 is not this one, but {whole[-1]}"
 
     def age_warnings(self) -> Iterator[str]:
         """Yield what is lost because this backup is not the newest."""

@@ -38,6 +38,7 @@ class _Attempt(msgspec.Struct, frozen=True):
     store_id: str
     at: int
     source: str
+    is_bucket_lost: bool = False
 
 
 class Target:
@@ -67,6 +68,7 @@ class Target:
         self._attempt, earlier = _Attempt(about.store_id, about.at, source), None
         with suppress(FileNotFoundError, msgspec.DecodeError):
             earlier = msgspec.json.decode(installation.restore_record.read_bytes(), type=_Attempt)
+        self._earlier = earlier
         if config.metadata_path is None and self.is_in_place():
             self._require_server_store()
         self.is_restored = self.has_unused_store = False
@@ -137,6 +139,16 @@ class Target:
                 "was restored. Set metadata_store as it was, and run the command again. If that database is lost, "
                 "see 'Restore a lost database' in the manual"
             )
+
+    def give_up_bucket(self) -> None:
+        """Note that the bucket's content goes to the disk, or refuse that for a store that stays as it is."""
+        if self.is_restored and not (self._earlier and self._earlier.is_bucket_lost):
+            raise CommandFailed(
+                f"--bucket-lost needs an empty store, but {self.root} has this server's data, so nothing was "
+                "changed. Stop the service, configure a new bucket, and run 'callfs restore --bucket-lost DIR'. "
+                "Then run this command without that option"
+            )
+        self._attempt = msgspec.structs.replace(self._attempt, is_bucket_lost=True)
 
     def _require_newer(self, about: About, is_chosen: bool) -> None:
         """Refuse to keep an old copy of the data disk, or data that is newer than the state that was asked for."""
