@@ -9,6 +9,7 @@ the daemon is down, the commands run the checks of the machine in their own proc
 - ``last_backup``: the record that a verified backup leaves on its node
 - ``backups``: the age of the last backup of the whole store
 - ``coverage``: what the newest backup cannot restore
+- ``backup_node``: remembers which node backs up the cluster
 - ``bucket_hold``: keeps the objects that the newest backup refers to
 - ``planned``: the findings that need no action because they follow from a planned change
 - ``failed_backup``: the finding of a backup job that has just failed

@@ -26,6 +26,7 @@ from callfs.errors import CallFSError, PeerUnavailable
 from callfs.jobs.bucket.claim import check_second_database
 from callfs.jobs.bucket.location import with_copy_advice
 from callfs.jobs.health import redundancy
+from callfs.jobs.health.backup_node import backups_stopped, remember_backup_node
 from callfs.jobs.health.backups import check_backups, covering
 from callfs.jobs.health.coverage import BucketUse
 from callfs.jobs.health.early_purges import check_early_purges
@@ -214,6 +215,7 @@ class Inspector:
         self._backups: dict[str, Sequence[LastBackup]] = {}
         self._disks = [self.instance_id] if store_type == "sqlite" else ["any node"]
         self._needs_backup = store_type == "sqlite"
+        self._backup_node = ""
         self._bucket_use: BucketUse | None = None
         context.alarms.on_change = self._export_alarms
         self._shared = SharedResult(context.diskless_audience, "assessment", _Shared)
@@ -268,6 +270,10 @@ class Inspector:
             found += redundancy.check_machines(survey.cluster.topology.zones, machines, survey.survives_loss_of)
         if len(seen.reports) > 1 and not any(each.alarm == "clock_skew" for each in found):
             found.append(Finding(Code.OK, about(Kind.CLOCKS), f"the clocks of {len(seen.reports)} nodes agree"))
+        if survey is not None and len(survey.cluster.topology.zones) > 1:
+            found += await run_checks(
+                [(about(Kind.BACKUP), self._find_backup_node(seen))], LOCAL_SECONDS, context.clock
+            )
         backup, backup_at = self._check_backups(seen, found)
         if (protected_at := self._protected_at()) is not None:
             found = redundancy.with_backup(found)
@@ -286,6 +292,11 @@ class Inspector:
         self._latest = context.clock.seconds(), assessment
         return assessment
 
+    async def _find_backup_node(self, seen: _Round) -> list[Finding]:
+        records = {node: each.backups or () for node, each in seen.reports.items()}
+        self._backup_node = await remember_backup_node(self._context.metadata, records, self.now())
+        return []
+
     def _check_backups(self, seen: _Round, found: list[Finding]) -> tuple[Finding, int | None]:
         records = {node: each.backups for node, each in seen.reports.items() if each.backups is not None}
         self._backups |= records
@@ -302,6 +313,8 @@ class Inspector:
         )
         if not records.keys() >= set(self._disks):
             finding = replace(finding, text=f"not all nodes have reported; as far as is known, {finding.text}")
+        elif finding.code is Code.BACKUP_MISSING and self._backup_node and self._max_backup_age:
+            finding = backups_stopped(self._backup_node)
         return finding, at
 
     def _protected_at(self) -> int | None:

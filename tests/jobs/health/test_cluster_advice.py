@@ -212,6 +212,16 @@ class TestAdvice(AdviceCase):
         self.network.down = {SECOND}
         assert "Backed up" not in (await self.assess()).as_json()["summary"]
 
+    @follows_advice("callfs.jobs.health.backup_node", "run callfs setup --backup-dir")
+    async def test_the_node_with_the_timer_is_replaced(self):
+        self.back_up(is_scheduled=True)
+        await self.assess()
+        for report in self.reported.values():
+            report["backups"] = []
+        await self.advises("run callfs setup --backup-dir")
+        self.back_up(is_scheduled=True)
+        await self.has_ended()
+
     @follows_advice("callfs.jobs.health.store", "synchronize both", "check that the metadata store is available")
     @follows_advice("callfs.jobs.health.inspector", "upgrade that node")
     async def test_peers_that_respond(self):
