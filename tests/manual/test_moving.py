@@ -110,3 +110,4 @@ def test_the_backup_of_a_node_without_the_public_certificate(old):
     fail(old, RESTORE, 2, "--certificate")
     old.run(f"{RESTORE} --certificate self-signed")
     old.run("curl -fsS --cacert /etc/callfs/self-signed.crt https://10.0.0.1/health/ready")
+    assert "takes over the off-site" in old.run("callfs cluster init --convert")

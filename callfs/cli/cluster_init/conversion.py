@@ -44,6 +44,7 @@ from callfs.cli.cluster.startup import wait_until_ready
 from callfs.cli.cluster.unused_store import has_registered
 from callfs.cli.cluster_init import backups, checks
 from callfs.cli.setup.installation import Installation, inspect
+from callfs.cli.setup.offsite import is_deferred
 from callfs.cli.setup.systemd import SERVICE, Unit, read_unit, recent_log, systemctl
 from callfs.config.loader import load
 from callfs.config.schema import Config
@@ -191,6 +192,8 @@ class _Conversion:
                     "this server has no scheduled backup. Run 'callfs setup --backup-dir DIR', or back up in "
                     "another way and pass --no-backup"
                 )
+            if is_deferred(self._server.config, self._server.config_file):
+                click.echo("With the next backup, this restored server takes over the off-site repository.")
             backups.back_up("Nothing was changed. Correct that, or back up in another way and pass --no-backup.")
         for number in _SIGNALS:
             if signal.getsignal(number) is not signal.SIG_IGN:

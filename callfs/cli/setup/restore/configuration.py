@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from callfs.cli.cluster.data_owner import acting_as_owner
+from callfs.cli.cluster.node_files import certificate_files
 from callfs.cli.setup import checks, offsite
 from callfs.cli.setup.backups import present_store
 from callfs.cli.setup.installation import Installation
@@ -138,7 +139,8 @@ class RestoredConfiguration:
         if name not in saved.files:
             return path
         own = self._installation.config_file.name, self._installation.key_file.name, "recovery.", "offsite", "."
-        if path.parent != directory or path.name.startswith(own):
+        is_reserved = path in certificate_files(self._installation.config_file).values()  # for a later conversion
+        if path.parent != directory or path.name.startswith(own) or is_reserved:
             if checks.may_access(self._installation.account, "-r", path):
                 return path
             path = self._moved.setdefault(name, directory / f"restored-{len(self._moved) + 1}-{path.name}")
