@@ -4,8 +4,10 @@ import hashlib
 import io
 import os
 import secrets
+import shutil
 from contextlib import redirect_stdout
 
+import msgspec
 from twisted.internet.defer import maybeDeferred, succeed
 
 from callfs.backends.labels import ShardLabel
@@ -25,6 +27,7 @@ from callfs.offline.backup import cluster
 from callfs.offline.backup.cluster import ClusterBackup
 from callfs.offline.backup.verify import verify_backups
 from callfs.offline.blob_tree import BlobTree
+from callfs.offline.generation import MANIFEST, METADATA, About, name_for
 from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.restore.base import RestoreOptions
 from callfs.offline.restore.cluster import ClusterRestore
@@ -118,6 +121,24 @@ class BackupTests(ClusterCase):
             assert verify_backups(self.backups, self.now())
             assert self.unrestorable() == set()
             assert len(list(self.restored.ids())) == 5
+
+    async def test_the_first_backup_shares_intact_blobs_with_that_of_the_node(self):
+        earlier = self.backups / name_for(self.now() - 10**6)
+        tree = BlobTree(earlier / "blobs")
+        good, bad = [await self.put_copies(f"/{name}", name.encode(), NODE) for name in ("good", "bad")]
+        for blob, data in ((good, b"good"), (bad, b"bAd")):
+            tree.path(blob.id).parent.mkdir(parents=True, exist_ok=True)
+            tree.path(blob.id).write_bytes(data)
+        about = About(instance_id=NODE, store_id=self.store.store_id, at=self.now() - 10**6)
+        (earlier / MANIFEST).write_bytes(msgspec.json.encode(about))
+        (earlier / METADATA).touch()
+        for shares in (False, True):
+            backup = ClusterBackup(StorageContext(**self.parts_of(NODE), metrics=self.metrics), self.backups)
+            backup.shares_node_backup = shares
+            self.generation = await backup.create()
+            assert self.saved(good).samefile(tree.path(good.id)) == shares
+            assert self.saved(bad).read_bytes() == b"bad"
+            shutil.rmtree(self.generation)
 
     async def test_restored_blobs_have_labels(self):
         await self.back_up()
