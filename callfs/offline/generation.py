@@ -49,7 +49,7 @@ NODE_VERSION = 1
 CLUSTER_VERSION = 2
 ENCRYPTED_VERSION = 3
 """The version of a node's or cluster's backup that needs keys."""
-OLDER_BACKUP_HINT = "To restore an older backup instead, specify its directory"
+OLDER_BACKUP_HINT = "To restore an older backup instead, specify its directory or its --snapshot"
 
 
 class NoBackup(Exception):

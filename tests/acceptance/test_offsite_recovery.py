@@ -210,6 +210,7 @@ def test_a_flipped_bit_costs_one_file(site, provider, new_node):
     for share in (1, 0):
         run("backup", site, site.node, f"--offsite-verify-every={share}", status=1)
         assert site.finding()["code"] == "offsite_damaged"
+    assert "'restic check' failed" in run("backup", site, new, "--offsite-verify-every=0", status=1)
 
 
 @both_versions
@@ -304,7 +305,7 @@ def test_pruning_needs_neither_the_daemon_nor_the_database(site, new_node):
     assert "Removed 1 older snapshot" in run("backup", site, new, "--prune", "--keep=1")
 
 
-def test_only_the_scheduled_cluster_backup_expires_the_snapshots_of_the_node(site, provider):
+def test_only_the_scheduled_cluster_backup_expires_the_snapshots_of_the_node(site):
     first = site.back_up()["snapshot"]
     run("backup", site, site.node, "--cluster", "--keep=1")
     assert first in ids(site)
@@ -317,3 +318,17 @@ def test_a_restore_finds_the_ca_beside_the_variables(site, provider, new_node):
     site.use(provider.address, RESTIC_CACERT="/lost/offsite-ca.pem")
     site.file.with_name("offsite-ca.pem").write_text(certificate_pem(CertificateAuthority.create().certificate))
     run("restore", site, new_node())
+
+
+@pytest.mark.postgres
+def test_a_snapshot_without_the_files_of_other_nodes_keeps_the_last_complete_one(site, new_node):
+    store = {"type": "postgres", "dsn": shared_server().new_schema()}
+    first, second = (new_node(metadata_store=store, instance_discovery={"instance_id": name}) for name in "ab")
+    run("backup", site, first.start())
+    (complete,) = ids(site)
+    first.terminate()
+    put(second.start(), "/0", content(0))
+    for _ in range(2):
+        run("backup", site, first, "--keep=1")
+    run("backup", site, first, "--prune", "--keep=1", "--exclude-s3")
+    assert ids(site)[:-1] == [complete]

@@ -25,7 +25,7 @@ from callfs.offline.backup.verify import verify_backups
 from callfs.offline.catalog import open_backup
 from callfs.offline.generation import NoBackup, name_for, read_manifest
 from callfs.offline.keys import confirm_backup
-from callfs.offline.offsite.download import Download, fetch, workspace
+from callfs.offline.offsite.download import Download, fetch, noting_damage, workspace
 from callfs.offline.offsite.repository import Repository, has_backend, with_files_beside
 from callfs.offline.offsite.restic import Restic
 from callfs.offline.offsite.snapshots import Snapshot, choice_warnings, select_snapshot, series_of
@@ -129,7 +129,7 @@ class RemoteBackup:
             directory.mkdir(mode=0o700, exist_ok=True)
             with tempfile.TemporaryDirectory(prefix="callfs-restic-") as cache:
                 restic = Restic(repository, cache=Path(cache))
-                with cleanup_on_signal(restic.interrupt):
+                with cleanup_on_signal(restic.interrupt), noting_damage(restic, directory, TERMINAL):
                     yield restic, directory
         except (CallFSError, StartupError, CommandFailed, NoBackup, OSError) as error:
             TERMINAL.warn(f"callfs restore: {format_error(error)}")

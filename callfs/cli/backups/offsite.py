@@ -24,6 +24,7 @@ from callfs.jobs.health.offsite import OffsiteRecord, read_record, record_path, 
 from callfs.offline.generation import About, NoBackup, Periods, read_manifest
 from callfs.offline.lineage import ORIGINAL, Lineage
 from callfs.offline.offsite import transfer
+from callfs.offline.offsite.download import damage_mark
 from callfs.offline.offsite.repository import KEEP_ALL, Repository
 from callfs.offline.offsite.restic import Restic
 from callfs.offline.offsite.snapshots import (
@@ -135,7 +136,7 @@ class OffsiteBackup:
                 new = new._replace(is_complete=is_complete, has_gap=has_gap)
                 new = _send(restic, generation, new, snapshots, has_own_rules)
                 self._record = replace(self._record, at=about.at if is_complete else self._record.at, take_back="")
-                self._check(restic, new)
+                self._check(restic, new, damage_mark(restic, generation.parent))
                 snapshots = _owned_snapshots(restic, about, lineage)  # the upload may have taken hours
                 if is_complete and not (restic.repository.keeps_all or self._takes_over):
                     expired = self._select_expired(about, snapshots, keep, new.about.periods, has_gap)
@@ -155,13 +156,16 @@ class OffsiteBackup:
             continued = self._config.instance_discovery.instance_id
         return select_expired(about, snapshots, keep, periods, has_gap, continued)
 
-    def _check(self, restic: Restic, new: Snapshot) -> None:
+    def _check(self, restic: Restic, new: Snapshot, mark: Path) -> None:
         checks = self._record.checks if self._record_path else new.about.sequence
         shares = self._verify_every
-        if self._record.is_damaged:  # another share would pass, and end the alarm
+        if mark.exists():
+            shares = 1
+        elif self._record.is_damaged:  # another share would pass, and end the alarm
             shares = self._record.shares or shares
         self._record = replace(self._record, shares=shares)
         transfer.check(restic, checks, shares)
+        mark.unlink(missing_ok=True)
         self._record = replace(self._record, checks=checks + 1, failure="", is_damaged=False)
 
     def _record_failure(self, error: Exception, backups: Path) -> str:

@@ -24,7 +24,7 @@ from callfs.encryption.keys import Keyring
 from callfs.jobs.health.offsite import read_record, record_path
 from callfs.offline.generation import name_for
 from callfs.offline.offsite import transfer
-from callfs.offline.offsite.download import fetch, fetch_description
+from callfs.offline.offsite.download import fetch, fetch_description, noting_damage
 from callfs.offline.offsite.repository import (
     ADDRESS,
     CA_FILE,
@@ -317,5 +317,7 @@ def download(repository: Repository, snapshot: Snapshot, directory: Path, keys: 
     if (directory / name).exists():
         raise CommandFailed(f"{directory / name} already exists; restore that backup, or move it away")
     with tempfile.TemporaryDirectory(prefix="callfs-restic-") as cache, receiving(directory, name) as place:
-        fetch(Restic(repository, cache=Path(cache)), snapshot, place, keys, report)
+        restic = Restic(repository, cache=Path(cache))
+        with noting_damage(restic, directory, report):
+            fetch(restic, snapshot, place, keys, report)
     return directory / name

@@ -8,6 +8,7 @@ download therefore verifies what it finds against the backup's metadata, and ask
 from __future__ import annotations
 
 import fcntl
+import hashlib
 import json
 import os
 import shutil
@@ -88,6 +89,26 @@ def workspace(restic: Restic, directory: Path, report: Reporter) -> Iterator[tup
     finally:
         restic.inherited = ()
         os.close(descriptor)
+
+
+def damage_mark(restic: Restic, backups: Path) -> Path:
+    """Return the file that makes the next backup to a directory check the whole repository."""
+    return backups / f".offsite-damaged-{hashlib.sha256(os.fsencode(str(restic.repository))).hexdigest()[:8]}"
+
+
+@contextmanager
+def noting_damage(restic: Restic, backups: Path, report: Reporter) -> Iterator[None]:
+    """Report and mark any damage that the block's downloads find. Restic would not upload that content again."""
+    try:
+        yield
+    finally:
+        if restic.has_skipped_damage:
+            report.warn(
+                f"Warning: {restic.repository} is damaged, and new snapshots there would share the damage. After "
+                "the restore, repair it with restic, or start a new one with 'callfs setup --offsite REPOSITORY'."
+            )
+            with suppress(OSError):
+                damage_mark(restic, backups).touch(exist_ok=False)  # this follows no symbolic link
 
 
 class Download:
@@ -220,6 +241,7 @@ def _restore(restic: Restic, snapshot: Snapshot, directory: Path, patterns: Iter
         restic.run("restore", "--quiet", "--no-lock", f"--target={directory}", *options, snapshot.id)
     except ResticFailed as error:
         if messages.skipped_only_damage(error.errors):
+            restic.has_skipped_damage = True
             return
         advice = "Correct that, and run the command again to continue the download"
         if "<index/" in error.errors and messages.shows_damage(error.errors):

@@ -59,6 +59,7 @@ class Restic:
     :param is_probe: whether the first failure to open the repository is final, because a person is waiting.
     :raises CommandFailed: restic is not installed.
     :ivar inherited: the descriptors that the program keeps open.
+    :ivar has_skipped_damage: whether a download has found damage in the repository.
     :ivar warnings: the messages of the last successful command.
     """
 
@@ -77,6 +78,7 @@ class Restic:
             raise CommandFailed("off-site backups need restic; install it with 'apt install restic'")
         self.repository = repository
         self.inherited: tuple[int, ...] = ()
+        self.has_skipped_damage = False
         self.warnings = ""
         self._is_probe = is_probe
         self._report = report
