@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from callfs.offline.generation import generations
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_cluster_recovery import succeeds
 from tests.acceptance.test_encrypted_backups import KINDS, SETTINGS, served, with_key_file, write_files
@@ -110,6 +111,21 @@ def test_only_the_bucket_is_lost(start_daemon, new_bucket, backups):
     node.start().client().delete("/later")
     node.terminate()
     check(node, {"/saved": b"saved"})
+
+
+def test_the_last_complete_backup_fills_a_lost_bucket(start_daemon, new_bucket, backups):
+    node = start_daemon(new_bucket().settings(default_backend="localfs"))
+    node.client().stored("/file")
+    succeeds(node, "backup", backups)
+    assert node.client("carol").patch("/file", backend="s3").status == 200
+    succeeds(node, "backup", "--keep=1", backups)
+    node.terminate()
+    node.write_config(new_bucket().settings())
+    assert "add --bucket-lost" in command(node, "restore", backups).stderr
+    done = command(node, "restore", backups, "--bucket-lost")
+    assert (done.returncode, done.stderr.count(": /file"), "An older backup" in done.stderr) == (1, 1, True)
+    succeeds(node, "restore", str(generations(Path(backups))[0]), "--bucket-lost")
+    check(node, {"/file": b"content"})
 
 
 def test_damage_costs_one_file(start_daemon, new_bucket, backups):

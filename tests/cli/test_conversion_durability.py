@@ -1,10 +1,17 @@
-"""The end of a conversion survives a power failure."""
+"""Each step of a conversion survives a power failure."""
 
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 from callfs.cli.cluster.node_files import conversion_record
 from callfs.cli.cluster_init import conversion
 from tests.support.disk_calls import DiskCalls
+
+DURABLE = ["fsync", "rename", "fsync"]
+
+
+def kinds(calls):
+    return [each.kind for each in calls.of("fsync", "rename")]
 
 
 def test_the_old_database_is_retired_before_a_conversion_ends(tmp_path, monkeypatch):
@@ -14,3 +21,32 @@ def test_the_old_database_is_retired_before_a_conversion_ends(tmp_path, monkeypa
     with DiskCalls(tmp_path) as calls:
         conversion._finish(SimpleNamespace(metadata_store=SimpleNamespace(sqlite_path=database)), path, False)
     assert calls.seen == [("rename", "db.single-node"), ("fsync", "."), ("unlink", record.name)]
+
+
+def test_the_record_and_the_configuration_are_durable_before_the_next_step(tmp_path, monkeypatch):
+    (path := tmp_path / "config.yaml").touch()
+    step = object.__new__(conversion._Conversion)
+    step._server = SimpleNamespace(config_file=path, config=None, service=SimpleNamespace(is_running=True))
+    step._config, step._record, step._content = (
+        SimpleNamespace(advertise_url="url"),
+        conversion_record(path),
+        b"new",
+    )
+    step._discard = step._prepare = lambda: None
+    before = []
+    for name in ("systemctl", "_start_service"):
+        monkeypatch.setattr(conversion, name, lambda *_: before.append(kinds(calls)))
+    monkeypatch.setattr(conversion, "locked_data_directory", nullcontext)
+    monkeypatch.setattr(conversion, "_SIGNALS", ())
+    with DiskCalls(tmp_path) as calls:
+        step.run(backs_up=False)
+    assert before == [DURABLE, 2 * DURABLE]
+
+
+def test_the_scope_of_the_backup_is_durable(tmp_path, monkeypatch):
+    monkeypatch.setattr(conversion.backups, "_DROP_IN", tmp_path / "cluster.conf")
+    monkeypatch.setattr(conversion.backups, "require_current_unit", lambda: None)
+    monkeypatch.setattr(conversion.backups.systemd, "systemctl", lambda *_: None)
+    with DiskCalls(tmp_path) as calls:
+        conversion.backups.cover_cluster()
+    assert kinds(calls) == DURABLE

@@ -77,7 +77,6 @@ class Life:
             spare.run(f"install -g callfs -m 640 {KEY_FILE} /etc/callfs/keys")
             spare.configure({"encryption": {"key_file": "/etc/callfs/keys"}})
         spare.run("echo 10.0.0.3 offsite.example.org >> /etc/hosts; mkdir /fetched")
-        spare.run("cp /mnt/usb/offsite-ca.pem /etc/callfs")
         spare.run("callfs restore --no-secrets --offsite /mnt/usb/offsite.env /fetched; systemctl start callfs")
         self.share.check(spare.client(self.share.key))
         spare.run("systemctl stop callfs")

@@ -73,7 +73,7 @@ def repair(folders: Sequence[Path], deep: bool, remove_lost: bool, no_backup: bo
         folders = sorted({Path(each.destination).parent for each in read_backups(config)})
     search = BackupSearch(folders, command_keys(config))
     if is_default and not folders:
-        search.gaps.append("no backup is recorded on this node")
+        search.gaps.append("no backup is recorded on this node's disk; name its directory as DIR")
     if is_default and record_paths(config):
         search.gaps.append("the off-site backups were not searched; 'restic restore' fetches one for use as DIR")
     exit_on_signals("repair")

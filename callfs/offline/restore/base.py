@@ -209,7 +209,7 @@ class Restore:
         leaves_disks = not is_live and self._is_diskless and any(each.root_id for each in inventory.instances)
         has_objects = self._manifest.includes_s3 or not inventory.in_s3
         fills = is_lost or leaves_disks or (has_objects and inventory.uses_s3)
-        if not fills and (is_live or not inventory.in_s3):
+        if not (fills or inventory.in_s3):
             return False
         try:
             is_new = await self._bucket.is_new(self._manifest.store_id)
@@ -248,7 +248,8 @@ class Restore:
         if lost:
             self.problems.append(
                 f"the content of {count_text(len(lost), 'file')} was not restored to the bucket, as listed above. "
-                "To take it from another backup, run the command with --bucket-lost and that backup's directory"
+                "An older backup may have it, such as the last one from before tiering. Run the command with "
+                "--bucket-lost and that backup's directory"
             )
 
     def _report_metadata(self) -> None:

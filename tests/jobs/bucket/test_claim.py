@@ -1,6 +1,9 @@
 """The protocol that tells a second database from a rewind, step by step, and the jobs that wait for it."""
 
 import secrets
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 from twisted.internet.defer import succeed
@@ -9,6 +12,7 @@ from callfs.errors import Conflict, PeerUnavailable
 from callfs.jobs.bucket.claim import INTERVAL_SECONDS, Claimant, ClaimWatch, check_second_database
 from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.jobs.maintenance.janitor import Janitor
+from callfs.jobs.purge.early_tiering import EarlyTiering
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature
 from callfs.metadata.records import SetRecord, prefix_range
@@ -121,6 +125,22 @@ class ClaimTests(EngineCase):
         assert (await watch.may_delete(), list(context.alarms.active)) == (False, ["s3_claim"])
         self.bucket.is_down = False
         assert (await watch.may_delete(), list(context.alarms.active)) == (True, [])
+
+    async def test_deleting_needs_a_verified_bucket_and_a_recent_check_without_a_rival(self):
+        is_verified = False
+        watch = ClaimWatch(self.make_filesystem().context, self.claimant(self.store, "a"), lambda: is_verified)
+        for is_verified in (False, True):
+            assert await watch.may_delete() == is_verified
+        await self.start(self.other, "b")
+        await self.advance(2 * INTERVAL_SECONDS)
+        assert not await watch.may_delete()
+
+    async def test_early_tiering_waits_meanwhile(self):
+        context, disk = self.make_filesystem().context, SimpleNamespace(is_holding=lambda: succeed(False))
+        backends = {"localfs": self.backend, "s3": self.backend}
+        for may_delete in (False, True):
+            doubtful = replace(context, backends=backends, may_delete_objects=partial(succeed, may_delete))
+            assert await EarlyTiering(doubtful, disk, 1)._must_wait() != may_delete
 
     async def test_the_bucket_is_neither_swept_nor_cleared_of_uploads_meanwhile(self):
         settings, may_delete = JanitorSettings(instance_id="a"), False
