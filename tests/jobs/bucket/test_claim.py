@@ -133,7 +133,8 @@ class ClaimTests(EngineCase):
             assert await watch.may_delete() == is_verified
         await self.start(self.other, "b")
         await self.advance(2 * INTERVAL_SECONDS)
-        assert not await watch.may_delete()
+        for self.bucket.is_down in (True, False):
+            assert not await watch.may_delete()
 
     async def test_early_tiering_waits_meanwhile(self):
         context, disk = self.make_filesystem().context, SimpleNamespace(is_holding=lambda: succeed(False))
