@@ -106,6 +106,7 @@ class EarlyTiering(PeriodicService):
         except _BucketFailed:
             step = "make the bucket accept uploads again; the node's log has the cause"
             _raise_alarm(context, "bucket", "the bucket does not accept them", step)
+            began_seconds = context.clock.seconds()  # waiting for the bucket must not prolong the next pause
         finally:
             self.is_effective = is_effective
             self._end_run(began_seconds)

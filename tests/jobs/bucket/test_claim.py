@@ -6,7 +6,7 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from twisted.internet.defer import succeed
+from twisted.internet.defer import fail, succeed
 
 from callfs.errors import Conflict, PeerUnavailable
 from callfs.jobs.bucket.claim import INTERVAL_SECONDS, Claimant, ClaimWatch, check_second_database
@@ -142,6 +142,26 @@ class ClaimTests(EngineCase):
         for may_delete in (False, True):
             doubtful = replace(context, backends=backends, may_delete_objects=partial(succeed, may_delete))
             assert await EarlyTiering(doubtful, disk, 1)._must_wait() != may_delete
+
+    async def test_early_tiering_resumes_soon_after_a_slow_failure_of_the_bucket(self):
+        attempts = []
+
+        async def may_delete():
+            attempts.append(self.clock.seconds())
+            self.clock.advance(100)
+            return False
+
+        bucket = SimpleNamespace(stat=lambda _: fail(PeerUnavailable("down")))
+        backends = {"localfs": self.backend, "s3": bucket}
+        context = replace(self.make_filesystem().context, backends=backends, may_delete_objects=may_delete)
+        disk = SimpleNamespace(
+            is_holding=lambda: succeed(False), low_bytes=lambda: succeed(0), measure=lambda: succeed((0, 0))
+        )
+        job = EarlyTiering(context, disk, 1)
+        for _ in range(2):
+            await job._run()
+            await self.advance(11)
+        assert (len(attempts), list(context.alarms.active)) == (2, ["tiering_paused"])
 
     async def test_the_bucket_is_neither_swept_nor_cleared_of_uploads_meanwhile(self):
         settings, may_delete = JanitorSettings(instance_id="a"), False
