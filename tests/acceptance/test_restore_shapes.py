@@ -160,6 +160,9 @@ def test_a_refusal_changes_nothing_and_a_killed_restore_resumes(start_daemon, ne
         process.kill()
     succeeds(new, "restore", backups)
     assert len(bucket.keys()) == len(files)
+    succeeds(new, "restore", backups, "--nodes=node-1")
+    done = command(new, "restore", backups, "--nodes=node-1,other")
+    assert (done.returncode, "--nodes needs an empty" in done.stderr) == (1, True)
     check(new, files)
 
 

@@ -184,7 +184,9 @@ class Restore:
         advice = "needs an empty metadata store, but this one has its metadata. Nothing was changed"
         nodes = await self._store.instances()
         has_disks = any(each.root_id for each in nodes)
-        if has_disks and self._options.nodes and self._options.nodes != {each.id for each in nodes}:
+        # A restore onto one diskless node registers none.
+        is_repeated = not has_disks and self._options.nodes == {self._instance_id}
+        if self._options.nodes and not is_repeated and self._options.nodes != {each.id for each in nodes}:
             raise CommandFailed(f"--nodes {advice}")
         self._fills_bucket = await self._should_fill_bucket(is_live=True)
         if self._fills_bucket:
