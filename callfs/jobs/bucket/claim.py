@@ -187,12 +187,14 @@ class Claimant:
             return
         known = await _CLAIMS.read(self._store)  # after the claim, because its token was recorded before it
         if claim is None or claim.is_released or (claim.token not in known.tokens and claim.seat == self._seat()):
+            await self._confirm_seat(known)  # first, or a node on the same seat that saw the claim would wait
             await self._write()
-            await self._confirm(known)
+            self._proceed()
         elif claim.token not in known.tokens:
             await self._answer(claim, known)
         elif self._seat() in known.seats:
-            self.is_sole, self._last, self._quiet_since_seconds = True, claim, None
+            self._last = claim
+            self._proceed()
         else:
             await self._wait(claim, known)
 
@@ -213,7 +215,8 @@ class Claimant:
         elif claim != self._last:  # another node of this database may have overwritten an answer
             self._last, self._quiet_since_seconds = claim, seconds
         elif seconds - self._quiet_since_seconds >= QUIET_INTERVALS * INTERVAL_SECONDS:
-            await self._confirm(known)
+            await self._confirm_seat(known)
+            self._proceed()
 
     async def _write(self, answers: str = "") -> None:
         claim = Claim(self._token_bytes(8).hex(), self._seat(), self._node, answers)
@@ -221,10 +224,12 @@ class Claimant:
         await self._bucket.write_claim(msgspec.json.encode(claim))
         self._last, self._quiet_since_seconds = claim, self._clock.seconds()
 
-    async def _confirm(self, known: _Claims) -> None:
+    async def _confirm_seat(self, known: _Claims) -> None:
         if known.rival:  # the other database's uploads may be somebody's only copy
             await extend_hold(self._store, self._now(), before_at=self._now())
         await self._change(lambda old: replace(old, seats=_remember(self._seat(), old.seats), rival=""))
+
+    def _proceed(self) -> None:
         self.is_sole, self._quiet_since_seconds = True, None
 
     async def _change(self, change: Callable[[_Claims], _Claims]) -> None:

@@ -85,6 +85,26 @@ class ClaimTests(EngineCase):
         assert all(each.is_sole for each in nodes)
         assert (await self.alarms(), self.bucket.writes) == ([False, False], 3)
 
+    async def test_a_node_that_starts_while_its_seats_claim_is_written_does_not_wait(self):
+        write, others = self.bucket.write_claim, []
+
+        async def respond_late(data):
+            self.bucket.write_claim = write
+            await write(data)
+            others.append(await self.start(self.store, "a"))
+
+        self.bucket.write_claim = respond_late
+        first = await self.start(self.store, "a")
+        assert ([each.is_sole for each in (first, *others)], self.bucket.writes) == ([True, True], 1)
+
+    async def test_a_node_waits_while_it_cannot_write_the_first_claim(self):
+        self.bucket.write_claim = lambda _: fail(PeerUnavailable("read-only"))
+        node = self.claimant(self.store, "a")
+        for _ in range(2):
+            with pytest.raises(PeerUnavailable):
+                await node.check()
+            assert not node.is_sole
+
     async def test_a_restore_after_a_crash_waits_but_not_through_an_outage(self):
         await self.start(self.store, "crashed")
         restored = await self.start(self.other, "new machine")
