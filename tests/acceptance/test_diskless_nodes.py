@@ -254,5 +254,5 @@ def test_each_replaced_file_costs_one_delete(tmp_path, settings):
                 lambda: sum(value(node, "callfs_garbage_deleted_total") for node in cluster.nodes) >= 97,
                 within_seconds=30,
             )
-    assert sum(each.method == "DELETE" for each in requests) == 96 + 2
+    assert sum(each.method == "DELETE" and each.is_for_content for each in requests) == 96 + 2
     assert shared_server().keys(settings["backend"]["s3_key_prefix"] + "sums/") == []
