@@ -147,6 +147,8 @@ class Claimant:
         """The claim at the end of the last check."""
         self._quiet_since_seconds: float | None = None
         """Since when that claim is unchanged, or ``None`` unless this process has written one and waits."""
+        self._owes_claim = False
+        """Whether the last write failed, so that another database may not know of this one."""
 
     async def check(self) -> None:
         """Read the claim, and react to it."""
@@ -192,7 +194,7 @@ class Claimant:
             self._proceed()
         elif claim.token not in known.tokens:
             await self._answer(claim, known)
-        elif self._seat() in known.seats:
+        elif self._seat() in known.seats and not self._owes_claim:
             self._last = claim
             self._proceed()
         else:
@@ -219,9 +221,11 @@ class Claimant:
             self._proceed()
 
     async def _write(self, answers: str = "") -> None:
+        self._owes_claim = True
         claim = Claim(self._token_bytes(8).hex(), self._seat(), self._node, answers)
         await self._change(lambda old: replace(old, tokens=_remember(claim.token, old.tokens)))
         await self._bucket.write_claim(msgspec.json.encode(claim))
+        self._owes_claim = False
         self._last, self._quiet_since_seconds = claim, self._clock.seconds()
 
     async def _confirm_seat(self, known: _Claims) -> None:

@@ -105,6 +105,17 @@ class ClaimTests(EngineCase):
                 await node.check()
             assert not node.is_sole
 
+    async def test_a_failed_first_claim_is_written_even_if_an_inherited_one_reappears(self):
+        await self.start(self.store, "original")
+        inherited, self.bucket.data = self.bucket.data, None
+        self.bucket.write_claim = lambda _: fail(PeerUnavailable("down"))
+        with pytest.raises(PeerUnavailable):
+            await (copy := self.claimant(self.store, "copy")).check()
+        del self.bucket.write_claim
+        self.bucket.data = inherited
+        await copy.check()
+        assert (copy.is_sole, self.bucket.writes) == (False, 2)
+
     async def test_a_restore_after_a_crash_waits_but_not_through_an_outage(self):
         await self.start(self.store, "crashed")
         restored = await self.start(self.other, "new machine")
