@@ -50,6 +50,18 @@ async def failure(awaitable: Any) -> BaseException:
     raise AssertionError(f"it didn't fail, but gave {result!r}")
 
 
+async def commit(place, command):
+    """Propose a command that must succeed, without the short timeout of those that must fail."""
+    with mock.patch.object(place.node._member.proposals, "_timeout_seconds", 10.0):
+        await place.node.propose(command)
+
+
+def begin_stop(*followers):
+    """Make followers stop responding at once. By the time their files are closed, the leader may have resigned."""
+    for place in followers:
+        place.node.stop()
+
+
 class ClusterCase(TestCase):
     """Makes clusters, and stops them at the end."""
 
@@ -224,10 +236,9 @@ class BothWays(ClusterCase):
         """A proposal that can't be committed fails as unavailable if it was never placed, else as unknown."""
         cluster = await self.formed(apply_timeout_seconds=1.0)
         leader = await cluster.leader()
-        await leader.node.propose(b"known")
+        await commit(leader, b"known")
         others = [place for place in cluster.places.values() if place is not leader]
-        for place in others:
-            await place.node.stop()
+        begin_stop(*others)
         assert isinstance(await failure(leader.node.propose(b"perhaps")), OutcomeUnknown)
         await until(lambda: leader.node.status().raft.leader is None, "no leader")
         assert isinstance(await failure(leader.node.propose(b"no")), MetadataUnavailable)
@@ -238,15 +249,15 @@ class BothWays(ClusterCase):
         """What was left unknown is later there once or not at all, whatever was tried for it."""
         cluster = await self.formed(apply_timeout_seconds=1.0)
         leader = await cluster.leader()
-        await leader.node.propose(b"known")
+        await commit(leader, b"known")
         others = [place for place in cluster.places.values() if place is not leader]
-        for place in others:
-            await place.node.stop()
+        begin_stop(*others)
         assert isinstance(await failure(leader.node.propose(b"perhaps")), OutcomeUnknown)
         for place in others:
+            await place.node.stop()
             await place.start()
         now = await cluster.leader()
-        await now.node.propose(b"later")
+        await commit(now, b"later")
         values = await cluster.agree()
         assert values.count("perhaps") <= 1
         assert values[-1] == "later"
@@ -255,10 +266,9 @@ class BothWays(ClusterCase):
         """It is in the leader's log, so it may come true yet; whoever asked doesn't wait for ever."""
         cluster = await self.formed(apply_timeout_seconds=1.0)
         leader = await cluster.leader()
-        await leader.node.propose(b"known")
+        await commit(leader, b"known")
         gone, other = (place for place in cluster.places.values() if place is not leader)
-        await gone.node.stop()
-        await other.node.stop()
+        begin_stop(gone, other)
         asked = leader.node.remove(gone.node_id)
         assert isinstance(await failure(asked), OutcomeUnknown)
 
@@ -268,8 +278,7 @@ class BothWays(ClusterCase):
         leader = await cluster.leader()
         await leader.node.propose(b"known")
         gone, other = (place for place in cluster.places.values() if place is not leader)
-        await gone.node.stop()
-        await other.node.stop()
+        begin_stop(gone, other)
         asked = leader.node.remove(gone.node_id)
         await leader.node.stop()
         assert isinstance(await failure(asked), OutcomeUnknown)
@@ -409,7 +418,7 @@ class BothWays(ClusterCase):
         assert "the disk is broken" in follower.failures[0]
         assert follower.node.status().stopped_because == follower.failures[0]
         assert isinstance(await failure(follower.node.propose(b"no")), MetadataUnavailable)
-        await leader.node.propose(b"still")
+        await commit(leader, b"still")
 
     async def test_a_log_that_fails_stops_the_node(self) -> None:
         """A disk that fails under the log ends the node, which says why; the others elect another leader."""
@@ -427,7 +436,7 @@ class BothWays(ClusterCase):
         assert ("raft", "halted") in leader.observer.errors
         other = await cluster.leader()
         assert other is not leader
-        await other.node.propose(b"after")
+        await commit(other, b"after")
 
     async def test_what_must_not_happen_stops_the_node(self) -> None:
         """When raft itself raises, nobody knows what was done: the node stops and is no zombie."""
