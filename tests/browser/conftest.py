@@ -19,7 +19,7 @@ from tests.acceptance.conftest import (  # noqa: F401
     start_daemon,
     worker_share,
 )
-from tests.browser.samples import RECORD
+from tests.browser.samples import VIDEO
 from tests.support.browser import chromium, launch, sign_in, window
 
 
@@ -47,9 +47,8 @@ def browser(shared_browser, request):
 
 
 @pytest.fixture(scope="module")
-def video(browser):
-    with window(browser) as page:
-        return bytes(page.evaluate(RECORD))
+def video():
+    return VIDEO.read_bytes()
 
 
 @pytest.fixture

@@ -2,23 +2,13 @@
 
 import io
 import wave
+from pathlib import Path
 
 from PIL import Image
 
 MARKUP_NAME = "<img src=x onerror=alert(1)> & #1?.txt"
-RECORD = """async () => {
-  const canvas = Object.assign(document.createElement("canvas"), { width: 320, height: 180 });
-  const recorder = new MediaRecorder(canvas.captureStream(), { mimeType: "video/webm;codecs=vp8" });
-  const context = canvas.getContext("2d");
-  recorder.start();
-  for (let frame = 0; frame < 40; frame++) {
-    context.fillStyle = `hsl(${frame * 9} 60% 50%)`;
-    context.fillRect(0, 0, 320, 180);
-    await new Promise((resolve) => setTimeout(resolve, 30));
-  }
-  const { data } = await new Promise((resolve) => { recorder.ondataavailable = resolve; recorder.stop(); });
-  return [...new Uint8Array(await data.arrayBuffer())];
-}"""
+VIDEO = Path(__file__).with_name("colors.webm")
+"""A canvas of 320 by 180 pixels that changes color, recorded as VP8 by Chromium's ``MediaRecorder``."""
 
 
 def picture(width=2, height=3, format="PNG"):
