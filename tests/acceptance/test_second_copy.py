@@ -11,6 +11,8 @@ from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
+import msgspec
+import psycopg
 import pytest
 
 from tests.acceptance.conftest import ROOMY_LIMITS, shown_on_failure
@@ -166,6 +168,13 @@ def soon(probe: Callable[[], bool], what: str) -> None:
     eventually(probe, within_seconds=40, what=what)
 
 
+def maintenance_holder(cluster):
+    """Return the ID of the node that collects the bucket's garbage."""
+    with psycopg.connect(cluster.nodes[0].settings["metadata_store"]["dsn"]) as database:
+        (value,) = database.execute("SELECT value FROM callfs_records WHERE key = 'job/maintenance'").fetchone()
+    return msgspec.msgpack.decode(value)["holder"]
+
+
 def swept(clients: list[Client], probe: Callable[[], bool], what: str) -> None:
     """Wait for bytes to go. A node looks for what it can delete when something is removed there, or later."""
     path = f"/{secrets.token_hex(6)}"
@@ -274,6 +283,7 @@ class TestInTheBackground:
         assert others[2].patch(f"{home}/4", name="renamed").status == 200
         assert others[0].names(home) == ["0", "copy", "renamed"]
         gone = {contents[path] for path in [*contents][1:4]}
+        soon(lambda: maintenance_holder(cluster) != "node-1", "a survivor's maintenance lease")
         swept(others[:1], lambda: not gone & set(tier.contents()), "the end of the removed copies")
         cluster.nodes[0].start()
         everywhere(clients, f"{home}/renamed", contents[f"{home}/4"])
