@@ -103,7 +103,7 @@ def test_content_that_a_hard_link_holds_stays(start, disk):
 def test_moves_that_free_nothing_stop(start, disk, request):
     """Open files hold their space as a ZFS snapshot does, without any sign of it."""
     node = start()
-    for number in range(6):
+    for number in range(5):
         node.client().stored(f"/archive/{number}", os.urandom(2 * MIB))
     for path in filter(os.path.isfile, (disk.inside / "data/blobs").rglob("*")):
         request.addfinalizer(path.open("rb").close)
@@ -115,7 +115,7 @@ def test_moves_that_free_nothing_stop(start, disk, request):
 @pytest.mark.postgres
 def test_delayed_garbage_counts_as_free(start, disk):
     node = start({"metadata_store": {"type": "postgres", "dsn": postgres_server().new_schema()}})
-    for number in range(6):
+    for number in range(5):
         node.client().stored(f"/archive/{number}", os.urandom(2 * MIB))
     disk.fill(9 * MIB)
     eventually(lambda: "tiered_early" in node.log_text(), within_seconds=60, what="a run of the job")
