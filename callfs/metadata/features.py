@@ -26,7 +26,7 @@ class Feature(enum.IntEnum):
 COMMAND_VERSION = int(max(Feature))
 """The latest command version."""
 
-LATEST_RULES = 5
+LATEST_RULES = 6
 """The latest rules version; see :class:`callfs.metadata.decisions.facts.Facts`."""
 
 _RETRY_AFTER_SECONDS = 30.0
@@ -39,7 +39,7 @@ class _Store(Protocol):
 def rules_of(version: int) -> int:
     """Return the rules version for a command version."""
     if version >= Feature.FORMAT_5:
-        return LATEST_RULES
+        return LATEST_RULES if version >= Feature.FORMAT_6 else 5
     if version >= Feature.FORMAT_3:
         return 4 if version >= Feature.FORMAT_4 else 3
     return min(version, 2)

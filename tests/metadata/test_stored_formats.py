@@ -119,7 +119,7 @@ class StoredMetadataTests(SqliteBinding, TestCase):
         assert store.rules == 1
         assert (await store.apply(make.remove("/tree", recursive=True))).count == 3
         await first.start()
-        await until(lambda: store.rules == 5, "the newer rules")
+        await until(lambda: store.rules == 6, "the newer rules")
         await store.apply(make.create("/tree/a/f", "alice"))
         assert (await store.apply(make.remove("/tree", recursive=True))).count == 2
         take_apart = TakeApart(at=make.tick(), garbage_not_before_at=make.now)

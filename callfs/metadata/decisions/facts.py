@@ -58,6 +58,7 @@ class Facts(Protocol):
     - 3: locks and copy markers are records, a lock ends with its file, and changes are appended to the feed.
     - 4: the history follows renames and editors' saves, and moves and losses leave traces.
     - 5: commands decide the readers of their results, and recognize editors' saves by vacancies.
+    - 6: changes record their credential.
     """
     enforces_mode: bool
     """Whether ``mode`` restricts access."""
