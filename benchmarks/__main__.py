@@ -127,6 +127,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "second-site": second_site.measure,
     "saves": saves.measure,
     "released-puts": released.measure_puts,
+    "released-overwrites": released.measure_overwrites,
     "released-sftp": released_sftp.measure,
     "released": released.measure,
     "released-stores": released.measure_stores,

@@ -24,9 +24,10 @@ from benchmarks.figures import GIB, Figure, Scale, compare, interleave
 from benchmarks.large import make_source
 from benchmarks.raft_cluster import raft_cluster
 from benchmarks.s3_api import small_put_cost
-from benchmarks.servers import daemon, server_of
+from benchmarks.servers import USER, daemon, server_of
 from benchmarks.subjects import CALLFS
 from benchmarks.wrk import LoadGenerator, cpu_seconds
+from callfs.client import Client
 from tests.support.releases import PREVIOUS_RELEASE, extract_release
 from tests.support.s3_api import s3_settings
 
@@ -61,6 +62,28 @@ def measure_puts(directory: Path, scale: Scale) -> Iterator[Figure]:
     yield from _compare("sqlite", loads, directory, extract_release(directory), scale, s3_settings)
 
 
+def measure_overwrites(directory: Path, scale: Scale) -> Iterator[Figure]:
+    """Measure a device's overwrites in a share with versions, under each version's settings for a home server."""
+    loads: dict[str, tuple[Load, str]] = {
+        "overwrite with versions": (lambda load: load.overwrite("family", _SECONDS).server_microseconds, "us")
+    }
+    yield from _compare("sqlite", loads, directory, extract_release(directory), scale, prepare=_set_up_home)
+
+
+def _set_up_home(version: str, load: LoadGenerator) -> None:
+    node = load.node
+    protection = {"protect_history_for": "7d"} if version == "new" else {}
+    limits = {"protect_fresh_history": True, **protection}
+    node.write_config({"limits": limits, "backend": {"inline_max_size": "auto"}})
+    node.restart()
+    with Client(node.origin, node.internal_secret) as admin:
+        admin.add_user("dana", restricted=True, quota={"bytes": 50 * GIB})
+        admin.create_share("/family", {"user:dana": "write"})
+        admin.set_policy("/family", history={"keep": 7 * 86_400, "overwrites": True})
+        node.keys[USER] = admin.create_key(user="dana", label="laptop").key
+    load.overwrite("family", 2 * _SECONDS)
+
+
 def measure_stores(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure small requests on the other metadata stores."""
     code = extract_release(directory)
@@ -75,6 +98,7 @@ def _compare(
     released: Path,
     scale: Scale,
     settings: Callable[[], dict[str, Any]] = dict,
+    prepare: Callable[[str, LoadGenerator], None] | None = None,
 ) -> Iterator[Figure]:
     """
     Run each load in alternating rounds on several pairs of new nodes.
@@ -92,6 +116,8 @@ def _compare(
             for version, environment in order:
                 stack.callback(shutil.rmtree, directory / version)
                 nodes[version] = start_measured(kind, directory / version, environment, stack, **settings())
+                if prepare is not None:
+                    prepare(version, nodes[version])
             for name, (load, _) in loads.items():
                 measures = {version: partial(load, node) for version, node in nodes.items()}
                 pairs[name].append(interleave(_ROUNDS_PER_PAIR, measures))
