@@ -50,6 +50,7 @@ class HistoryItem:
     :ivar retained_by: the user who made that change.
     :ivar is_firm: whether the item cannot be purged before it expires.
     :ivar is_partial: whether a part of the tree has been purged.
+    :ivar is_stranded: whether it is your file in another user's private directory. Its restore needs a destination.
     """
 
     entry: Entry
@@ -60,6 +61,7 @@ class HistoryItem:
     expires_at: datetime
     is_firm: bool
     is_partial: bool
+    is_stranded: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,7 +87,7 @@ class WayIn:
     A way in to a deleted or recovered entry.
 
     :ivar kind: ``grant``, ``link``, ``policy`` or ``acl``. ``private`` stands for all those within a private entry
-        that you cannot read.
+        that you cannot read. ``owner`` is a member's right to copy their own files out of a private directory.
     :ivar description: a phrase for people.
     :ivar subject: the grantee, or the creator of a link.
     """
@@ -342,6 +344,7 @@ def _parse_item(item: Mapping[str, Any]) -> HistoryItem:
         retained_by=item["retained_by"],
         expires_at=datetime.fromisoformat(item["expires_at"]),
         is_firm=item["firm"],
+        is_stranded=item.get("stranded", False),
         is_partial=item["partial"],
     )
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import AsyncGenerator, Collection, Iterable, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
@@ -105,6 +105,11 @@ class FoundItem(Item):
     place: Place
     access: ItemAccess | None
 
+    @property
+    def is_readable(self) -> bool:
+        """Whether the principal may read it, and not only see it."""
+        return self.access is not None and self.access.level >= Level.WRITE
+
     def at(self, path: str) -> FoundItem:
         """Return the item under another of its paths."""
         return FoundItem(replace(self.inode, path=path), self.hidden_path, self.retained, self.place, self.access)
@@ -115,9 +120,14 @@ class ItemReader:
     One principal's view of the history. It caches the tree and its permissions, so it serves only one request.
 
     An item is found under its current path, and under the one that it had when it was retained.
+
+    :param yields_hidden: whether items count as visible even without ``access``. The caller must then check that.
     """
 
-    def __init__(self, metadata: IMetadataStore, principal: Principal, now: int) -> None:
+    def __init__(
+        self, metadata: IMetadataStore, principal: Principal, now: int, yields_hidden: bool = False
+    ) -> None:
+        self._yields_hidden = yields_hidden
         self._metadata = metadata
         self._principal = principal
         self._now = now
@@ -148,7 +158,7 @@ class ItemReader:
                 continue
             for base in dict.fromkeys(self._paths_of(whole)):
                 item = await self._entry(top, path[len(base) :]) if paths.is_within(path, base) else None
-                if item is not None and item.access is not None:
+                if item is not None and self._is_visible(item):
                     return item.at(path)
         raise FileNotFound(f"the history of {path} has no version {version[:32]!r}; it may have expired")
 
@@ -156,7 +166,10 @@ class ItemReader:
         """Return the item or the entry of a retained tree that has a hidden path, if it is visible."""
         top = await self._metadata.get(item_path(hidden_path))
         item = None if top is None else await self._entry(top, hidden_path[len(top.path) :])
-        return None if item is None or item.access is None else item
+        return item if item and self._is_visible(item) else None
+
+    def _is_visible(self, item: FoundItem) -> bool:
+        return item.access is not None or self._yields_hidden
 
     async def newest_file(self, item: Item) -> Inode | None:
         """Return the newest file of an item's document, with its actual path, unless it is gone."""
@@ -184,16 +197,16 @@ class ItemReader:
         ) as below:
             async for record in below:
                 item = await self._below(path, record.value)
-                yield (_BELOW, record.name), item if item and (item.access or with_hidden) else None
+                yield (_BELOW, record.name), item if item and (with_hidden or self._is_visible(item)) else None
 
     async def scan_by_time(
-        self, path: str, kinds: Collection[Kind], after: Position = ()
+        self, path: str, is_wanted: Callable[[Inode], bool], after: Position = ()
     ) -> AsyncGenerator[tuple[Position, FoundItem | None], None]:
         """Like a recursive :meth:`scan`, but newest first. It examines the items of all paths."""
         async with aclosing(newest_first(self._metadata, self._now, after[0] if after else "")) as tops:
             async for top in tops:
-                item = await self._within(path, top) if retained_of(top).kind in kinds else None
-                yield (paths.name(top.path),), item if item and item.access else None
+                item = await self._within(path, top) if is_wanted(top) else None
+                yield (paths.name(top.path),), item if item and self._is_visible(item) else None
 
     async def _within(self, path: str, top: Inode) -> FoundItem | None:
         """Return an item if it is below a path, or else the version of the path that it is or contains."""
@@ -275,7 +288,7 @@ class ItemReader:
 
     async def _version_of(self, path: str, top: Inode, relative: str) -> FoundItem | None:
         item = await self._entry(top, relative)
-        return item.at(path) if item and item.access and path in self._paths_of(item) else None
+        return item.at(path) if item and self._is_visible(item) and path in self._paths_of(item) else None
 
     async def _below(self, directory: str, top: Inode) -> FoundItem | None:
         """Return an item under its best path within a directory, unless it is a version of the directory's path."""

@@ -105,6 +105,8 @@ KEPT_SINCE = _declare(":kept-since", Scope.INODE, Feature.FORMAT_4)
 """The timestamp at which a directory's history was last turned on."""
 WITHDRAWN = _declare(":withdrawn", Scope.INODE, Feature.FORMAT_5)
 """Marks an upload that its author has taken back. While it is private, no link to a directory shows it."""
+READER_PERIODS = _declare(":reader-periods", Scope.INODE, Feature.FORMAT_6)
+"""When a directory last admitted each of its readers; see :mod:`callfs.metadata.history.reader_periods`."""
 UNFINISHED = _declare(
     ":unfinished", Scope.INODE, Feature.FORMAT_5, Trait.RETAINED_ONLY_IN_VERSION, Trait.REMOVED_BY_RESTORE
 )

@@ -59,6 +59,23 @@ def grant(page, name):
     page.keyboard.press("Enter")
 
 
+def test_stranded_files_are_restored_as_copies(page, office, team):
+    office.erin.mkdir(f"{team}/trip")
+    for name in ("a.txt", "day 2/b.txt"):
+        office.dana.write(f"{team}/trip/{name}", name.encode())
+    office.erin.change(f"{team}/trip", mode=0o700)
+    office.erin.remove(f"{team}/trip", recursive=True)
+    page.goto(f"{office.daemon.origin}/#trash{team}")
+    expect(page.get_by_text("Your file from another member's private folder")).to_have_count(2)
+    page.get_by_label("Select all").check()
+    button(page.locator(".trash-bar"), "Restore").click()
+    button(dialog(page), "Restore").click()
+    page.wait_for_selector("text=Restored 3 items.")
+    for name in ("a.txt", "day 2/b.txt"):
+        assert office.dana.read(f"/home/dana/Restored/{name}") == name.encode()
+    office.dana.remove("/home/dana/Restored", recursive=True, permanent=True)
+
+
 def test_moving_out_asks(page, office, team):
     office.dana.write(f"{team}/<b>mine", b"")
     office.erin.write(f"{team}/photos/2026/a.jpg", b"photo")

@@ -22,6 +22,7 @@ GROUPS = {
     ":topology :versioning :writer",
     (KEPT, 4, 3, 3): ":arrived :encryption :kept-since :lineage :published",
     (KEPT, 5, 3, 3): ":resumable :sharing :unfinished :withdrawn",
+    (KEPT, 6, 3, 3): ":reader-periods",
     (DROPPED, 3, 3, 3): ":restored :retention :version",
     (DROPPED, 4, 4, 3): ":public",
     (COPIED, 2, 2, 2): "renamed-from",

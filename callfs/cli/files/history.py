@@ -24,6 +24,7 @@ from callfs.cli.output import count_text, size_text, table
 from callfs.cli.quantities import Time
 from callfs.cli.verbs import VerbGroup
 from callfs.client import (
+    ApiError,
     CallFSError,
     Client,
     Entry,
@@ -95,12 +96,18 @@ def list_command(path: str, all_kinds: bool, version: str | None, purged: bool, 
 @click.option(
     "--overwrite", "--force", is_flag=True, help="Replace an existing file. Its content goes into the history."
 )
+@click.option("--stranded", is_flag=True, help="Copy all your stranded files below PATH into the directory --to.")
 @json_option
-def restore(path: str, version: str | None, target: str | None, overwrite: bool, as_json: bool) -> None:
+def restore(
+    path: str, version: str | None, target: str | None, overwrite: bool, stranded: bool, as_json: bool
+) -> None:
     """
     Restore a deleted file or directory, or an entry inside a deleted directory.
 
     A restore normally copies no content, so it is quick for a tree of any size.
+
+    Your file is stranded if it was deleted in or with another member's private directory. With --to, you get a copy
+    of the last version that you could read.
 
     The exit status is 1 if a link, grant or ACL no longer leads to the restored files. That happens if an entry
     returns without its deleted directory or as a copy, or had public access that cannot be restored. Share it again
@@ -108,6 +115,11 @@ def restore(path: str, version: str | None, target: str | None, overwrite: bool,
     """
     with _connected("trash restore", path) as (client, remote, failures):
         destination = None if target is None else _destination(remote, parse(target))
+        if stranded:
+            if destination is None or version is not None:
+                raise UsageFailure("--stranded requires --to, and cannot be combined with --version")
+            _copy_stranded(client, normpath(remote.path), destination, overwrite, as_json, failures)
+            return
         if version is None and (newest := next(client.history(remote.path, kinds=_TRASH_KINDS), None)):
             version = newest.version
             if later := [
@@ -130,6 +142,21 @@ def restore(path: str, version: str | None, target: str | None, overwrite: bool,
                 "entries that were deleted from it separately are still in the trash; list them with 'callfs trash "
                 "ls', or restore them all with 'callfs rollback'"
             )
+
+
+def _copy_stranded(
+    client: Client, top: str, destination: str, overwrite: bool, as_json: bool, failures: Failures
+) -> None:
+    items = (item for item in client.history(top, recursive=True, kinds=_TRASH_KINDS) if item.is_stranded)
+    newest = {item.entry.path: item.version for item in sorted(items, key=lambda item: item.version)}
+    if not newest:
+        raise CallFSError(f"the trash has no stranded file of yours at or below {top}")
+    for path, version in sorted(newest.items()):
+        try:
+            target = destination + path.removeprefix(top.rstrip("/"))
+            _restore(client, path, version, target, overwrite, as_json, failures)
+        except ApiError as error:
+            failures.add(error, path)
 
 
 def _destination(source: RemotePath, target: RemotePath) -> str:
@@ -307,6 +334,7 @@ def _print_items(items: Iterator[HistoryItem], as_json: bool) -> bool:
             expires_at=utc_time(item.expires_at),
             firm=item.is_firm,
             partial=item.is_partial,
+            **({"stranded": True} if item.is_stranded else {}),
         )
     if rows:
         click.echo("\n".join(table(_COLUMNS, rows, right={_COLUMNS.index("SIZE")})))
@@ -347,7 +375,7 @@ def _row(item: HistoryItem) -> Sequence[str]:
     entry = item.entry
     return (
         item.version,
-        item.kind + ", partial" * item.is_partial,
+        "stranded" if item.is_stranded else item.kind + ", partial" * item.is_partial,
         _exact_time(item.retained_at),
         item.retained_by,
         f"{item.expires_at.astimezone():%Y-%m-%d %H:%M}" + ", firm" * item.is_firm,

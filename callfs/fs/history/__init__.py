@@ -7,6 +7,9 @@ The history of deleted and overwritten content; see :mod:`callfs.metadata.histor
 - ``cursors``: encrypts positions in the history
 - ``restoring``: the restores that take several commands
 - ``copying``: copies an item out of the history
+- ``stranded``: what owners may see of their deleted files in a closed directory
+- ``stranded_search``: finds those files
+- ``stranded_owners``: finds their owners, for the list of ways in
 - ``recreating``: recreates a deleted directory in a bucket with S3 versions
 - ``withdrawing``: makes a deleted upload private
 - ``ways_in``: lists and revokes the grants and links of deleted entries

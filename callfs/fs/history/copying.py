@@ -9,10 +9,11 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import FileAlreadyExists, FileNotFound, PermissionDenied
+from callfs.errors import Conflict, FileAlreadyExists, FileNotFound, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.fs.copies.copy_file import copy_content, with_content_of
 from callfs.fs.copies.copy_tree import CopyOptions, TreeCopier
+from callfs.fs.history.stranded import StrandedFile
 from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.fs.read import open_with_retry
 from callfs.fs.types import MoveRequest
@@ -21,9 +22,10 @@ from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.commands import Restored, Written
+from callfs.metadata.decisions.history.protection import check_stays_inside
 from callfs.metadata.history.policy import SECOND
 from callfs.metadata.interfaces import StoredFile
-from callfs.model import NO_PRECONDITIONS, Inode, Level, Principal
+from callfs.model import NO_PRECONDITIONS, Inode, Principal
 from callfs.sharing import Intent, is_private
 
 _PAGE_SIZE = 500
@@ -76,11 +78,42 @@ class RetainedEntry(msgspec.Struct, frozen=True):
         return current.mode if is_private(current.mode) else inode.mode
 
 
+class _StrandedEntry(RetainedEntry, frozen=True):
+    """A stranded file, whose copy gets only the attributes that its owner may know."""
+
+    async def check(self, principal: Principal) -> None:
+        pass  # only files that the principal may copy are recognized as stranded
+
+    async def _find(self) -> StoredFile:
+        if (found := await self.context.metadata.get(self.item.hidden_path)) is None:
+            raise FileNotFound(f"this version of {self.path} has left the history")
+        return StoredFile(replace(self.inode, blob=found.blob))
+
+    def _mode(self, inode: Inode) -> int:
+        return inode.mode
+
+
+async def copy_stranded(
+    context: FileContext, principal: Principal, file: StrandedFile, destination: str | None, overwrite: bool
+) -> Restored:
+    """Copy a stranded file. It stays in the history, so that its directory can still be restored whole."""
+    if destination is None:
+        raise Conflict(f"{file.path} was in the private directory {file.directory}; give a destination for a copy")
+    if file.is_firm:
+        check_stays_inside(await context.metadata.get_chain(file.path), destination, context.now())
+    source = _StrandedEntry(context, ItemReader(context.metadata, principal, context.now()), file)
+    return await _copy(source, principal, destination, overwrite)
+
+
 async def copy_item(source: RetainedEntry, principal: Principal, destination: str, overwrite: bool) -> Restored:
     """Copy an item, if the principal may read all of it. An entry that it replaces is retained at least as long."""
-    context, retained = source.context, source.item.retained
-    async for _ in entries_of(context, source.reader, source.item):
+    async for _ in entries_of(source.context, source.reader, source.item):
         pass  # this raises before anything is copied
+    return await _copy(source, principal, destination, overwrite)
+
+
+async def _copy(source: RetainedEntry, principal: Principal, destination: str, overwrite: bool) -> Restored:
+    context, retained = source.context, source.item.retained
     copier = TreeCopier(context, principal, source, destination, NO_PRECONDITIONS, CopyOptions())
     live = await context.metadata.get_chain(destination)
     if not overwrite or live[-1].path != destination:
@@ -111,6 +144,6 @@ async def entries_of(context: FileContext, reader: ItemReader, item: FoundItem) 
 
 def restorable(entry: FoundItem | None, top: str) -> FoundItem:
     """Return an entry of the item at ``top``, or raise :class:`callfs.errors.PermissionDenied`."""
-    if entry is None or entry.access is None or entry.access.level < Level.WRITE:
+    if entry is None or not entry.is_readable:
         raise PermissionDenied(f"this version of {top} is or contains a private entry; nothing was restored")
     return entry

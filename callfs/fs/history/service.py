@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 
 from msgspec.structs import replace
 from twisted.internet.task import deferLater
@@ -13,9 +14,11 @@ from callfs import paths
 from callfs.errors import BadRequest, Conflict, FileNotFound, NotADirectory, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.fs.history.access_report import AccessReport
+from callfs.fs.history.copying import copy_stranded
 from callfs.fs.history.cursors import Cursors
 from callfs.fs.history.restoring import Restoring
 from callfs.fs.history.rollback import Rollback, Step
+from callfs.fs.history.stranded_search import Scan, StrandedSearch
 from callfs.fs.history.ways_in import LinkIndex, WayIn
 from callfs.fs.history.withdrawing import withdraw
 from callfs.fs.history_items import FoundItem, Item, ItemReader, Position
@@ -144,25 +147,20 @@ class History:
         """
         if recursive and paths.is_within(principal.scope, path):
             path = principal.scope
-        return await self._page(self._reader(principal, path), path, recursive, kinds, cursor, limit, by_time)
+        search, by_time = self._search(principal, path), by_time and recursive
+        scan = partial(search.scan, path, recursive, by_time=(kinds or HISTORY_KINDS) if by_time else None)
+        return await self._page(f"newest {path}" if by_time else f"list {path}", scan, kinds, cursor, limit)
 
     async def _page(
         self,
-        reader: ItemReader,
-        path: str,
-        recursive: bool,
+        request: str,
+        scan: Callable[[Position], Scan],
         kinds: Collection[Kind] | None,
         cursor: str | None,
         limit: int,
-        by_time: bool = False,
     ) -> ItemPage:
-        request = f"newest {path}" if by_time and recursive else f"list {path}"
         after = self._cursors.decode(request, cursor)
-        if by_time and recursive:
-            scan = reader.scan_by_time(path, kinds or HISTORY_KINDS, after)
-        else:
-            scan = reader.scan(path, recursive, after)
-        items, position = await self._collect(scan, kinds, after, limit)
+        items, position = await self._collect(scan(after), kinds, after, limit)
         return ItemPage(items, self._cursors.encode(request, position))
 
     async def losses(
@@ -189,7 +187,12 @@ class History:
 
     async def find(self, principal: Principal, path: str, version: str) -> Item:
         """Return a version of a path that the principal may read."""
-        return await self._readable(principal, path, version)
+        try:
+            return await self._readable(principal, path, version)
+        except FileNotFound:
+            if (file := await self._search(principal, path).find(path, version)) is None:
+                raise
+            return file
 
     async def open(self, principal: Principal, path: str, version: str) -> OpenFile:
         """Open a version of a file. Raises the errors of :func:`callfs.fs.read.open_with_retry`."""
@@ -236,6 +239,9 @@ class History:
         try:
             item = await (_newest(reader, path) if version is None else reader.find(path, version))
         except FileNotFound:
+            if (file := await self._search(principal, path).find(path, version)) is not None:
+                copy = await copy_stranded(self._context, principal, file, destination, overwrite)
+                return Recovered(copy.inode, False, (), ())
             losses, _ = await self.losses(principal, path, recursive=False)
             if any(lost.path == path and version in (None, lost.version) for _, lost in losses):
                 raise FileNotFound(f"{path} was purged before it expired; restore it from a backup") from None
@@ -289,7 +295,9 @@ class History:
         deadline, reader = clock.seconds() + MAX_SECONDS, self._reader(principal, path)
         while True:
             began_seconds = clock.seconds()
-            page = await self._page(reader, path, recursive, None, cursor, _PURGE_BATCH_SIZE)
+            page = await self._page(
+                f"list {path}", partial(reader.scan, path, recursive), None, cursor, _PURGE_BATCH_SIZE
+            )
             result = await self._destroy(principal, path, page, result)
             if (cursor := page.cursor) is None or clock.seconds() >= deadline:
                 return result
@@ -362,22 +370,29 @@ class History:
         )
 
     def _reader(self, principal: Principal, path: str) -> ItemReader:
+        self._check(principal, path)
+        return ItemReader(self._context.metadata, principal, self._context.now())
+
+    def _search(self, principal: Principal, path: str) -> StrandedSearch:
+        self._check(principal, path)
+        return StrandedSearch(self._context.metadata, principal, self._context.now())
+
+    def _check(self, principal: Principal, path: str) -> None:
         require(self._context.metadata, Feature.FORMAT_3, "the history")
         check_scope(principal, path)
         if principal.level < Level.WRITE:
             raise PermissionDenied(f"this key allows only {principal.level.label}, and the history needs write")
-        return ItemReader(self._context.metadata, principal, self._context.now())
 
     async def _readable(self, principal: Principal, path: str, version: str) -> FoundItem:
         item = await self._reader(principal, path).find(path, version)
-        if item.access is None or item.access.level < Level.WRITE:
+        if not item.is_readable:
             private = item.place.file[-1] if item.place.file and item.inode.mode & OTHERS_MAY_READ else item.inode
             raise PermissionDenied(f"this version of {path} is private to {private.owner}")
         return item
 
     async def _collect(
         self,
-        scan: AsyncGenerator[tuple[Position, FoundItem | None], None],
+        scan: Scan,
         kinds: Collection[Kind] | None,
         after: Position,
         limit: int,

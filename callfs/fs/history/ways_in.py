@@ -15,6 +15,7 @@ from callfs import paths
 from callfs.errors import FileNotFound, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.fs.grants import reported_principal
+from callfs.fs.history.stranded_owners import stranded_owners
 from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.fs.links.shared import SharedLinks
 from callfs.grants import ANYONE, USER, check_subject, settings_of, subjects_of
@@ -26,7 +27,7 @@ from callfs.model import Inode, Level, Link, LinkKind, Principal
 from callfs.permissions import check_scope
 from callfs.publishing import publication_of
 
-WayKind = Literal["grant", "link", "policy", "acl", "private"]
+WayKind = Literal["grant", "link", "policy", "acl", "private", "owner"]
 
 
 @dataclass(frozen=True)
@@ -34,9 +35,11 @@ class WayIn:
     """
     A way in to the entry at a path.
 
-    :param kind: ``private`` stands for all those of a private entry that the caller may not read.
+    :param kind: ``private`` stands for all those of a private entry that the caller may not read. ``owner`` is
+        that of stranded files, and cannot be revoked.
     :param subject: the grantee, or the creator of a link.
     :param token_hash: tells links apart.
+    :param owner: the owner of the stranded files, or ``None`` if there was too much history to examine.
     """
 
     kind: WayKind
@@ -44,6 +47,7 @@ class WayIn:
     subject: str | None = None
     level: Level = Level.NONE
     token_hash: bytes = b""
+    owner: str | None = None
 
     @classmethod
     def of_link(cls, link: Link, path: str) -> WayIn:
@@ -66,6 +70,12 @@ class WayIn:
                 return f"the ACL public-read of {self.path}"
             case "private":
                 return f"a grant or link within the private entry {self.path}"
+            case "owner" if self.owner is None:
+                return (
+                    f"the right of members to copy their own deleted files from private directories in {self.path}"
+                )
+            case "owner":
+                return f"the right of {USER}{self.owner} to copy their own deleted files from {self.path}"
 
 
 class LinkIndex:
@@ -143,9 +153,12 @@ class TrashAccess:
         items += [item async for _, item in reader.scan(paths.ROOT + path.split("/")[1], recursive=False)]
         found: dict[WayIn, None] = {}
         for item in items:
-            if item is not None and _is_readable(item) and await self._concerns(reader, item, path):
+            if item is not None and item.is_readable and await self._concerns(reader, item, path):
                 found |= dict.fromkeys(ways_of(item.inode, links))
-        return sorted((way for way in found if user is None or way.subject in subjects), key=lambda way: way.path)
+        ways = [way for way in found if user is None or way.subject in subjects]
+        for directory, owner in await stranded_owners(context, caller, path, user):
+            ways.append(WayIn("owner", directory, level=Level.READ, owner=owner))
+        return sorted(ways, key=lambda way: way.path)
 
     async def _concerns(self, reader: ItemReader, item: FoundItem, path: str) -> bool:
         """Return whether an item is at or below a path, or is an ancestor of a deleted entry there."""
@@ -167,14 +180,10 @@ class TrashAccess:
         check_scope(principal, path)
         found, no_links = [], LinkIndex(())
         async for _, item in ItemReader(context.metadata, principal, context.now()).scan(path, recursive=False):
-            if item and _is_readable(item) and any(way.subject == subject for way in ways_of(item.inode, no_links)):
+            if item and item.is_readable and any(way.subject == subject for way in ways_of(item.inode, no_links)):
                 found.append(item.hidden_path)
         if not found:
             raise FileNotFound(f"the trash has no directory {path} with a grant for {subject}")
         for each in found:
             command = RevokeRetained(at=context.now(), principal=principal, path=each, subject=subject)
             await context.metadata.apply(command)
-
-
-def _is_readable(item: FoundItem) -> bool:
-    return item.access is not None and item.access.level >= Level.WRITE

@@ -15,6 +15,7 @@ janitor walks the tree and spares the subdirectories that have a longer ``keep``
 - ``lineage``: the former paths and the predecessors of a file or directory
 - ``places``: where an item belongs after renames
 - ``access``: who may see an item
+- ``reader_periods``: when a directory in a share admitted whom
 - ``early_purges``: the totals of recent early purges
 - ``periods``: when an item or a live file was the content of its path
 """

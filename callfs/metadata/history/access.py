@@ -8,6 +8,8 @@ that:
 - A closed ancestor that is gone admits only its former owner.
 - An item is also judged by its former ancestors, so that neither a move nor opening a directory reveals it.
 - An earlier version can be read only by those who can read its file.
+
+:mod:`callfs.fs.history.stranded` makes one exception, for the owners of files in a closed directory.
 """
 
 from __future__ import annotations
@@ -55,7 +57,7 @@ def access_to_item(principal: Principal, place: Place) -> ItemAccess | None:
     needed = Level.APPEND if is_own_upload(principal, place) else Level.WRITE
     if not all(_reaches(each) and (each.level >= needed or each.may_delete()) for each in (now, then)):
         return None
-    if not _was_in_scope(principal, place):
+    if not was_in_scope(principal, place):
         return None
     if place.file is not None and not (file := Access.along(principal, place.file)).level_at(place.path):
         return ItemAccess(place, now, then, Level.NONE) if _reaches(file) and file.may_delete() else None
@@ -68,7 +70,7 @@ def is_own_upload(principal: Principal, place: Place) -> bool:
     return is_unfinished(place.slot[-1]) and place.slot[-1].owner == principal.user
 
 
-def _was_in_scope(principal: Principal, place: Place) -> bool:
+def was_in_scope(principal: Principal, place: Place) -> bool:
     """Return whether the entry was covered by the principal's key when it was retained, under any name."""
     if place.origin is None or principal.scope == paths.ROOT or is_in_scope(principal, place.former_paths[0]):
         return True

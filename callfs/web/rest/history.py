@@ -16,6 +16,7 @@ from msgspec.structs import asdict, replace
 from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.history.stranded import StrandedFile
 from callfs.fs.history.ways_in import WayIn as FoundWay
 from callfs.fs.history.ways_in import WayKind
 from callfs.fs.history_items import Item
@@ -80,7 +81,8 @@ class WayIn(Struct):
     """
     A grant, a link, a bucket's policy or an object's ACL.
 
-    :param kind: private stands for all those within a private entry that you cannot read.
+    :param kind: private stands for all those within a private entry that you cannot read. owner is the right of a
+        member to copy their own deleted files out of another's private directory.
     :param description: a phrase for people.
     :param subject: the grantee, or the creator of a link.
     """
@@ -119,6 +121,8 @@ class HistoryItem(Entry, frozen=True, kw_only=True):
     :param retained_by: the user who made that change.
     :param firm: whether the item cannot be purged before it expires.
     :param partial: whether a part of the deleted tree has been purged.
+    :param stranded: present for your file in another user's private directory, as you could last read it. You can
+        download it, or restore a copy to a destination.
     """
 
     version: str
@@ -128,6 +132,7 @@ class HistoryItem(Entry, frozen=True, kw_only=True):
     expires_at: DateTime
     firm: bool
     partial: bool
+    stranded: bool | UnsetType = UNSET
 
 
 class Loss(Struct):
@@ -406,6 +411,7 @@ class HistoryResource:
             expires_at=rfc3339(item.retained.expires_at),
             firm=item.is_firm,
             partial=item.retained.is_partial and item.inode.is_directory,
+            stranded=isinstance(item, StrandedFile) or UNSET,
         )
 
 

@@ -166,6 +166,22 @@ def test_taking_back_an_upload(run, files, home, folder):
     assert "private to bob" in run("versions", path, "--get", version, status=4).stderr
 
 
+def test_copying_stranded_files(run, files, home):
+    run("mkdir", share := f"{home}/share", "--share-with", "bob")
+    run("mkdir", trip := f"{share}/trip", user="bob")
+    for name in ("a", "sub/b"):
+        files.write(f"{trip}/{name}", name.encode())
+    assert "no stranded file" in run("trash", "restore", share, "--stranded", "--to", home, status=1).stderr
+    run("chmod", "o-r", trip, user="bob")
+    run("rm", "-r", trip, user="bob")
+    assert run("trash", "ls", share).stdout.count("  stranded  ") == 2
+    assert "user:alice to copy" in run("access", trip, user="bob").stdout
+    run("trash", "restore", trip, "--stranded", status=2)
+    files.write(f"{home}/copies/a", b"in the way")
+    run("trash", "restore", trip, "--stranded", "--to", f"{home}/copies", status=5)
+    assert [files.read(f"{home}/copies/{name}") for name in ("a", "sub/b")] == [b"in the way", b"sub/b"]
+
+
 @pytest.mark.parametrize("kind", ["user", "group"])
 def test_a_namesake_is_warned(run, home, kind):
     admin, name, share = partial(run, user="carol"), f"alex-{os.urandom(4).hex()}", f"{home}/café"

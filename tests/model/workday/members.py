@@ -144,6 +144,29 @@ def revoke_in_the_trash(office):
     assert office.get(None, f"/download/{token}/{file.name}").status != 200, "rule 5: an ended link works again"
 
 
+def close_and_delete_a_colleagues_file(office):
+    """Close a directory with a colleague's file, perhaps overwrite that, and delete it all. The owner finds it."""
+    oracle, share = office.oracle, office.share
+    user, owner = _two_members(office)
+    if "deleted" not in oracle.keeps[share]:
+        raise NotPossible
+    directory = oracle.add(share, office.new_name())
+    office.cli(user, "mkdir", directory.path)
+    file = _add_file(office, owner, directory)
+    seen = file.content
+    office.cli(user, "chmod", "o-r", directory.path)
+    checks.check_tree(office, everywhere=True)
+    if "overwritten" in oracle.keeps[share] and office.pick([True, False]):
+        work.upload(office, user, file)
+    work.remove(office, user, directory)
+    (item,) = office.items(owner, f"/v1/history{file.path}")
+    body = office.get(owner, f"/v1/history{file.path}?version={item['version']}").body
+    assert body == seen.data, f"rule 4: {owner} does not get the last version that they could read"
+    report = office.cli(user, "access", share.path).output
+    assert f"user:{owner} to copy" in report, f"rule 1: the report omits a stranded file:\n{report}"
+    checks.check_history(office, [user, owner])
+
+
 def take_a_colleagues_name(office):
     """Choose another user's name as the display name. It is shown to the team, and gives no access."""
     user, colleague = _two_members(office)
@@ -161,5 +184,6 @@ STEPS = {
     take_back_an_upload: 0.6,
     share_a_private_directory_for_a_while: 0.5,
     revoke_in_the_trash: 0.4,
+    close_and_delete_a_colleagues_file: 0.5,
     take_a_colleagues_name: 0.3,
 }

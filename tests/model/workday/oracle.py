@@ -81,6 +81,7 @@ class Content:
     :param stays_at: the path of its file, if that was deleted or moved over another before a rollback restored an
         earlier version. That version is a new file, because the other can still be restored beside it.
     :param prefix: the earlier content to which it was appended.
+    :param seen_by: the users who could read it while it was in place.
     """
 
     size: int
@@ -91,6 +92,7 @@ class Content:
     stays_at: str | None = None
     copies: list[Content] = field(default_factory=list)
     prefix: bytes = b""
+    seen_by: set[str] = field(default_factory=set)
 
     @property
     def data(self):
@@ -268,7 +270,12 @@ class Oracle:
             could_read = past.private_to <= {user} and (user in past.readers or self.level(user, past.area))
             if could_read and (self._may_read_file(user, file) or not self.is_tracked(file)):
                 return True
-        return False
+        return self._may_be_stranded(user, content)
+
+    def _may_be_stranded(self, user, content):
+        """An owner can copy a deleted file out of a colleague's directory, if they could ever read that content."""
+        is_own = any(past.owner == user and self.level(user, past.area) >= WRITE for past in content.pasts)
+        return is_own and not content.file.is_live and user in content.seen_by
 
     def _may_read_file(self, user, file):
         """A file that is gone for good stays as private as it was in the end."""
@@ -306,6 +313,8 @@ class Oracle:
             if entry.parent is not None and not (entry.is_destroyed and entry.content and not entry.is_live):
                 for user in self.readers(entry.parent, READ if entry.is_live else WRITE):
                     self.known_names[user].add(entry.name)
+            if entry.content is not None and entry.is_live:
+                entry.content.seen_by |= self.readers(entry)
 
     # Time
 

@@ -29,6 +29,7 @@ from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_ent
 from callfs.metadata.decisions.tree.publishing import blocked, check_may_publish
 from callfs.metadata.features import Feature
 from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.reader_periods import with_reader_periods
 from callfs.metadata.records import SEPARATOR, DropRecords, RecordKind, key_range
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access
@@ -101,6 +102,7 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
                 f"{subject} already has grants on {MAX_GRANTS_PER_SUBJECT} directories; share a parent instead"
             )
         effects.append(index(directory, subject))
+    changed = with_reader_periods(facts.rules, directory, changed, ancestors, command.at)
     changed = replace(changed, ctime=command.at, generation=directory.generation + 1)
     appends = changes.record(
         facts,

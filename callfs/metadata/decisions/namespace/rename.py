@@ -72,6 +72,7 @@ from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import Kind
 from callfs.metadata.history.lineage import Lineage, Stay, stay_of, with_lineage
+from callfs.metadata.history.reader_periods import with_reader_periods
 from callfs.model import Inode, Level, Preconditions
 from callfs.permissions import Access, may_change_owner
 from callfs.publishing import publication_of
@@ -137,6 +138,7 @@ def _set_attributes(command: Move, inode: Inode, ancestors: Sequence[Inode], fac
     check_preconditions(inode, command.preconditions)
     _check_locks(command, (*ancestors, inode), facts, command.source, renames=False)
     changed = _updated_inode(command, inode, inode.parent_id)
+    changed = with_reader_periods(facts.rules, inode, changed, ancestors, command.at)
     saving: Sequence[Effect] = ()
     is_opened = is_private(inode.mode) and not is_private(changed.mode)
     privacy = track_privacy(facts, inode, changed, ancestors)
@@ -323,6 +325,7 @@ def move_effects(
         chain = (*lookup.ancestors, moved)
         moved, inheriting = succeed_renamed(facts, command.at, command.principal, command.succeeds, chain)
         effects += inheriting
+    moved = with_reader_periods(facts.rules, inode, moved, ancestors, command.at)
     if lookup.inode is not None:
         kind = Kind.OVERWRITTEN if is_save else Kind.REPLACED
         effects += _replacement_effects(command, lookup, facts, replaced_as or kind)

@@ -1,9 +1,10 @@
 // Restores and purges several items of the trash, and reports those that it skips.
 
+import { session } from "../account/session.js";
 import { call, urlOf } from "../common/api.js";
 import { showForm } from "../common/dialogs.js";
 import { countText, numberText } from "../common/format.js";
-import { isWithin, join, parentOf, withSuffix } from "../common/paths.js";
+import { cleanPath, commonParent, isWithin, join, parentOf, withSuffix } from "../common/paths.js";
 import { html } from "../common/preact.js";
 import { notify, notifyError } from "../common/toasts.js";
 import { Field } from "../common/widgets.js";
@@ -64,10 +65,28 @@ async function restoreElsewhere(item, problem, restoreTo) {
   return restored;
 }
 
+/** Ask for a folder for the copies of stranded files. Return the function that gives each one's path, unless the user cancels. */
+async function placeForCopies(files) {
+  const top = commonParent(files.map((file) => file.path));
+  const { user, path: scope } = session.value.me;
+  const firm = files.find((file) => file.firm);
+  const base = scope === "/" ? (firm?.path.split("/", 2).join("/") ?? `/home/${user}`) : scope;
+  const fields = html`
+    <p>Files from another member's private folder cannot return there. You get copies, as you last saw them.</p>
+    <${Field} label="Copy to the folder" name="path" initial=${join(base, "Restored")} required />
+  `;
+  const folder = await showForm(`Restore ${labelOf(files)}`, fields, { label: "Restore", submit: ({ path }) => cleanPath(path) });
+  return folder && ((file) => cleanPath(`${folder}/${file.path.slice(top.length)}`));
+}
+
 /** Restore items. If a name is in use, the user can keep both. */
 export async function restoreAll(items, options) {
+  const stranded = items.filter((item) => item.stranded);
+  const pathOfCopy = stranded.length > 0 && (await placeForCopies(stranded));
+  if (pathOfCopy === undefined) return;
   const resolve = conflictResolver();
-  const ordered = outermostFirst(items);
+  // Stranded files come first, because restoring their folder takes them out of the trash.
+  const ordered = [...stranded, ...outermostFirst(items.filter((item) => !item.stranded))];
   /** The folders that came back under another path, innermost first. */
   const renamed = [];
   const partial = [];
@@ -79,16 +98,17 @@ export async function restoreAll(items, options) {
   async function restoreAt(item, path, hasMore) {
     const restoreTo = (destination) => call("POST", urlOf(path, {}, "history"), { version: item.version, destination });
     const attempt = (destination) => restoreTo(destination).catch((error) => Promise.reject(isNameInUse(error) ? error : new Error(error.message)));
+    const copy = item.stranded ? pathOfCopy(item) : undefined;
     try {
-      return await restoreTo();
+      return await restoreTo(copy);
     } catch (error) {
       if (error.status === 409 && !isNameInUse(error) && items.length === 1) return restoreElsewhere(item, error, restoreTo);
       if (!isNameInUse(error)) throw error;
     }
-    const choice = isDismissed ? undefined : await resolve(path, { canReplace: false, hasMore });
+    const choice = isDismissed ? undefined : await resolve(copy ?? path, { canReplace: false, hasMore });
     isDismissed = !choice;
     if (choice !== "keep") throw new Error("The name is in use");
-    return withFreeName(path, isFolder(item), attempt);
+    return withFreeName(copy ?? path, isFolder(item), attempt);
   }
 
   /** Restore an item into its folder, whose path may have changed. Another folder can have had the same path. */
@@ -122,6 +142,7 @@ export async function restoreAll(items, options) {
 export async function purgeAll(items, options, words = ["delete", "Deleting"]) {
   const [purged, withdrawn] = [[], []];
   await runAll(outermostFirst(items).reverse(), words, options, async (item) => {
+    if (item.stranded) throw new Error("In another member's private folder");
     const result = await call("DELETE", urlOf(item.path, { version: item.version }, "history"));
     if (result.purged) purged.push(item);
     else if (result.withdrawn) withdrawn.push(item);

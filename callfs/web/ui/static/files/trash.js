@@ -101,6 +101,7 @@ function Row({ item, isInFolder, isSelected, onToggle, onRestore, onPurge, onTak
       <div class="what">
         ${isFolder(item) ? html`<a href=${hrefOf(path, { version }, "trash")}>${text}</a>` : text}
         <small>${isFolder(item) ? "Folder" : sizeText(size)}${isPrivate(item) && " (private)"}${!isInFolder && html` in <bdi>${parentOf(path)}</bdi>`}</small>
+        ${item.stranded && html`<small>Your file from another member's private folder</small>`}
       </div>
       <div class="when">
         ${!isInFolder && html`
@@ -178,7 +179,7 @@ function Trash({ me, scope, version }) {
     return true;
   }
   async function empty() {
-    const all = await everything();
+    const all = (await everything()).filter((item) => !item.stranded);
     return !all.length || purgeItems(all, "Empty the trash?");
   }
   async function selectEverything() {
@@ -188,13 +189,13 @@ function Trash({ me, scope, version }) {
   }
 
   const mayPurge = !version && me.level === "manage";
-  const mayTakeBack = (item) => !version && item.owner === me.user && !isPrivate(item) && (item.firm || !manages(item));
+  const mayTakeBack = (item) => !version && !item.stranded && item.owner === me.user && !isPrivate(item) && (item.firm || !manages(item));
   const row = (item) => html`
     <${Row}
       key=${keyOf(item)} item=${item} isInFolder=${Boolean(version)} isSelected=${selection.has(keyOf(item))}
       onToggle=${() => toggle(item)} onRestore=${action(() => restoreItems([item]))}
       onTakeBack=${mayTakeBack(item) && action(() => takeBack(item))}
-      onPurge=${mayPurge && !item.firm && manages(item) && action(() => purgeItems([item], "Delete permanently?"))}
+      onPurge=${mayPurge && !item.firm && !item.stranded && manages(item) && action(() => purgeItems([item], "Delete permanently?"))}
     />
   `;
   function list() {
