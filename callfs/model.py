@@ -12,7 +12,7 @@ blobs.
 from __future__ import annotations
 
 import enum
-from typing import assert_never
+from typing import Literal, assert_never
 
 import msgspec
 
@@ -302,6 +302,7 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     :param scope: the path to which the key is limited.
     :param token: the further limits of a token that the key has signed. Decisions do not check them, and no
         key can sign before format 6.
+    :param via: set if a link's visitor or the server acts with the user's permissions. Only the history uses it.
     """
 
     user: str
@@ -314,6 +315,7 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     level: Level = Level.MANAGE
     scope: str = "/"
     token: TokenLimits | None = None
+    via: Literal["link", "job"] | None = None
 
     @property
     def is_limited(self) -> bool:

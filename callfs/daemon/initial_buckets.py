@@ -23,7 +23,7 @@ async def create_buckets(config: Config, filesystem: Filesystem) -> None:
 
     :raises StartupError: a file has the name of a bucket.
     """
-    owner = Principal(next(iter(config.auth.administrators()), ROOT_USER), is_admin=True)
+    owner = Principal(next(iter(config.auth.administrators()), ROOT_USER), is_admin=True, via="job")
     for entry in config.s3.buckets:
         name = entry.removesuffix(PUBLIC_SUFFIX)
         path, is_public = "/" + name, name != entry

@@ -222,7 +222,7 @@ class Users:
         # The caller may have reduced the permissions, as for an upload link.
         if not (principal.is_admin or principal.is_limited_admin):
             current = replace(current, is_admin=False, is_limited_admin=False)
-        current = replace(current, token=principal.token)
+        current = replace(current, token=principal.token, via=principal.via)
         return current.with_key(principal.key_id, principal.level, principal.scope)
 
     def principal_of(self, user: str, record: User | None) -> Principal | None:

@@ -101,6 +101,9 @@ HISTORY_POLICY = _declare(":history", Scope.INODE, Feature.FORMAT_3)
 RETAINED = _declare(":retained", Scope.INODE, Feature.FORMAT_3, Trait.REMOVED_BY_RESTORE)
 RESTORED = _declare(":restored", Scope.VERSION, Feature.FORMAT_3, Trait.KEPT_IN_TRACE)
 """The attributes of :mod:`callfs.metadata.history`, for directories, retained items and restored inodes."""
+EDITS = _declare(":edits", Scope.VERSION, Feature.FORMAT_6, Trait.KEPT_IN_TRACE)
+LAST_MOVE = _declare(":moved", Scope.INODE, Feature.FORMAT_6, Trait.KEPT_IN_TRACE)
+"""The attributes of :mod:`callfs.metadata.history.authors`."""
 KEPT_SINCE = _declare(":kept-since", Scope.INODE, Feature.FORMAT_4)
 """The timestamp at which a directory's history was last turned on."""
 WITHDRAWN = _declare(":withdrawn", Scope.INODE, Feature.FORMAT_5)

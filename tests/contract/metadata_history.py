@@ -122,7 +122,7 @@ class HistoryContract(StoreTests):
         assert (await self.store.get("/c/e/g")).id == saved.id
         assert await self.store.verify() == []
         await check_indexes(self.store)
-        assert feature_of(InodeRecord(inode=await self.store.get("/c/e"))) is Feature.FORMAT_4
+        assert feature_of(InodeRecord(inode=await self.store.get("/c/e"))) is Feature.FORMAT_6
 
     async def test_concurrent_moves_between_two_directories(self):
         other = await self.open_other() if isinstance(self.store, PostgresStore | RedisStore) else self.store

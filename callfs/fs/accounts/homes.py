@@ -13,7 +13,7 @@ from callfs.metadata.history.policy import HistoryPolicy, own_history
 from callfs.model import DIRECTORY_MODE, INTERNAL_USER, NO_PRECONDITIONS, ROOT_USER, Level, Principal
 
 _CLOSED = 0o700
-_ROOT = Principal(ROOT_USER, is_admin=True)
+_ROOT = Principal(ROOT_USER, is_admin=True, via="job")
 
 
 async def create_home(context: FileContext, name: str) -> tuple[str | None, str | None]:
@@ -54,7 +54,7 @@ async def _create_closed(context: FileContext, owner: str, path: str) -> Written
     return await context.metadata.apply(
         CreateDirectory(
             at=context.now(),
-            principal=Principal(owner, is_admin=True),
+            principal=Principal(owner, is_admin=True, via="job"),
             path=path,
             inode_id=context.new_inode_id(),
             parent_ids=context.parent_ids(path),

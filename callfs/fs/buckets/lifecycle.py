@@ -7,6 +7,7 @@ import zlib
 from collections.abc import Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from callfs.fs.context import FileContext
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, SetBucketSetting, record_name, setting_names
@@ -145,7 +146,8 @@ class Lifecycles:
         """Return the principal that applies the rules, or ``None`` if their user or key is no longer valid."""
         users = self._context.users
         is_same = lifecycle.account_id in (None, await users.account_id(lifecycle.user))
-        return await users.resolve(lifecycle.user, lifecycle.key_id) if is_same else None
+        principal = await users.resolve(lifecycle.user, lifecycle.key_id) if is_same else None
+        return None if principal is None else replace(principal, via="job")
 
     async def recent_rules(self, path: str) -> Sequence[Rule]:
         """Return a bucket's enabled rules as of the last second, so that most requests need no lookup."""

@@ -28,11 +28,12 @@ from callfs.metadata.decisions.namespace.restore import (
     lost_private_ancestor,
 )
 from callfs.metadata.history.lineage import lineage_of
-from callfs.metadata.system_attributes import ARRIVED, IMPLICIT, LINEAGE
+from callfs.metadata.system_attributes import ARRIVED, EDITS, IMPLICIT, LINEAGE
 from callfs.model import DIRECTORY_MODE, NO_PRECONDITIONS, Inode, Level, Principal
 from callfs.permissions import Access
 
 _PAGE_SIZE = 500
+_BOOKKEEPING = {IMPLICIT, LINEAGE, ARRIVED, EDITS}
 
 
 class Restoring:
@@ -160,7 +161,7 @@ class Restoring:
 
 def _is_stand_in(directory: Inode) -> bool:
     """Return whether a directory was created as the parent of a restored entry, and has no settings to lose."""
-    is_plain = directory.mode == DIRECTORY_MODE and (directory.headers or {}).keys() <= {IMPLICIT, LINEAGE, ARRIVED}
+    is_plain = directory.mode == DIRECTORY_MODE and (directory.headers or {}).keys() <= _BOOKKEEPING
     return is_plain and lineage_of(directory).is_stand_in
 
 

@@ -46,7 +46,7 @@ from callfs.sharing import Intent, is_private, own_sharing
 from callfs.storage.content.copy_blob import iter_chunks
 from callfs.telemetry import tracing
 
-_ADMINISTRATOR = Principal(ROOT_USER, is_admin=True)
+_ADMINISTRATOR = Principal(ROOT_USER, is_admin=True, via="job")
 _MAX_CONCURRENT = 64
 """The number of a request's operations that run concurrently, so that they share commits."""
 
@@ -146,7 +146,11 @@ class Imports:
                 return await self._verify(operation)
 
     async def _make_directory(self, operation: MakeDirectory) -> Inode:
-        context, path, principal = self._context, operation.path, Principal(operation.owner, is_admin=True)
+        context, path, principal = (
+            self._context,
+            operation.path,
+            Principal(operation.owner, is_admin=True, via="job"),
+        )
         is_prefix = operation.is_implicit and paths.depth(path) > 1  # a bucket is never implicit
         written = await namespace.create_directory(
             context, principal, path, NO_PRECONDITIONS, mode=operation.mode, is_implicit=is_prefix
@@ -188,7 +192,7 @@ class Imports:
         self, operation: Store, body: bytes | AsyncIterator[bytes], sha256: bytes | bytearray
     ) -> Inode:
         context, path, replaces = self._context, operation.path, operation.replaces
-        principal = Principal(operation.owner, is_admin=True)
+        principal = Principal(operation.owner, is_admin=True, via="job")
         if (origin := tracing.current()) is not None:
             tracing.enter(replace(origin, user=operation.owner))  # blobs are labeled with this user
 

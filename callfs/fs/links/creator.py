@@ -123,7 +123,10 @@ async def _chain_to(context: FileContext, target: Inode) -> Sequence[Inode]:
 async def creator_of(context: FileContext, link: Link) -> Principal | None:
     """Return the creator's current principal, or ``None`` if their account or key has ended."""
     creator = await context.users.resolve(link.created_by, link.terms.key_id)
-    return creator if creator is None or is_by_admin(link) else without_admin(creator)
+    if creator is None:
+        return None
+    creator = replace(creator, via="link")
+    return creator if is_by_admin(link) else without_admin(creator)
 
 
 def is_by_admin(link: Link) -> bool:

@@ -117,7 +117,7 @@ class Repair:
             return None
         at, root, others = (
             self._now(),
-            Principal(ROOT_USER, is_admin=True),
+            Principal(ROOT_USER, is_admin=True, via="job"),
             without_blob(inode.blob, finding.blob_id),
         )
         if others is not None:
@@ -148,7 +148,7 @@ async def remove_lost_file(metadata: IMetadataStore, inode: Inode, path: str, at
     item = (
         inode
         if is_hidden(inode.path)
-        else await _remove_live(metadata, inode, Principal(ROOT_USER, is_admin=True), at)
+        else await _remove_live(metadata, inode, Principal(ROOT_USER, is_admin=True, via="job"), at)
     )
     if item is not None:
         purge = Purge(at=at, paths=(item.path,), garbage_not_before_at=at, reason=PurgeReason.LOST)

@@ -56,7 +56,7 @@ KICK_SECONDS = 1.0
 _TREE_PURGE_BATCH_SIZE = 25
 """Number of inodes purged per command. This keeps the store's writer busy for less than 10 ms."""
 
-_CLEANER = Principal(ROOT_USER, is_admin=True)
+_CLEANER = Principal(ROOT_USER, is_admin=True, via="job")
 
 
 class Janitor(Service):

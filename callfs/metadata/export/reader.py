@@ -32,6 +32,7 @@ from callfs.metadata.export_format import (
     fitted,
 )
 from callfs.metadata.features import Feature
+from callfs.metadata.history.authors import edits_of, last_move
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, retained_of
 from callfs.metadata.history.lineage import lineage_of
 from callfs.metadata.records import EXPORTED_RANGES, key_problem
@@ -375,6 +376,11 @@ def _history_problem(record: InodeRecord) -> str | None:
         lineage_of(inode)
     except msgspec.DecodeError:
         return "invalid lineage"
+    try:
+        edits_of(inode)
+        last_move(inode)
+    except msgspec.DecodeError:
+        return "invalid record of a credential"
     return None
 
 

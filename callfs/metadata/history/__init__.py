@@ -13,6 +13,7 @@ janitor walks the tree and spares the subdirectories that have a longer ``keep``
 - ``items``: the retained inodes in the hidden directories, and their indexes
 - ``traces``: the records of entries that left a path without leaving an item
 - ``lineage``: the former paths and the predecessors of a file or directory
+- ``authors``: the credentials that wrote and moved it
 - ``places``: where an item belongs after renames
 - ``access``: who may see an item
 - ``reader_periods``: when a directory in a share admitted whom

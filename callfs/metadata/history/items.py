@@ -17,6 +17,7 @@ from collections.abc import Sequence
 import msgspec
 
 from callfs import paths
+from callfs.metadata.history.authors import UNKNOWN, Actor
 from callfs.metadata.records import SEPARATOR, DropRecords, RecordKind, SetRecord, key_part, key_range
 from callfs.metadata.system_attributes import RETAINED, UNFINISHED
 from callfs.model import FIRM_ID, HISTORY_ID, ROOT_INODE_ID, Inode
@@ -77,6 +78,7 @@ class Retained(msgspec.Struct, frozen=True, array_like=True):
     :param closed: the depth and owner of each of those ancestors that other users could not read.
     :param is_partial: whether some of the tree's entries have been purged.
     :param position: the place of a noncurrent version among the versions of its path.
+    :param credential: the credential that ``user`` used; see :class:`callfs.metadata.history.authors.Actor`.
     """
 
     path: str
@@ -89,10 +91,17 @@ class Retained(msgspec.Struct, frozen=True, array_like=True):
     closed: tuple[tuple[int, str], ...]
     is_partial: bool = False
     position: str = ""
+    credential: str = UNKNOWN
+
+    @property
+    def actor(self) -> Actor:
+        """The user and credential that deleted, replaced or moved it."""
+        return Actor(self.user, self.credential)
 
     def encode(self) -> str:
         """Return the text of the attribute."""
-        return _encode(self).decode()
+        # Commands of earlier rules must store the same bytes as they did without the last field.
+        return _encode(self if self.credential else msgspec.structs.astuple(self)[:-1]).decode()
 
 
 class VersionRecord(msgspec.Struct, frozen=True, array_like=True):

@@ -28,6 +28,7 @@ from callfs.ids import new_inode_id
 from callfs.metadata.buckets.versioning import VERSIONS
 from callfs.metadata.export.reader import record_problem
 from callfs.metadata.export_format import GarbageRecord, InodeRecord
+from callfs.metadata.history.authors import edits_of, last_move
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, Kind, index_name, retained_of
 from callfs.metadata.history.policy import HistoryPolicy, own_history, with_history
 from callfs.metadata.sql.rows import inode_from_row
@@ -442,7 +443,17 @@ def _describe_grants(access: DirectoryAccess) -> str:
     return ", ".join(f"{subject} {level.label}" for subject, level in access.grants.items())
 
 
-_DECODERS = (settings_of, publication_of, own_history, own_policy, recorded, topology_of, encryption_of)
+_DECODERS = (
+    settings_of,
+    publication_of,
+    own_history,
+    own_policy,
+    recorded,
+    topology_of,
+    encryption_of,
+    edits_of,
+    last_move,
+)
 
 
 def _is_valid(inode: Inode) -> bool:

@@ -44,7 +44,7 @@ from callfs.storage.shards.content import rebuild_shards
 from callfs.storage.shards.labels import label_shards_soon
 from callfs.storage.shards.rebuild import ChecksumsDamaged
 
-ROOT = Principal(ROOT_USER, is_admin=True)
+ROOT = Principal(ROOT_USER, is_admin=True, via="job")
 MAX_ATTEMPTS = 8
 """Maximum number of consecutive times that a file may change while it is being copied."""
 

@@ -42,7 +42,15 @@ from callfs.metadata.decisions.tree.preconditions import check_inside, check_pre
 from callfs.metadata.decisions.tree.properties import with_new_headers
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.system_attributes import ARRIVED, IMPLICIT, IMPORTED, RESTORED, with_attribute
+from callfs.metadata.system_attributes import (
+    ARRIVED,
+    EDITS,
+    IMPLICIT,
+    IMPORTED,
+    LAST_MOVE,
+    RESTORED,
+    with_attribute,
+)
 from callfs.model import NO_PRECONDITIONS, Inode, Level
 from callfs.permissions import OTHERS_MAY_READ, Access
 from callfs.publishing import PUBLISHED_ATTRIBUTE, Publication, PublicPolicy
@@ -79,7 +87,7 @@ def create_bucket(command: CreateBucket, facts: Facts) -> Decision:
 
 def _with_headers(creation: Decision, headers: Mapping[str, str]) -> Decision:
     """Return the decision that creates a directory, changed so that the directory has stored headers."""
-    inode = replace(creation.result.inode, headers=dict(headers) or None)
+    inode = replace(creation.result.inode, headers={**(creation.result.inode.headers or {}), **headers} or None)
     plain = AddInode(creation.result.inode)
     effects = tuple(AddInode(inode) if effect == plain else effect for effect in creation.effects)
     return Decision(Written(inode, created=True), effects)
@@ -118,7 +126,9 @@ def drop_directory_marker(command: DropDirectoryMarker, facts: Facts) -> Decisio
 def _as_marker(directory: Inode, headers: dict[str, str] | None) -> Inode:
     """Return an explicit directory with the stored headers of a marker. Unlike a file, it starts no new period."""
     new = with_attribute(replace(directory, headers=with_new_headers(directory, headers)), IMPLICIT, None)
-    return with_attribute(new, RESTORED, (directory.headers or {}).get(RESTORED))
+    for name in (RESTORED, EDITS):
+        new = with_attribute(new, name, (directory.headers or {}).get(name))
+    return new
 
 
 def _change(
@@ -135,7 +145,9 @@ def _change(
 
 def is_prunable(directory: Inode) -> bool:
     """Return whether a directory is implicit and has nothing of its own that pruning would lose."""
-    is_plain = directory.headers is not None and directory.headers.keys() - {ARRIVED} == {IMPLICIT}
+    is_plain = directory.headers is not None and directory.headers.keys() - {ARRIVED, EDITS, LAST_MOVE} == {
+        IMPLICIT
+    }
     return is_plain and bool(directory.mode & OTHERS_MAY_READ) and paths.depth(directory.path) > 1
 
 

@@ -55,6 +55,7 @@ from callfs.metadata.decisions.tree.lookup import (
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.authors import actor_of
 from callfs.metadata.history.items import Kind, index_name, retained_of
 from callfs.metadata.history.lineage import document_id, lineage_of, with_lineage
 from callfs.metadata.history.periods import with_new_period
@@ -202,7 +203,7 @@ def _delete_version(command: DeleteObject, target: _Target, lookup: PathLookup, 
     is_live = lookup.inode is not None and not lookup.inode.is_directory
     if file is not None and record is not None:
         ancestors = directories_above(lookup.chain, command.path)
-        return demote_version(facts, command.at, command.principal.user, file, ancestors)
+        return demote_version(facts, command.at, actor_of(facts.rules, command.principal), file, ancestors)
     if record is None:
         older = _newest(facts, command.path, 1)
         if older and older[0].file is not None:

@@ -20,6 +20,7 @@ from callfs.metadata.commands import Purge, PurgeReason
 from callfs.metadata.decisions.effects import Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import retained_at, retained_inside
+from callfs.metadata.history.authors import Actor, Edit, edits_of, with_edits
 from callfs.metadata.history.early_purges import EARLY_PURGES, FRESH_PERIOD, LOST, REPORT_PERIOD, EarlyPurges
 from callfs.metadata.history.items import (
     HISTORY_KINDS,
@@ -43,12 +44,12 @@ _MAX_PERIODS = 16
 """Beyond this, the shortest gaps between the periods of a merged trace are closed."""
 
 
-def trace_removal(facts: Facts, at: int, user: str, chain: Sequence[Inode]) -> list[Effect]:
+def trace_removal(facts: Facts, at: int, actor: Actor, chain: Sequence[Inode]) -> list[Effect]:
     """Return the effects that record the permanent deletion of the last inode of a chain."""
     if facts.rules < 4 or not (keep := max(rule_of(chain, at).keep, rule_of(chain[:-1], at).keep)):
         return []
     nameless = _NamelessTraces(facts, Cause.ERASED, at)
-    retained = retained_at(chain, Kind.DELETED, at, user, at + keep * SECOND)
+    retained = retained_at(chain, Kind.DELETED, at, actor, at + keep * SECOND)
     nameless.add(with_inherited_gaps(chain[-1], chain[:-1]), retained)
     return nameless.effects()
 
@@ -102,16 +103,20 @@ class _NamelessTraces:
         directory, bounds = paths.parent(retained.path), _bounds(with_explicit_periods(inode), retained)
         if retained.kind is not Kind.OVERWRITTEN and not rule_of(self._facts.chain(directory), self._at).overwrites:
             bounds[0] = min(bounds[0], inode.created_at)  # its earlier content has no item that would be missed
+        is_own = _is_own_work(inode, retained)
         # Without a lineage and as a deleted entry, it cannot be connected to a file that still has the name.
         retained = replace(retained, path=paths.join(directory, NO_NAME), kind=Kind.DELETED, is_partial=False)
         grants = {name: value for name, value in (inode.headers or {}).items() if name == ACCESS_ATTRIBUTE}
         entry = replace(inode, blob=None, content_id=None, headers=grants | {RETAINED: retained.encode()})
+        if is_own:
+            entry = with_edits(entry, Edit(retained.actor, 0))
         key, size = _likeness(entry), inode.size
         if (other := self._traces.get(key) or self._take_stored(key, retained.path)) is not None:
             earlier, size = retained_of(other.entry), size + other.size
             bounds = _union(bounds, _bounds(other.entry, earlier))
             retained = replace(retained, at=bounds[-1], expires_at=max(retained.expires_at, earlier.expires_at))
-        headers = grants | {RETAINED: retained.encode(), RESTORED: msgspec.json.encode(bounds[:-1]).decode()}
+        periods = msgspec.json.encode(bounds[:-1]).decode()
+        headers = (entry.headers or {}) | {RETAINED: retained.encode(), RESTORED: periods}
         self._traces[key] = Trace(
             self._cause, self._at, replace(entry, created_at=bounds[0], headers=headers), size
         )
@@ -132,10 +137,20 @@ class _NamelessTraces:
         return effects
 
 
+def _is_own_work(inode: Inode, retained: Retained) -> bool:
+    """Return whether the actor that ended a content had written it, and took no earlier one away with it."""
+    edits = edits_of(inode)
+    if inode.is_directory or len(edits) != 1 or edits[0].actor != retained.actor:
+        return False
+    return not edits[0].age or inode.id != retained.file_id
+
+
 def _likeness(entry: Inode) -> object:
-    """Return everything that decides where a trace is found, and who may see it."""
+    """Return everything that decides where a trace is found, who may see it, and whose rollback needs it."""
     retained, grants = retained_of(entry), (entry.headers or {}).get(ACCESS_ATTRIBUTE)
-    return retained.path, retained.ancestor_ids, retained.closed, entry.type, entry.mode, entry.owner, grants
+    place = retained.path, retained.ancestor_ids, retained.closed
+    actors = (retained.actor, edits_of(entry)) if retained.credential else None
+    return place, entry.type, entry.mode, entry.owner, grants, actors
 
 
 def _bounds(inode: Inode, retained: Retained) -> list[int]:

@@ -24,6 +24,7 @@ from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.lookup import new_directory
 from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.authors import Actor
 from callfs.metadata.history.items import (
     FIRM_PATH,
     HIDDEN_DIRECTORIES,
@@ -59,7 +60,7 @@ _NOT_IN_OTHER_ITEMS = _NOT_IN_VERSIONS + names_with(Trait.RETAINED_ONLY_IN_VERSI
 
 
 def retain_entry(
-    facts: Facts, at: int, user: str, chain: Sequence[Inode], kind: Kind, min_keep: int = 0
+    facts: Facts, at: int, actor: Actor, chain: Sequence[Inode], kind: Kind, min_keep: int = 0
 ) -> tuple[Inode | None, list[Effect]]:
     """
     Return the item and the effects that retain the last inode of a chain, or nothing if no policy asks for it.
@@ -78,20 +79,20 @@ def retain_entry(
         return None, []
     updated, goal_effects = moved_goals(facts, inode, ancestors, ancestors, at)
     if (backup := _superseded(inode, kind, at)) is None:
-        item, index = _as_item(facts, updated, inode.id, ancestors, rule, kind, at, user)
+        item, index = _as_item(facts, updated, inode.id, ancestors, rule, kind, at, actor)
     else:
-        item, index = _backup_as_version(facts, (*ancestors, updated), backup, rule, at, user)
+        item, index = _backup_as_version(facts, (*ancestors, updated), backup, rule, at, actor)
     return item, [
         *([MoveTree(inode.path, item.path)] if inode.is_directory else []),
         ChangeInode(item),
         *goal_effects,
         *index,
-        *changes.record(facts, ChangeKind.MOVE, at, user, (inode, ancestors), (item, ())),
+        *changes.record(facts, ChangeKind.MOVE, at, actor.user, (inode, ancestors), (item, ())),
     ]
 
 
 def deleted_as_version(
-    facts: Facts, at: int, user: str, item: Inode, former: Inode, ancestors: Sequence[Inode]
+    facts: Facts, at: int, actor: Actor, item: Inode, former: Inode, ancestors: Sequence[Inode]
 ) -> list[Effect]:
     """
     Return the effects that turn a file that was deleted during a save into the version that the save replaced.
@@ -102,10 +103,10 @@ def deleted_as_version(
     keep = max(rule.keep, (retained.expires_at - retained.at) // SECOND)
     rule = Rule(keep, overwrites=True, is_firm=rule.is_firm or item.parent_id == FIRM_ID)
     if (backup := _superseded(former, Kind.DELETED, at)) is None:
-        version, index = _as_item(facts, former, item.id, ancestors, rule, Kind.OVERWRITTEN, at, user)
+        version, index = _as_item(facts, former, item.id, ancestors, rule, Kind.OVERWRITTEN, at, actor)
     else:
-        version, index = _backup_as_version(facts, (*ancestors, former), backup, rule, at, user)
-    moved = changes.record(facts, ChangeKind.MOVE, at, user, (item, ()), (version, ()))
+        version, index = _backup_as_version(facts, (*ancestors, former), backup, rule, at, actor)
+    moved = changes.record(facts, ChangeKind.MOVE, at, actor.user, (item, ()), (version, ()))
     return [ChangeInode(version), *unindex_item(item), *index, *moved]
 
 
@@ -124,7 +125,7 @@ def _superseded(inode: Inode, kind: Kind, at: int) -> Backup | None:
 
 
 def _backup_as_version(
-    facts: Facts, chain: Sequence[Inode], backup: Backup, rule: Rule, at: int, user: str
+    facts: Facts, chain: Sequence[Inode], backup: Backup, rule: Rule, at: int, actor: Actor
 ) -> tuple[Inode, Sequence[Effect]]:
     """Return the item for an editor's backup, as if the save had overwritten its content."""
     file, lineage = chain[-1], lineage_of(chain[-1])
@@ -132,13 +133,13 @@ def _backup_as_version(
     version = with_lineage(file, Lineage(lineage.earlier_stay, None, lineage.paths, backup.document_id, named))
     version = replace(version, path=paths.join(paths.parent(file.path), backup.name))
     longer = rule._replace(keep=rule.keep - (backup.at - at) // SECOND)  # the period starts only now
-    item, index = _as_item(facts, version, file.id, chain[:-1], longer, Kind.OVERWRITTEN, backup.at, user)
-    retained = retained_at(chain, Kind.DELETED, at, user, retained_of(item).expires_at)
+    item, index = _as_item(facts, version, file.id, chain[:-1], longer, Kind.OVERWRITTEN, backup.at, actor)
+    retained = retained_at(chain, Kind.DELETED, at, actor, retained_of(item).expires_at)
     return item, (*index, *add_trace(Cause.MOVED, at, file, retained))
 
 
 def retain_content(
-    facts: Facts, at: int, user: str, chain: Sequence[Inode], rule: Rule, inode_id: str
+    facts: Facts, at: int, actor: Actor, chain: Sequence[Inode], rule: Rule, inode_id: str
 ) -> tuple[Inode, list[Effect]]:
     """
     Return the item that takes over the content of the last inode of a chain, and the effects that index it.
@@ -149,28 +150,28 @@ def retain_content(
     if file.headers and STORED in file.headers and (topology := topology_of(chain[0])) is not NO_TOPOLOGY:
         file = with_current_goal(file, policy_of(ancestors), topology, at)
     kind = Kind.VERSION if outlives_replacement(ancestors, file) else Kind.OVERWRITTEN
-    item, index = _as_item(facts, file, inode_id, ancestors, rule, kind, at, user)
+    item, index = _as_item(facts, file, inode_id, ancestors, rule, kind, at, actor)
     return item, [
         *index,
         *reindex(None, item),
-        *changes.record(facts, ChangeKind.CREATE, at, user, None, (item, ())),
+        *changes.record(facts, ChangeKind.CREATE, at, actor.user, None, (item, ())),
     ]
 
 
-def new_item(facts: Facts, chain: Sequence[Inode], rule: Rule) -> Inode:
+def new_item(facts: Facts, chain: Sequence[Inode], rule: Rule, actor: Actor) -> Inode:
     """Return the new file at the end of a chain as an item that its owner deleted as they created it."""
     file = chain[-1]
-    return _as_item(facts, file, file.id, chain[:-1], rule, Kind.DELETED, file.created_at, file.owner)[0]
+    return _as_item(facts, file, file.id, chain[:-1], rule, Kind.DELETED, file.created_at, actor)[0]
 
 
-def demote_version(facts: Facts, at: int, user: str, item: Inode, ancestors: Sequence[Inode]) -> list[Effect]:
+def demote_version(facts: Facts, at: int, actor: Actor, item: Inode, ancestors: Sequence[Inode]) -> list[Effect]:
     """Return the effects that turn a noncurrent version into a deleted file. Without a ``keep``, it has expired."""
     retained = retained_of(item)
     former = replace(item, id=retained.file_id, path=retained.path)
     if facts.rules >= 4:
         former = with_new_period(former, retained.at, at)  # it has not been the content of its path since then
-    deleted, index = _as_item(facts, former, item.id, ancestors, rule_of(ancestors, at), Kind.DELETED, at, user)
-    moved = changes.record(facts, ChangeKind.MOVE, at, user, (item, ()), (deleted, ()))
+    deleted, index = _as_item(facts, former, item.id, ancestors, rule_of(ancestors, at), Kind.DELETED, at, actor)
+    moved = changes.record(facts, ChangeKind.MOVE, at, actor.user, (item, ()), (deleted, ()))
     return [ChangeInode(deleted), *drop_version(retained.path, retained.position), *index, *moved]
 
 
@@ -193,9 +194,9 @@ def _as_item(
     rule: Rule,
     kind: Kind,
     at: int,
-    user: str,
+    actor: Actor,
 ) -> tuple[Inode, Sequence[Effect]]:
-    retained = retained_at((*ancestors, inode), kind, at, user, at + rule.keep * SECOND)
+    retained = retained_at((*ancestors, inode), kind, at, actor, at + rule.keep * SECOND)
     headers = dict(with_inherited_gaps(inode, ancestors).headers or ())
     if kind is Kind.VERSION:
         retained = replace(retained, expires_at=NEVER, position=current_position(facts, inode))
@@ -218,11 +219,13 @@ def _as_item(
     return item, add_version(Version(inode.path, retained.position, at, inode.owner, listed))
 
 
-def retained_at(chain: Sequence[Inode], kind: Kind, at: int, user: str, expires_at: int) -> Retained:
+def retained_at(chain: Sequence[Inode], kind: Kind, at: int, actor: Actor, expires_at: int) -> Retained:
     """Return the description of the last inode of a chain as it leaves its path."""
     inode, ancestors = chain[-1], chain[:-1]
     ids = tuple([each.id for each in ancestors[1 : MAX_ANCESTORS + 1]])
-    return Retained(inode.path, kind, at, user, expires_at, inode.id, ids, _closed(ancestors))
+    return Retained(
+        inode.path, kind, at, actor.user, expires_at, inode.id, ids, _closed(ancestors), credential=actor.credential
+    )
 
 
 def retained_inside(hidden: Sequence[Inode]) -> Retained:

@@ -17,7 +17,8 @@ from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.decisions.effects import ChangeInode, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import retained_at
-from callfs.metadata.history.items import BY_PATH, Kind, index_name
+from callfs.metadata.history.authors import Actor, LastMove, as_saved, with_last_move
+from callfs.metadata.history.items import BY_PATH, Kind, index_name, version_of
 from callfs.metadata.history.lineage import (
     ARRIVALS,
     FATES,
@@ -46,13 +47,20 @@ _MAX_CHECKED_PATHS = 3
 """The number of the oldest and of the newest paths that one move checks for history. The others are kept."""
 
 
-def trace_departure(facts: Facts, at: int, user: str, chain: Sequence[Inode]) -> Sequence[Effect]:
+def trace_departure(facts: Facts, at: int, actor: Actor, chain: Sequence[Inode]) -> Sequence[Effect]:
     """Return the effects that record that the last inode of a chain is moved away."""
     if facts.rules < 4 or not (keep := max(rule_of(chain, at).keep, rule_of(chain[:-1], at).keep)):
         return ()
-    retained = retained_at(chain, Kind.DELETED, at, user, at + keep * SECOND)
+    retained = retained_at(chain, Kind.DELETED, at, actor, at + keep * SECOND)
     keeps_acl = facts.rules >= 5 and len(chain) > 2 and has_public_acl(chain)
     return add_trace(Cause.MOVED, at, with_inherited_gaps(chain[-1], chain[:-1]), retained, keeps_acl=keeps_acl)
+
+
+def as_moved(inode: Inode, actor: Actor, at: int, path: str, left_at: int) -> Inode:
+    """Return an inode that names the trace of its departure from a path."""
+    if not actor.credential:
+        return inode
+    return with_last_move(inode, LastMove(actor, at, index_name(path, version_of(inode.id, left_at))))
 
 
 def track_move(
@@ -160,6 +168,7 @@ def join_document(
         _fate_of_drafts(successor, ancestors) if facts.rules >= 5 and document_id(successor) != document else ()
     )
     successor = with_lineage(successor, Lineage(Stay(at, stay.document_since), None, former, document))
+    successor = as_saved(successor, predecessor, at)
     return successor, [*drafts, *record_fate(document, successor, ancestors)]
 
 

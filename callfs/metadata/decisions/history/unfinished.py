@@ -17,6 +17,7 @@ from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.lookup import new_directory
 from callfs.metadata.features import Feature
 from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.authors import actor_of, as_created
 from callfs.metadata.history.items import unfinished_path
 from callfs.metadata.history.places import CLOSED_MODE, current_chain
 from callfs.metadata.history.policy import Rule, rule_of
@@ -69,7 +70,9 @@ def keep_unfinished(command: KeepUnfinished, facts: Facts) -> Decision:
     )
     file = with_written_goal(command, file, None, ancestors)
     keep = min(rule_of(ancestors, at).keep or DEFAULT_KEEP, MAX_KEEP)
-    item = new_item(facts, (*ancestors, file), Rule(keep, overwrites=False, is_firm=False))
+    actor = actor_of(facts.rules, command.principal)
+    file = as_created(file, actor, ancestors)
+    item = new_item(facts, (*ancestors, file), Rule(keep, overwrites=False, is_firm=False), actor)
     item = with_attribute(item, UNFINISHED, command.target_id or item.id)
     created = changes.record(facts, ChangeKind.CREATE, at, user, None, (item, ()))
     effects = (*hidden_directory_effects(facts, at), AddInode(item, command.content), *created)

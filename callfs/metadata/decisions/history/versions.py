@@ -32,6 +32,7 @@ from callfs.metadata.buckets.versioning import (
 from callfs.metadata.decisions.effects import Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import current_position, demote_version
+from callfs.metadata.history.authors import actor_of
 from callfs.metadata.history.items import index_name
 from callfs.metadata.records import key_part
 from callfs.metadata.system_attributes import VERSION, with_attribute
@@ -133,4 +134,4 @@ def _drop_null_version(
     if null.file is None:
         return drop_version(path, null.position)
     item = item_chain(facts, null)[-1]
-    return demote_version(facts, at, principal.user, item, directories_above(live, path))
+    return demote_version(facts, at, actor_of(facts.rules, principal), item, directories_above(live, path))

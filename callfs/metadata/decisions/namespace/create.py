@@ -48,6 +48,7 @@ from callfs.metadata.decisions.tree.quotas import admit_write
 from callfs.metadata.decisions.tree.replaced import replaced_retention
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.authors import actor_of, as_created, next_edit, with_edits
 from callfs.metadata.history.policy import rule_of
 from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType, Level, Preconditions, Principal, S3Placement
 from callfs.sharing import Intent, is_private
@@ -187,8 +188,10 @@ def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
     check_may_create(lookup.access, command.path)
     _check_name_unlocked(command, lookup, facts)
     check_preconditions(None, command.preconditions)
-    effects, parent_id = new_parents(facts, lookup, command.parent_ids, command.principal.user, command.at)
+    actor = actor_of(facts.rules, command.principal)
+    effects, parent_id = new_parents(facts, lookup, command.parent_ids, actor, command.at)
     inode = new_directory(command.path, command.inode_id, parent_id, command.principal.user, command.at)
+    inode = as_created(inode, actor, lookup.ancestors)
     if command.is_implicit is True:
         inode = system_attributes.with_attribute(inode, system_attributes.IMPLICIT, "1")
     if isinstance(command.mode, int):
@@ -228,7 +231,8 @@ def _foreign_count_effects(facts: Facts, lookup: PathLookup, owner: str) -> tupl
 
 def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -> Decision:
     _check_not_condemned(command.blob, facts, isinstance(command, CreateFile) and command.is_adopted)
-    effects, parent_id = new_parents(facts, lookup, command.parent_ids, command.principal.user, command.at)
+    actor = actor_of(facts.rules, command.principal)
+    effects, parent_id = new_parents(facts, lookup, command.parent_ids, actor, command.at)
     inode = Inode(
         id=command.inode_id,
         path=command.path,
@@ -244,12 +248,11 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
         content_id=command.content_id,
         blob=command.blob,
     )
+    inode = as_created(inode, actor, lookup.ancestors)
     inheriting: Sequence[Effect] = ()
     if command.readers is not None or command.save_began is not None:
         succession = _succession(command, inode, lookup, facts)
-        inode, inheriting = succeed(
-            facts, command.at, command.principal.user, succession, (*lookup.ancestors, inode)
-        )
+        inode, inheriting = succeed(facts, command.at, actor, succession, (*lookup.ancestors, inode))
     inode = admit_write(command, inode, None, lookup.ancestors, facts)
     inode = with_written_goal(command, inode, None, lookup.ancestors)
     inode, versioned = _versioned(command, inode, lookup, facts)
@@ -293,10 +296,11 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
     retention = replaced_retention(facts, command.at, command.garbage_not_before_at)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     heir, retaining = None, list[Effect]()
-    if (rule := rule_of(lookup.ancestors, command.at)).overwrites or outlives_replacement(lookup.ancestors, old):
-        heir, retaining = retain_content(
-            facts, command.at, command.principal.user, (*lookup.ancestors, old), rule, command.inode_id
-        )
+    rule, actor = rule_of(lookup.ancestors, command.at), actor_of(facts.rules, command.principal)
+    if rule.keep and actor.credential:
+        inode = with_edits(inode, next_edit(old, actor, command.at))
+    if rule.overwrites or outlives_replacement(lookup.ancestors, old):
+        heir, retaining = retain_content(facts, command.at, actor, (*lookup.ancestors, old), rule, command.inode_id)
     replaced = ReplaceBlob(inode.id, old_blob, command.blob, retention, command.content, heir)
     inode, links = _succeeding(command, inode, lookup, facts)
     inode = _with_requested_acl(command, inode, lookup)

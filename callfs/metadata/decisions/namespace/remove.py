@@ -36,6 +36,7 @@ from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.replaced import replaced_retention
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.authors import actor_of
 from callfs.metadata.history.items import Kind
 from callfs.metadata.history.policy import firm_keep
 from callfs.model import Inode, Level
@@ -63,19 +64,19 @@ def remove(command: Remove, facts: Facts, deletes_version: bool = False) -> Deci
     check_locks(facts, chain, command.path, command.at, command.principal, command.preconditions, renames=True)
     entries = ForeignEntries(facts)
     entries.change(ancestors, entries.is_foreign(inode, ancestors[-1]), after=False)
-    at, user = command.at, command.principal.user
+    at, actor = command.at, actor_of(facts.rules, command.principal)
     saving: list[Effect] = []
     if command.is_save is True and not inode.is_directory:
         inode, saving = delete_for_save(facts, at, access, entries)
         chain = (*ancestors, inode)
     is_marked = versioning_of(chain) is not None and not inode.is_directory and not deletes_version
     kind = Kind.VERSION if is_marked and outlives_replacement(chain, inode) else Kind.DELETED
-    item, effects = retain_entry(facts, at, user, chain, kind) if is_retainable else (None, [])
+    item, effects = retain_entry(facts, at, actor, chain, kind) if is_retainable else (None, [])
     marker, marking = new_marker(facts, at, command.principal, chain, inode.path) if is_marked else (None, ())
     if item is None:
         effects += _removal_effects(command, inode, descendants, facts)
-        effects += changes.record(facts, ChangeKind.DELETE, at, user, (inode, ancestors), None)
-        effects += trace_removal(facts, at, user, chain) if command.permanent is True else ()
+        effects += changes.record(facts, ChangeKind.DELETE, at, actor.user, (inode, ancestors), None)
+        effects += trace_removal(facts, at, actor, chain) if command.permanent is True else ()
     effects += (TouchDirectory(ancestors[-1].id, at), *entries.effects(), *end_locks(facts, inode))
     return Decision(Removed(descendants + 1, item, marker.id if marker else None), (*saving, *effects, *marking))
 

@@ -41,7 +41,13 @@ from callfs.metadata.decisions.history.protection import (
     check_stays_inside,
 )
 from callfs.metadata.decisions.history.retention import retain_entry
-from callfs.metadata.decisions.history.tracking import trace_departure, track_move, track_privacy, track_save
+from callfs.metadata.decisions.history.tracking import (
+    as_moved,
+    trace_departure,
+    track_move,
+    track_privacy,
+    track_save,
+)
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
 from callfs.metadata.decisions.namespace.readers import copied_mode
 from callfs.metadata.decisions.namespace.replacing import leave_name, succession_of_move
@@ -70,6 +76,7 @@ from callfs.metadata.decisions.tree.quotas import charged_after_move, check_move
 from callfs.metadata.decisions.tree.replaced import replaced_retention, replaced_tree_mark
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.authors import actor_of, with_last_move
 from callfs.metadata.history.items import Kind
 from callfs.metadata.history.lineage import Lineage, Stay, stay_of, with_lineage
 from callfs.metadata.history.reader_periods import with_reader_periods
@@ -127,8 +134,10 @@ def move(command: Move, facts: Facts) -> Decision:
     is_aside, vacancy = (False, ()) if succession is None else leave_name(command, access, succession, facts)
     if is_aside:
         lineage = _set_aside(inode, lineage, command.at)
-    moved, effects = move_effects(command, with_lineage(inode, lineage), ancestors, lookup, facts, None, succession)
-    departure = trace_departure(facts, command.at, command.principal.user, access.chain)
+    actor, moved = actor_of(facts.rules, command.principal), with_lineage(inode, lineage)
+    departure = trace_departure(facts, command.at, actor, access.chain)
+    moved = as_moved(moved, actor, command.at, inode.path, command.at) if departure else with_last_move(moved, None)
+    moved, effects = move_effects(command, moved, ancestors, lookup, facts, None, succession)
     privacy = track_privacy(facts, inode, moved, lookup.ancestors)
     result = _result(command, moved, lookup.inode, succession, facts)
     return Decision(result, (*charges, *effects, *tracking, *departure, *privacy, *vacancy))
@@ -306,15 +315,14 @@ def move_effects(
     :param replaced_as: the kind of item that a replaced entry becomes, if not the usual one.
     :param succession: what the entry inherits, if the command has an intent.
     """
-    parents, parent_id = new_parents(facts, lookup, command.parent_ids, command.principal.user, command.at)
+    actor = actor_of(facts.rules, command.principal)
+    parents, parent_id = new_parents(facts, lookup, command.parent_ids, actor, command.at)
     moved = _updated_inode(command, after_move(inode, command.destination, lookup.ancestors), parent_id)
     is_save = _succeeds_replaced(command, inode, lookup) if succession is None else succession.readers.gets_versions
     moved, effects = _move_locks(inode, moved, lookup.inode, is_save, facts)
     moved, goal_effects = moved_goals(facts, moved, ancestors, lookup.ancestors, command.at)
     if succession is not None:
-        moved, inheriting = succeed(
-            facts, command.at, command.principal.user, succession, (*lookup.ancestors, moved)
-        )
+        moved, inheriting = succeed(facts, command.at, actor, succession, (*lookup.ancestors, moved))
         effects += inheriting
     elif is_save:
         effects += moved_links(facts.links_of(lookup.chain[-1].id), moved)
@@ -342,8 +350,8 @@ def move_effects(
 
 def _replacement_effects(command: Move, lookup: PathLookup, facts: Facts, kind: Kind) -> list[Effect]:
     """Return the effects that retain or remove the entry at the destination."""
-    replaced = lookup.chain[-1]
-    item, effects = retain_entry(facts, command.at, command.principal.user, lookup.chain, kind, command.min_keep)
+    replaced, actor = lookup.chain[-1], actor_of(facts.rules, command.principal)
+    item, effects = retain_entry(facts, command.at, actor, lookup.chain, kind, command.min_keep)
     if item is not None:
         return effects
     removal: list[Effect]

@@ -23,7 +23,7 @@ from callfs.metadata.decisions.effects import (
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.protection import check_not_versioned, check_stays_inside, has_versions_below
 from callfs.metadata.decisions.history.retention import retain_content, retained_inside
-from callfs.metadata.decisions.history.tracking import record_fate, track_move
+from callfs.metadata.decisions.history.tracking import as_moved, record_fate, track_move
 from callfs.metadata.decisions.history.versions import with_new_version
 from callfs.metadata.decisions.namespace.grants import SHARED, blocking_flag, unindex
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
@@ -37,6 +37,7 @@ from callfs.metadata.decisions.tree.quotas import check_move_fits
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.access import ItemAccess, access_to_item, is_own_upload, place_by_rules
+from callfs.metadata.history.authors import Actor, actor_of, as_restored, with_last_move
 from callfs.metadata.history.items import (
     HISTORY_KINDS,
     ITEM_DEPTH,
@@ -122,6 +123,8 @@ def restore(command: Restore, facts: Facts) -> Decision:
         # It becomes the content of its target, whose readers and links stay, as they would have at its close.
         file, retained = lookup.inode, replace(retained, file_id=lookup.inode.id)
         inode = with_new_period(replace(inode, mode=file.mode), retained.at, command.at)
+    if facts.rules >= 6:
+        inode = _attributed(inode, hidden, file, actor_of(facts.rules, command.principal), command.at)
     if file is not None and facts.rules >= 4 and file.id != retained.file_id:
         # One inode must not get the content of another that existed at the same time. A rollback needs both.
         move = replace(move, succeeds=file.id)
@@ -268,6 +271,16 @@ def _check_stays_kept(command: Restore, facts: Facts, access: ItemAccess, inode:
         raise needs_copy
 
 
+def _attributed(inode: Inode, hidden: Sequence[Inode], file: Inode | None, actor: Actor, at: int) -> Inode:
+    """Return an inode with the record of its restore, which is an edit if it replaces the content of a file."""
+    if file is not None:
+        return as_restored(inode, first_since(inode), file, actor, at)
+    retained = retained_inside(hidden[ITEM_DEPTH:])
+    if retained.file_id != inode.id or is_unfinished(hidden[-1]):
+        return with_last_move(inode, None)  # it becomes a file of its own, which has had no other name
+    return as_moved(inode, actor, at, retained.path, retained.at)
+
+
 def _tracked(
     command: Restore, facts: Facts, inode: Inode, hidden: Sequence[Inode], place: Place, lookup: PathLookup
 ) -> tuple[Inode, Sequence[Effect]]:
@@ -369,7 +382,8 @@ def _rewrite(
         new = with_current_goal(new, policy_of(lookup.ancestors), topology, at)
     rule = rule_of(lookup.ancestors, at)
     rule = rule if rule.is_firm else rule._replace(keep=max(rule.keep, min_keep))
-    heir, retaining = retain_content(facts, at, user, lookup.chain, rule, command.inode_id)
+    actor = actor_of(facts.rules, command.principal)
+    heir, retaining = retain_content(facts, at, actor, lookup.chain, rule, command.inode_id)
     return (
         RemoveInode(source, None),
         ChangeInode(new),

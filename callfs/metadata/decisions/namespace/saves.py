@@ -33,6 +33,7 @@ from callfs.metadata.decisions.namespace.succession import Succession, moved_lin
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.authors import actor_of
 from callfs.metadata.history.items import ITEM_DEPTH, Kind, retained_of
 from callfs.metadata.history.lineage import FATES, document_id, lineage_of, stay_of
 from callfs.metadata.history.places import Lookups
@@ -247,7 +248,7 @@ def open_for_save(
     readers = decide_readers(principal, chain[:-1], file.path, None, Readers(file.mode, file.owner), predecessor)
     may_join = lineage_of(file).document_id is None and is_young(file, at)
     succession = Succession(readers, (record.delete(),), vacancy.inode_id, old, vacancy.at, may_join)
-    return succeed(facts, at, principal.user, succession, chain)
+    return succeed(facts, at, actor_of(facts.rules, principal), succession, chain)
 
 
 def delete_for_save(facts: Facts, at: int, access: Access, entries: ForeignEntries) -> tuple[Inode, list[Effect]]:

@@ -15,6 +15,7 @@ from callfs.metadata.decisions.history.retention import deleted_as_version, reta
 from callfs.metadata.decisions.history.tracking import as_backup, join_document, keep_as_backup, track_save
 from callfs.metadata.decisions.namespace.readers import Readers
 from callfs.metadata.decisions.placement.goals import chain_of
+from callfs.metadata.history.authors import Actor
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.quotas import charged_to, charged_user
 from callfs.model import Inode, Level, Link, Principal
@@ -47,7 +48,7 @@ def with_readers(inode: Inode, readers: Readers) -> Inode:
 
 
 def succeed(
-    facts: Facts, at: int, user: str, succession: Succession, chain: Sequence[Inode]
+    facts: Facts, at: int, actor: Actor, succession: Succession, chain: Sequence[Inode]
 ) -> tuple[Inode, list[Effect]]:
     """
     Return the entry at the end of a chain with all that it inherits, and the effects.
@@ -64,7 +65,7 @@ def succeed(
     if not (readers.gets_versions and succession.is_young):
         return successor, effects
     if paths.is_hidden(old.path):
-        successor, joining = _join_deleted(facts, at, user, old, successor, chain[:-1])
+        successor, joining = _join_deleted(facts, at, actor, old, successor, chain[:-1])
         return successor, effects + joining
     was_renamed = old.path != successor.path
     successor, joining = join_document(facts, at, old, successor, chain[:-1], was_renamed)
@@ -74,18 +75,18 @@ def succeed(
 
 
 def _join_deleted(
-    facts: Facts, at: int, user: str, item: Inode, successor: Inode, ancestors: Sequence[Inode]
+    facts: Facts, at: int, actor: Actor, item: Inode, successor: Inode, ancestors: Sequence[Inode]
 ) -> tuple[Inode, list[Effect]]:
     retained = retained_of(item)
     former = msgspec.structs.replace(item, path=paths.join(ancestors[-1].path, paths.name(retained.path)))
-    now = retained_at((*ancestors, former), retained.kind, retained.at, retained.user, retained.expires_at)
+    now = retained_at((*ancestors, former), retained.kind, retained.at, retained.actor, retained.expires_at)
     if now != retained or retained.expires_at <= at:
         return successor, []  # an item is judged by its former ancestors too, and those have changed
     was_renamed = former.path != successor.path
     successor, effects = join_document(facts, at, former, successor, ancestors, was_renamed)
     if was_renamed:
         former = as_backup(former, successor, at)
-    return successor, effects + deleted_as_version(facts, at, user, item, former, ancestors)
+    return successor, effects + deleted_as_version(facts, at, actor, item, former, ancestors)
 
 
 def succeed_renamed(

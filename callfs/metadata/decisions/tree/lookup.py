@@ -11,6 +11,7 @@ from callfs import paths
 from callfs.errors import FileAlreadyExists, FileNotFound, NotADirectory, ParentNotADirectory, PermissionDenied
 from callfs.metadata.decisions.effects import AddInode, Effect, TouchDirectory
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.history.authors import Actor, as_created
 from callfs.metadata.system_attributes import IMPLICIT, with_attribute
 from callfs.model import (
     DIRECTORY_MODE,
@@ -156,13 +157,13 @@ def _placement_details(placement: Placement) -> dict[str, str]:
 
 
 def new_parents(
-    facts: Facts, lookup: PathLookup, parent_ids: tuple[str, ...], owner: str, at: int
+    facts: Facts, lookup: PathLookup, parent_ids: tuple[str, ...], actor: Actor, at: int
 ) -> tuple[tuple[Effect, ...], str]:
     """
     Create the missing ancestors as implicit directories, and touch the existing directory that gains a child.
 
     :param parent_ids: IDs for the new directories, topmost first.
-    :param owner: the owner of the new directories.
+    :param actor: the creator and owner of the new directories.
     :return: the effects, and the ID of the path's parent directory.
     """
     parent_id = lookup.nearest_ancestor.id
@@ -170,7 +171,7 @@ def new_parents(
         return (TouchDirectory(parent_id, at),), parent_id
     effects: list[Effect] = [TouchDirectory(parent_id, at)]
     for inode_id, path in zip(parent_ids, lookup.missing, strict=False):
-        directory = new_directory(path, inode_id, parent_id, owner, at)
+        directory = as_created(new_directory(path, inode_id, parent_id, actor.user, at), actor, lookup.ancestors)
         effects.append(AddInode(directory if facts.rules < 3 else with_attribute(directory, IMPLICIT, "1")))
         parent_id = inode_id
     return tuple(effects), parent_id
