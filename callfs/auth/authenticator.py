@@ -148,6 +148,7 @@ class Authenticator:
     :param limit: the rate limit on invalid keys, per client address.
     :param seconds: a monotonic clock for the rate limit.
     :param root: limits guesses of the root user's key in ``keys``.
+    :param note_use: records the use of a stored key. A caller that verifies a signature itself then calls it.
     """
 
     def __init__(
@@ -161,9 +162,11 @@ class Authenticator:
         seconds: Callable[[], float] = lambda: 0.0,
         metrics: FailureMetrics | None = None,
         root: RootPassword | None = None,
+        note_use: Callable[[Principal], None] = lambda _: None,
     ) -> None:
         self._keys = keys
         self._root = root
+        self.note_use = note_use
         self._now = now
         self._users = users or Users()
         self._lookups = lookups or KeyLookups(self._users, None)
@@ -194,6 +197,8 @@ class Authenticator:
             if client_address is not None:
                 self.count_failure(client_address, internal)
             raise AuthenticationFailed("the credentials aren't valid")
+        if client_address is not None:
+            self.note_use(principal)
         return principal
 
     def is_token(self, credential: str) -> bool:
@@ -210,6 +215,7 @@ class Authenticator:
         """
         known = self._tokens.get(text)
         if known is not None and known.credential is self._users.cached_credential(known.key_id):
+            self.note_use(known.principal)
             return known.principal
         try:
             token = token_format.parse(text)
@@ -221,6 +227,7 @@ class Authenticator:
         if len(self._tokens) >= _MAX_CACHED_TOKENS:
             self._tokens.clear()
         self._tokens[text] = _VerifiedToken(token.key_id, credential, principal)
+        self.note_use(principal)
         return principal
 
     async def _signer_of(self, token: token_format.UnverifiedToken, client_address: str) -> Credential:
@@ -255,6 +262,7 @@ class Authenticator:
             key_id, client_key(client_address)
         )
         if credential is not None and self._keys.sessions.is_signed(cookie, credential.key.digests):
+            self.note_use(credential.principal)
             return credential.principal
         self.count_failure(client_address)
         return None
@@ -268,6 +276,7 @@ class Authenticator:
         principal = self._keys.principal(key) or await self._stored_principal(key, client_address)
         if principal is not None and user in ("", principal.user):
             if principal.key_id:
+                self.note_use(principal)
                 return principal
             if self.is_open_to(principal.user, client_address):
                 return await self._with_account(principal)

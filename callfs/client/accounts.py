@@ -89,6 +89,8 @@ class Key:
     :ivar access_key_id: the access key ID of an S3 key, or ``None`` for any other key.
     :ivar ssh_fingerprint: the ``SHA256:`` fingerprint of an SSH key, or ``None`` for any other key.
     :ivar signing: whether the key can sign tokens.
+    :ivar last_used_at: when the key was last used, or ``None`` if no use is recorded. It can be an hour behind.
+    :ivar never_used: whether the key is known to be unused. Versions up to 0.5.0 recorded no uses.
     """
 
     id: str
@@ -102,6 +104,8 @@ class Key:
     access_key_id: str | None = None
     ssh_fingerprint: str | None = None
     signing: bool = False
+    last_used_at: datetime | None = None
+    never_used: bool = False
 
 
 class AccountMethods(BaseClient):

@@ -526,6 +526,7 @@ def build(
         seconds=reactor.seconds,
         metrics=metrics,
         root=root_password,
+        note_use=filesystem.accounts.last_use.note,
     )
     credentials = RequestAuthenticator(authenticator, needs_account)
     feed = filesystem.changes

@@ -163,6 +163,8 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param confirmation: set for a session that asked for it, as those of the web UI do. Older nodes ignore it.
     :param is_signing: whether the key also signs tokens; see :mod:`callfs.fs.accounts.signing_keys`. It needs
         format 6.
+    :param last_used_at: the time of a use, less than an hour before the latest one. Sessions have none.
+    :param is_unused: whether the key is known never to have been used. It is false for one from before format 6.
     """
 
     user: str
@@ -181,6 +183,8 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     client_address: str = ""
     confirmation: Confirmation | None = None
     is_signing: bool = False
+    last_used_at: int | None = None
+    is_unused: bool = False
 
     def is_expired(self, now: int) -> bool:
         """Return whether the key has expired."""

@@ -158,6 +158,7 @@ class Requests:
                 raise
             self._unchecked_until = seconds() + _OUTAGE_SECONDS
         self._table.state.principal = self._login.principal
+        self._server.authenticator.note_use(self._login.principal)
 
     async def _initialize(self, client_version: int) -> bytes:
         if client_version < packets.VERSION:

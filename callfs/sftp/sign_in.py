@@ -151,6 +151,7 @@ class SignIn(SSHService):
         else:
             signed = NS(self._connection.sessionID) + bytes([_REQUEST]) + packet[: request.position]
             if _is_authentic(blob, algorithm, request.string(), signed):
+                authenticator.note_use(principal)
                 self._accept(principal, None)
             else:
                 self._log_failure("the signature is invalid")

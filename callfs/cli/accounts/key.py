@@ -43,9 +43,17 @@ def _expiry(found: Key) -> str:
     return local_time(found.expires_at) + (" (expired)" if found.expires_at <= datetime.now(UTC) else "")
 
 
+def _last_use(found: Key) -> str:
+    if found.last_used_at is not None:
+        return local_time(found.last_used_at)
+    return "never" if found.never_used else "unknown"
+
+
 def _print(found: Key) -> None:
     expires_at = None if found.expires_at is None else utc_time(found.expires_at)
     fields = asdict(found) | {"created_at": utc_time(found.created_at), "expires_at": expires_at}
+    if found.last_used_at is not None:
+        fields["last_used_at"] = utc_time(found.last_used_at)
     if found.key is None:
         del fields["key"]
     print_json(**fields)
@@ -157,10 +165,13 @@ def create(
 
 
 @key.command("list", epilog=STATUS_HELP)
+@click.option(
+    "-l", "--long", "is_long", is_flag=True, help="Also show when each key was last used, within an hour."
+)
 @_user_option
 @server_options
 @json_option
-def list_command(user: str | None, server: str, as_json: bool) -> None:
+def list_command(is_long: bool, user: str | None, server: str, as_json: bool) -> None:
     """List your stored keys, without their secrets. Keys in a configuration file are not included."""
     with connected("key list", server, _ADVICE) as client:
         keys = client.keys(user)
@@ -176,6 +187,9 @@ def list_command(user: str | None, server: str, as_json: bool) -> None:
         if any(each.ssh_fingerprint for each in keys):
             headers.append("SSH KEY")
             rows = [[*row, each.ssh_fingerprint or ""] for row, each in zip(rows, keys, strict=True)]
+        if is_long:
+            headers.append("LAST USED")
+            rows = [[*row, _last_use(each)] for row, each in zip(rows, keys, strict=True)]
         click.echo("\n".join(table(headers, rows)))
 
 

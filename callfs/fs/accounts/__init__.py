@@ -9,6 +9,7 @@ Users, groups and keys in the metadata store.
 - ``display_names``: validates and sets display names
 - ``homes``: creates home directories
 - ``namesakes``: warns about what stays with a name
+- ``last_use``: records when each key was last used
 - ``lookups``: limits the load from unknown keys
 - ``s3_keys``: derives S3 credentials
 - ``signing_keys``: derives and finds the keys that sign tokens

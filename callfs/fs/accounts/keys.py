@@ -83,6 +83,7 @@ def new_key(context: FileContext, name: str, user: User, key_id: str | None = No
         digests=(digest_of(token),),
         created_at=context.credential_time(),
         level=Level.MANAGE,
+        is_unused=not is_session(key_id) and context.metadata.supports(Feature.FORMAT_6),
     )
     return NewKey(key_id, key, token)
 

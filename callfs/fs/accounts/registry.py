@@ -14,6 +14,7 @@ from callfs.fs.accounts.groups import Groups
 from callfs.fs.accounts.homes import HOMES, create_home
 from callfs.fs.accounts.invitations import Invitations
 from callfs.fs.accounts.keys import Keys, first_key
+from callfs.fs.accounts.last_use import LastUse
 from callfs.fs.accounts.namesakes import inheritance_warning, removal_warning
 from callfs.fs.accounts.second_factors import SecondFactors
 from callfs.fs.accounts.sessions import Sessions
@@ -82,6 +83,7 @@ class Accounts:
         self._on_removed = on_removed
         self.groups = Groups(context)
         self.keys = Keys(context)
+        self.last_use = LastUse(context)
         self.sessions = Sessions(context, self.keys)
         self.second_factors = SecondFactors(context)
         self.invitations = Invitations(context)

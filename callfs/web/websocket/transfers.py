@@ -9,10 +9,12 @@ from typing import Any
 from autobahn.twisted.websocket import WebSocketServerFactory
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from callfs.errors import ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
+from callfs.model import Principal
 from callfs.telemetry.metrics import Metrics
 from callfs.web import write_options
 from callfs.web.cors import CorsPolicy
@@ -38,10 +40,12 @@ class _ActiveTransfer:
     transfer: UploadTransfer | DownloadTransfer
     connection: TransferConnection
     request_id: str
+    principal: Principal
     last_progress: object = None
 
 
 _SAME_ORIGIN_ONLY = CorsPolicy()
+_KEY_USE_SECONDS = 60.0
 
 
 class WebSocketTransfers:
@@ -102,7 +106,9 @@ class WebSocketTransfers:
         connection = TransferConnection(handshake, self._headers(request), transfer, self._limits, self._clock)
         connection.factory = self._factory
         connection.opened.addCallback(
-            lambda _: self._transfer_started(_ActiveTransfer(transfer, connection, request.request_id))
+            lambda _: self._transfer_started(
+                _ActiveTransfer(transfer, connection, request.request_id, request.principal)
+            )
         )
         return Upgraded(protocol=connection, traffic=connection.traffic)
 
@@ -136,7 +142,11 @@ class WebSocketTransfers:
     def _transfer_started(self, transfer: _ActiveTransfer) -> None:
         self._open.add(transfer)
         self._metrics.websocket_opened()
+        key_use = LoopingCall(self._filesystem.accounts.last_use.note, transfer.principal)
+        key_use.clock = self._clock
+        key_use.start(_KEY_USE_SECONDS, now=False)
         ended = transfer.connection.ended
+        ended.addCallback(lambda _: key_use.stop())
         ended.addCallback(lambda _: transfer.transfer.done)
         ended.addCallback(lambda _: self._transfer_ended(transfer))
 

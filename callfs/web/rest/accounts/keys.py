@@ -74,6 +74,8 @@ class _Key(Struct):
     :param access_key_id: the access key ID of an S3 key, or null for any other key.
     :param ssh_fingerprint: the SHA256 fingerprint of an SSH key, or null for any other key.
     :param signing: whether the key can sign tokens.
+    :param last_used_at: when the key was last used, or null if no use is recorded. It can be an hour behind.
+    :param never_used: whether the key is known to be unused. Versions up to 0.5.0 recorded no uses.
     """
 
     id: str
@@ -86,6 +88,8 @@ class _Key(Struct):
     access_key_id: str | None
     ssh_fingerprint: str | None
     signing: bool
+    last_used_at: DateTime | None
+    never_used: bool
 
 
 class NewKey(_Key):
@@ -224,4 +228,6 @@ def _describe(key_id: str, key: Key) -> _Key:
         access_key_id=access_key_id(key_id) if key.is_s3 else None,
         ssh_fingerprint=key.ssh_fingerprint,
         signing=key.is_signing,
+        last_used_at=None if key.last_used_at is None else rfc3339(key.last_used_at),
+        never_used=key.is_unused,
     )

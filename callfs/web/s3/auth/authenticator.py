@@ -146,6 +146,7 @@ class S3Authenticator:
             if not incoming.body.complete:
                 again = partial(self._verify_again, claim.access_key, secret, incoming.client_address)
                 incoming.body.sender = Sender(principal, again)
+            self._authenticator.note_use(principal)
             return principal, secret
         # The advice confirms a secret, so nothing may be awaited between this check and counting the failure.
         if without_body is not None and self._admitted_secret(incoming, without_body, secrets) is not None:
@@ -170,6 +171,7 @@ class S3Authenticator:
         signer = await self._authenticator.find_signer(access_key, client_address)
         if signer is None or secret not in signer[1]:
             raise _unknown_key()
+        self._authenticator.note_use(signer[0])
         return signer[0]
 
     def _check_v2_enabled(self) -> None:
