@@ -1,12 +1,13 @@
 // Creates and revokes API keys, S3 keys and SSH keys, and shows the settings for their clients.
 
 import { call, get, urlOf } from "../common/api.js";
-import { confirm, showDialog, showForm } from "../common/dialogs.js";
+import { showDialog, showForm } from "../common/dialogs.js";
 import { dateText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { encodePath } from "../common/paths.js";
 import { html, useId, useRef } from "../common/preact.js";
-import { Action, Copyable, Field, Loaded, Problem, Table, useJob, VERBATIM } from "../common/widgets.js";
+import { Action, Check, Copyable, Field, Loaded, Problem, Table, useJob, VERBATIM } from "../common/widgets.js";
+import { undoChanges } from "../files/rollback.js";
 import { LEVELS } from "../sharing/access.js";
 import { withConfirmation } from "./confirmation.js";
 import { revoked } from "./revocation.js";
@@ -112,6 +113,12 @@ function accessOf({ level, path }) {
   return level === "manage" ? "Same as the account" : `${LEVELS[level]} where the account can`;
 }
 
+/** The server records a key's use once per hour. Releases up to 0.5.0 did not record it. */
+function lastUseOf({ last_used_at: at, never_used: isUnused }) {
+  if (at) return dateText(at, true);
+  return isUnused ? "Never" : "Unknown";
+}
+
 async function createKey(user, isS3, endpoints, onCreated) {
   const fields = limitFields("For example: laptop backup");
   const submit = (values) => postKey({ ...values, user, s3: isS3 });
@@ -127,15 +134,22 @@ async function createKey(user, isS3, endpoints, onCreated) {
 
 /** The keys that `useLoad` has put in `result`, each with a button that revokes it. */
 export function KeyTable({ me, result }) {
-  async function revoke({ id, label }) {
+  async function revoke({ id, user, label, level }) {
     const text = id === me.key_id ? "You are signed in with this key, and will be signed out." : "Programs that use it lose access.";
-    const details = `${text} Links that were created with it stop working.`;
-    if (await confirm(`Revoke ${label || "this key"}?`, details, "Revoke", () => call("DELETE", `keys/${id}`))) result.reload();
+    const fields = html`
+      <p>${text} Links that were created with it stop working.</p>
+      ${id !== me.key_id && level !== "read" && html`<${Check} name="undoes" label="Then undo its changes to files, after a preview" />`}
+    `;
+    const submit = (values) => call("DELETE", `keys/${id}`).then(() => values);
+    const chosen = await showForm(`Revoke ${label || "this key"}?`, fields, { label: "Revoke", danger: true, submit });
+    if (chosen) result.reload();
+    if (chosen?.undoes) await undoChanges("/", { user, kind: "key", key_id: id, label });
   }
   const columns = [
     ["Key", (key) => html`${key.label || "No label"}<small>${identityOf(key)}</small>`],
     ["Access", accessOf],
     ["Created", (key) => dateText(key.created_at)],
+    ["Last used", lastUseOf],
     ["Expires", (key) => (key.expires_at ? dateText(key.expires_at) : "Never")],
     ["", (key) => html`<${Action} class="danger" run=${() => revoke(key)}>Revoke<//>`],
   ];

@@ -6,10 +6,11 @@ import { hrefOf, navigate } from "../common/router.js";
 import { share } from "../sharing/share.js";
 import { pickFiles, pickFolder } from "../uploads/panel.js";
 import { edit } from "./editor.js";
-import { may } from "./kinds.js";
+import { isFolder, may } from "./kinds.js";
 import { keyOf } from "./listing.js";
 import * as operations from "./operations.js";
 import { layout, rememberPosition } from "./preferences.js";
+import { undoChanges } from "./rollback.js";
 
 /** The entries that wait for a destination, as `{verb, entries, user}`, or null. */
 export const pending = new Store(null);
@@ -40,6 +41,7 @@ export function entryActions(entries, { listing, me, deselect, details }) {
     Move: all("delete") && ["move", () => choose("Move")],
     Copy: all("read") && me.level !== "read" && ["copy", () => choose("Copy")],
     Delete: all("delete") && ["trash", remove, { isDanger: true }],
+    "Undo changes": single && isFolder(single) && all("write") && ["undo", () => undoChanges(single.path)],
     "Show in folder": single && !listing.isFolder && ["folder", () => showInFolder(single)],
     Details: single && ["info", () => details.toggle(single), { isPressed: details.isShown }],
   });
@@ -59,6 +61,7 @@ export function folderActions({ listing: { folder, directory }, me, details }) {
     "New folder": canCreate && ["newFolder", () => operations.newFolder(folder)],
     "New text file": canCreate && ["write", "manage"].includes(me.level) && ["newFile", newFile],
     Share: may("read", directory) && ["people", () => share({ ...directory, name: nameOf(folder) })],
+    "Undo changes": may("write", directory) && ["undo", () => undoChanges(folder)],
     [isGrid ? "List view" : "Grid view"]: [isGrid ? "list" : "grid", () => layout.set(isGrid ? "list" : "grid")],
     Details: directory && ["info", () => details.toggle(), { isPressed: details.isShown }],
   });

@@ -12,6 +12,7 @@ import { notify } from "../common/toasts.js";
 import { Action, Field, Loaded, Tool } from "../common/widgets.js";
 import { AccessList, useAccess } from "../sharing/access.js";
 import { share } from "../sharing/share.js";
+import { authorText } from "./device-names.js";
 import { hasThumbnail, isFolder, may } from "./kinds.js";
 import { markModified, restore, saveAs } from "./operations.js";
 import { stat } from "./stat.js";
@@ -72,7 +73,7 @@ function Versions({ entry }) {
   }
   const item = (each) => html`
     <li key=${each.version}>
-      <span>${dateText(each.mtime, true)}<small>${sizeText(each.size)}, ${each.kind} by ${personText(each.retained_by)}</small></span>
+      <span>${dateText(each.mtime, true)}<small>${sizeText(each.size)}, ${each.kind} by <bdi>${authorText(each.retained_by, each.device)}</bdi></small></span>
       <${Action} run=${() => download(each)}>Download<//>
       <${Action} run=${() => bringBack(each)}>Restore<//>
     </li>

@@ -5,12 +5,12 @@ import { confirm } from "../common/dialogs.js";
 import { countText, dateText, durationText, numberText, sizeText } from "../common/format.js";
 import { useLoad, useTitle } from "../common/hooks.js";
 import { isWithin, parentOf } from "../common/paths.js";
-import { personText } from "../common/people.js";
 import { html, useMemo, useState } from "../common/preact.js";
 import { hrefOf } from "../common/router.js";
 import { notifyError } from "../common/toasts.js";
 import { Empty, Loaded, Table, Tool } from "../common/widgets.js";
 import { pathMatcher } from "../common/words.js";
+import { authorText } from "./device-names.js";
 import { FileIcon } from "./file-icon.js";
 import { isFolder, isPrivate } from "./kinds.js";
 import { labelOf } from "./operations.js";
@@ -105,7 +105,7 @@ function Row({ item, isInFolder, isSelected, onToggle, onRestore, onPurge, onTak
       </div>
       <div class="when">
         ${!isInFolder && html`
-          <small>${item.kind === "replaced" && "Replaced "}${dateText(item.retained_at, true)} by <bdi>${personText(item.retained_by)}</bdi></small>
+          <small>${item.kind === "replaced" && "Replaced "}${dateText(item.retained_at, true)} by <bdi>${authorText(item.retained_by, item.device)}</bdi></small>
           <small>${item.firm ? "Protected" : "Kept"} until ${dateText(item.expires_at)}</small>
         `}
       </div>
