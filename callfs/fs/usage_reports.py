@@ -105,7 +105,7 @@ class UsageReports:
 
     async def _history_at(self, principal: Principal, path: str) -> HistoryTotals:
         """Add up the first items at and below a path."""
-        page = await self._history.list(principal, path, recursive=True, limit=MAX_HISTORY_ITEMS)
+        page = await self._history.first_items(principal, path, MAX_HISTORY_ITEMS)
         trees: dict[str, Totals] = {}
         tree_ids, is_complete = (
             [item.inode.id for item in page.items if item.inode.is_directory],

@@ -103,10 +103,39 @@ class TestStrandedFiles(IdentityCase):
     async def test_a_name_whose_trace_has_expired_is_replaced(self):
         await self.close()
         await self.rename("/team/trip/sub", "/team/trip/secret", CARL)
+        await self.rename("/team/trip", "/team/tour", CARL)
+        await self.move("/team", "/club")
         await self.advance(8 * DAY)
-        await self.remove("/team/trip", CARL)
+        await self.remove("/club/tour", CARL)
         first, second = sorted(await self.stranded())
-        assert (first, second[:17], second[-2:]) == ("/team/trip/a", "/team/trip/moved-", "/b")
+        assert (first, second[:17], second[-2:]) == ("/club/tour/a", "/club/tour/moved-", "/b")
+
+    async def test_opening_the_directory_again_hides_nothing(self):
+        await self.close()
+        await self.remove("/team/trip/a", CARL)
+        await self.close(mode=0o755)
+        assert await self.stranded() == {"/team/trip/a": b"edited by erin"}
+
+    async def test_a_file_that_is_moved_into_a_closed_directory(self):
+        await self.close("/team/trip/sub")
+        await self.move("/team/trip/a", "/team/trip/sub/secret-a")
+        await self.remove("/team/trip/sub/secret-a", CARL)
+        assert list((await self.stranded()).values()) == [b"edited by erin"]
+
+    async def test_being_charged_for_content_is_not_having_written_it(self):
+        await self.close()
+        await self.put("/team/trip/secret", b"secret", CARL)
+        await self.filesystem.session(ADMIN).set_attributes("/team/trip/secret", AttributeChanges(owner="dora"))
+        await self.remove("/team/trip", CARL)
+        assert await self.stranded() == FILES
+
+    async def test_a_time_outside_the_share_does_not_count(self):
+        await self.advance(1)
+        await self.grant("/team", "user:dora", Level.NONE)
+        await self.put("/team/trip/a", b"secret", CARL)
+        await self.close_and_delete()
+        await self.grant("/team", "user:dora", Level.WRITE)
+        assert await self.stranded() == {"/team/trip/sub/b": b"b"}
 
     async def test_deleting_one_by_one_before_and_after_closing(self):
         await self.remove("/team/trip/a", CARL)

@@ -151,6 +151,12 @@ class History:
         scan = partial(search.scan, path, recursive, by_time=(kinds or HISTORY_KINDS) if by_time else None)
         return await self._page(f"newest {path}" if by_time else f"list {path}", scan, kinds, cursor, limit)
 
+    async def first_items(self, principal: Principal, path: str, limit: int) -> ItemPage:
+        """Like a recursive :meth:`list`, but without the stranded files, which can be parts of other items."""
+        return await self._page(
+            f"list {path}", partial(self._reader(principal, path).scan, path, True), None, None, limit
+        )
+
     async def _page(
         self,
         request: str,

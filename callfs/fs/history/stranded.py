@@ -3,7 +3,7 @@ A *stranded* file was deleted in or with a directory of a share that its owner c
 
 While the owner has ``write`` on the share, they can copy out the last version that they could read. It appears as
 it was at that time, because later names, attributes and content may be secret. If the records do not show that
-time, as for a directory that was closed before format 6, they get the last version that they wrote.
+time, as for a directory that was closed before format 6, they get only content that they wrote.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from callfs.fs.prefetch import Prefetched
 from callfs.grants import settings_of
 from callfs.metadata.decisions.history.retention import retained_inside
 from callfs.metadata.history.access import was_in_scope
+from callfs.metadata.history.authors import edits_of
 from callfs.metadata.history.items import ITEM_DEPTH, MAX_ANCESTORS, Kind, Retained, is_unfinished, retained_of
 from callfs.metadata.history.lineage import stay_of
 from callfs.metadata.history.periods import end_of_period, first_since
@@ -77,10 +78,12 @@ class StrandedFiles:
     Recognizes one principal's stranded files, for one request.
 
     :ivar reader: the principal's view of the history, including the items that they may not see.
+    :ivar are_possible: whether the principal can have any. Older nodes could not continue a listing with them.
     """
 
     def __init__(self, metadata: IMetadataStore, principal: Principal, now: int) -> None:
         self.reader = ItemReader(metadata, principal, now, yields_hidden=True)
+        self.are_possible = metadata.rules >= 6 and principal.level >= Level.WRITE and not principal.is_admin
         self._metadata = metadata
         self._principal = principal
         self._facts = Prefetched(metadata)
@@ -120,7 +123,7 @@ class StrandedFiles:
         principal, inode = self._principal, item.inode
         if item.access or inode.is_directory or inode.owner != principal.user or is_unfinished(inode):
             return None
-        if principal.level < Level.WRITE or not was_in_scope(principal, item.place):
+        if not self.are_possible or not was_in_scope(principal, item.place):
             return None
         if not may_be_stranded(inode.owner, item.retained):
             return None
@@ -164,22 +167,21 @@ class StrandedFiles:
         user = self._principal.user
         if all(depth < barrier.depth or owner == user for depth, owner in retained.closed):
             return retained.at, retained.path.split("/")[barrier.depth + 1 :]
-        ends = {retained.at}
-        for inode_id in retained.ancestor_ids:
-            if (directory := await self._inode(inode_id)) is not None:
-                ends.update(ends_of_access(directory))
+        ancestors = [inode for each in retained.ancestor_ids if (inode := await self._inode(each)) is not None]
+        ends = {retained.at, *(stay_of(each).since for each in (*ancestors, file))}
+        ends.update(*map(ends_of_access, ancestors))
         for at in sorted((end - 1 for end in ends), reverse=True):
             if end_of_period(file, retained.at, at) is not None:
                 route = await self._route(file, barrier.share, at)
                 directories = [step.inode for step in reversed(route[1:])]
                 if could_read(self._principal, directories, at) and route[0].inode.owner == user:
-                    return at, _names(route, barrier, file)
-        if charged_user(file) != user:
+                    return at, _names(route, barrier)
+        if _writer(file, ancestors) != user:
             return None
         at, stay = first_since(file), stay_of(file)
         if stay.document_since <= at:  # an editor may have written it under a temporary name
             at = max(at, stay.since)
-        return at, _names(await self._route(file, barrier.share, at), barrier, file)
+        return at, _names(await self._route(file, barrier.share, at), barrier)
 
     async def _route(self, file: Inode, share: str, at: int) -> list[_Step]:
         """Return a file and its ancestors at a time, deepest first, as far as they are known."""
@@ -191,8 +193,9 @@ class StrandedFiles:
                 moves = (await self._moves_in(share)).get(step.id, ())
                 left = next((each for each in moves if stay_of(each).since <= at < retained_of(each).at), None)
                 if left is None:
-                    break
-                step = _step_of(left)._replace(inode=replace(inode, owner=left.owner))
+                    step = _Step(inode, step.id, ends_of_access(inode).get(at + 1, ""), _placeholder(step.id))
+                else:
+                    step = _step_of(left)._replace(inode=replace(inode, owner=left.owner))
             route.append(step)
             inode = await self._inode(step.parent_id) if step.parent_id else None
         return route
@@ -219,16 +222,27 @@ def _step_of(inode: Inode) -> _Step:
     return _Step(inode, retained.file_id, parent_id, paths.name(retained.path))
 
 
-def _names(route: Sequence[_Step], barrier: _Barrier, file: Inode) -> list[str]:
-    """Return the names below the barrier along a route. A placeholder stands for the part that is unknown."""
+def _writer(file: Inode, ancestors: Sequence[Inode]) -> str | None:
+    """Return who wrote a file's content, if that is known."""
+    if (edits := edits_of(file)) and edits[0].actor.user:
+        return edits[0].actor.user
+    # Older releases recorded only who is charged for it, and moving a directory can change that.
+    return None if any(stay_of(each).since > first_since(file) for each in ancestors) else charged_user(file)
+
+
+def _names(route: Sequence[_Step], barrier: _Barrier) -> list[str]:
+    """Return the names below the barrier along a route. A placeholder stands for any other directory."""
     names: list[str] = []
     for step in route:
         names.insert(0, step.name)
         if step.parent_id == barrier.id:
             return names
-    if not route:
-        return [f"moved-{file.id[-8:]}"]
-    return [f"moved-{(route[0].parent_id or file.id)[-8:]}", route[0].name]
+    file = route[0]
+    return [_placeholder(file.parent_id), file.name] if file.parent_id else [_placeholder(file.id)]
+
+
+def _placeholder(inode_id: str) -> str:
+    return f"moved-{inode_id[-8:]}"
 
 
 def _as_of(file: Inode, path: str, at: int) -> Inode:

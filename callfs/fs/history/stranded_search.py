@@ -15,6 +15,7 @@ from callfs.fs.history.stranded import StrandedFile, StrandedFiles, may_be_stran
 from callfs.fs.history_items import FoundItem, Position
 from callfs.grants import settings_of
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, Kind, is_version, retained_of
+from callfs.metadata.history.lineage import lineage_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access
@@ -74,16 +75,20 @@ class StrandedSearch:
             if file is not None and file.path == path:
                 return file
         for directory in HIDDEN_DIRECTORIES if is_version(version) else ():
-            async with aclosing(self.within(paths.join(directory, version))) as files:
+            async with aclosing(self._within(paths.join(directory, version), name=paths.name(path))) as files:
                 async for _, file in files:
                     if file is not None and file.path == path:
                         return file
         return None
 
-    async def within(
-        self, hidden_path: str, after: str = ""
+    async def _within(
+        self, hidden_path: str, after: str = "", name: str | None = None
     ) -> AsyncGenerator[tuple[str, StrandedFile | None], None]:
-        """Yield the stranded files at and below a hidden path, with their positions and some in between."""
+        """
+        Yield the stranded files at and below a hidden path, with their positions and some in between.
+
+        :param name: allows skipping the files that never had this name.
+        """
         if (item := await self._reader.at_hidden_path(hidden_path)) is None:
             return
         if not item.inode.is_directory:
@@ -94,7 +99,7 @@ class StrandedSearch:
                 for inode in page:
                     if inode.is_directory:
                         may_be_shut_out |= inode.owner != user and is_private(inode.mode)
-                    elif may_be_shut_out and inode.owner == user:
+                    elif may_be_shut_out and inode.owner == user and _may_have_had(inode, name):
                         entry = await self._reader.at_hidden_path(
                             hidden_path + inode.path.removeprefix(paths.ELLIPSIS)
                         )
@@ -106,7 +111,7 @@ class StrandedSearch:
     ) -> Scan:
         if after[:1] == (_IN_TREE,):
             tree, last, after = after[1], after[2], after[3:]
-            async with aclosing(self.within(tree, last)) as files:
+            async with aclosing(self._within(tree, last)) as files:
                 async for last, file in files:
                     yield (_IN_TREE, tree, last, *after), file
         if by_time is None:
@@ -120,7 +125,7 @@ class StrandedSearch:
                     yield position, await self._files.recognize(item) or visible
                 elif item is not None and recursive and await self._may_contain_any(item):
                     yield (_IN_TREE, item.hidden_path, "", *position), visible
-                    async with aclosing(self.within(item.hidden_path)) as files:
+                    async with aclosing(self._within(item.hidden_path)) as files:
                         async for last, file in files:
                             yield (_IN_TREE, item.hidden_path, last, *position), file
                 else:
@@ -133,7 +138,9 @@ class StrandedSearch:
 
     async def _may_contain_any(self, tree: FoundItem) -> bool:
         principal, directories = self._principal, (*tree.place.chain, *(tree.place.origin or ()))
-        if principal.is_admin or all(settings_of(each).level_of(principal) < Level.WRITE for each in directories):
+        if not self._files.are_possible or all(
+            settings_of(each).level_of(principal) < Level.WRITE for each in directories
+        ):
             return False
         if tree.inode.owner == principal.user and not tree.is_readable:
             return True
@@ -142,7 +149,7 @@ class StrandedSearch:
     async def _outermost_unseen(self, path: str) -> str:
         """Return a path, or if the principal sees nothing there, its first ancestor that is closed or missing."""
         access = Access.along(self._principal, await self._metadata.get_chain(path))
-        if self._principal.is_admin or access.inode.path == path:
+        if not self._files.are_possible or access.inode.path == path:
             return path
         if max(access.by_grants, access.on_parent) < Level.WRITE:
             return path
@@ -151,3 +158,7 @@ class StrandedSearch:
                 if item is not None and item.access is not None:
                     return path
         return (*paths.ancestors(path), path)[len(access.chain) - (access.by_grants < Level.WRITE)]
+
+
+def _may_have_had(file: Inode, name: str | None) -> bool:
+    return name in (None, paths.name(file.path)) or lineage_of(file).stay is not None

@@ -23,7 +23,7 @@ const GROUPS = {
 export const changesOf = ({ steps }) => steps.filter((step) => !step.problem && !step.kept);
 
 /** @param {Report} report */
-export const isComplete = ({ steps, warnings }) => !warnings.length && steps.every((step) => !step.problem);
+const isComplete = ({ steps, warnings }) => !warnings.length && steps.every((step) => !step.problem);
 
 /** @param {Step} step */
 function cellOf({ path, problem, kept, displaced_to: displaced }) {

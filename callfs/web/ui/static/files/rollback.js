@@ -6,17 +6,19 @@ import { countText, dateText, sentence } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { personText } from "../common/people.js";
 import { html, useEffect, useRef, useState } from "../common/preact.js";
-import { notify, notifyError } from "../common/toasts.js";
 import { Action, Check, Field, Form, Loaded } from "../common/widgets.js";
 import { authorText } from "./device-names.js";
 import { markModified, running } from "./operations.js";
-import { changesOf, isComplete, RollbackReport } from "./rollback-report.js";
+import { changesOf, RollbackReport } from "./rollback-report.js";
 
 /** @typedef {import("./device-names.js").Device} Device */
 /** @typedef {import("./rollback-report.js").Report} Report */
 /** @typedef {Device & {changes: number, first_at: string, last_at: string}} Activity */
 /** @typedef {{text: string, filter: {user?: string, key?: string}, activities: Activity[]}} Choice */
 /** @typedef {{choice: Choice, query: Record<string, unknown> & {to: string}, report: Report}} Plan */
+
+const TITLE = "Undo changes";
+const ATTRIBUTES = { class: "wide rollback" };
 
 /**
  * Return who has changed something at or below a path. A device can occur several times.
@@ -97,6 +99,12 @@ async function runRollback(path, query, onProgress, signal) {
   return report;
 }
 
+/** @param {{report: Report, close: () => void}} properties */
+const Result = ({ report, close }) => html`
+  <${RollbackReport} report=${report} />
+  <p class="buttons"><button class="main" onClick=${() => close()}>Done</button></p>
+`;
+
 /** @param {{path: string, choices: Choice[], close: () => void}} properties */
 function Rollback({ path, choices, close }) {
   const [choice, setChoice] = useState(choices[0]);
@@ -124,12 +132,11 @@ function Rollback({ path, choices, close }) {
     running.set(running.value.filter((/** @type {object} */ each) => each !== task));
     markModified();
     if (!lifetime.signal.aborted) setResult(report);
-    else if (isComplete(report)) notify(`Undid ${countText(changesOf(report).length, "change")}.`);
-    else notifyError(new Error("Not all changes were undone. Preview them again to see which."), report.warnings);
+    else showDialog(TITLE, (/** @type {() => void} */ done) => html`<${Result} report=${report} close=${done} />`, ATTRIBUTES);
   }
 
   const status = progress && html`<p class="hint" role="status">${progress}</p>`;
-  if (result) return html`<${RollbackReport} report=${result} /><p class="buttons"><button class="main" onClick=${() => close()}>Done</button></p>`;
+  if (result) return html`<${Result} report=${result} close=${close} />`;
   /** @param {{target: HTMLSelectElement}} event */
   const onChange = ({ target }) => setChoice(choices[target.selectedIndex]);
   // The form is only hidden, so that it keeps its values for another preview.
@@ -175,5 +182,5 @@ function Content({ path, close, ...options }) {
  */
 export function undoChanges(path, device) {
   const content = (/** @type {() => void} */ close) => html`<${Content} ...${{ path, device, close }} allowsEverybody=${path !== "/"} />`;
-  return showDialog("Undo changes", content, { class: "wide rollback" });
+  return showDialog(TITLE, content, ATTRIBUTES);
 }

@@ -179,7 +179,7 @@ function Trash({ me, scope, version }) {
     return true;
   }
   async function empty() {
-    const all = (await everything()).filter((item) => !item.stranded);
+    const all = await everything();
     return !all.length || purgeItems(all, "Empty the trash?");
   }
   async function selectEverything() {
