@@ -325,6 +325,24 @@ class InsufficientStorage(CallFSError):
     code = "INSUFFICIENT_STORAGE"
 
 
+EMPTYING_DESTROYS = "which destroys the deleted files and old versions there for good"
+"""The clause that follows any advice to empty the trash."""
+
+
+class HistoryProtected(InsufficientStorage):
+    """Only a purge of protected history would make room. Clients see it as its base class."""
+
+    CAUSE = "recently deleted and overwritten files are protected"
+
+    @classmethod
+    def of(cls, full: str) -> HistoryProtected:
+        """Return the error for a full disk or store."""
+        return cls(
+            f"{full} is full, and {cls.CAUSE}; ask an administrator to add space, or restore what you need and "
+            f"then run 'callfs trash empty PATH', {EMPTYING_DESTROYS}"
+        )
+
+
 class QuotaExceeded(CallFSError):
     """The change would exceed the quota of a directory or user."""
 

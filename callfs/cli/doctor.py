@@ -96,6 +96,7 @@ def doctor() -> None:
         for text in loaded.doubts
     )
     show(check_machine(config, running_pid(config)))
+    show(check_history_protection(config))
     show(check_host_keys(config))
     show(check_thumbnail_sandbox(config))
 
@@ -149,6 +150,15 @@ def check_sharing(config: Config, root: Inode) -> list[Finding]:
     text = "SFTP clients that copy modes, such as scp -p, can open private entries and close shared ones"
     step = "unless scripts rely on that, run callfs policy set / --sharing explicit"
     return [Finding(Code.SHARING_NOT_EXPLICIT, about(Kind.SHARING), text, step, is_advisory=True)]
+
+
+def check_history_protection(config: Config) -> list[Finding]:
+    """Recommend ``limits.protect_history_for`` to a node that has only the setting that every setup writes."""
+    if not config.limits.protect_fresh_history or config.limits.protect_history_for is not None:
+        return []
+    text = "a device that overwrites many files can fill the disk or a quota, which purges the originals"
+    step = "to refuse its writes instead, set limits.protect_history_for to 7d and reload; 0 ends this note"
+    return [Finding(Code.HISTORY_UNPROTECTED, about(Kind.HISTORY), text, step, is_advisory=True)]
 
 
 def check_host_keys(config: Config) -> list[Finding]:

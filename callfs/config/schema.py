@@ -78,7 +78,9 @@ BUCKET = Text(
 
 Flag = Annotated[bool, Boolean()]
 Seconds = Annotated[float, Duration()]
-Retention = Annotated[float, Duration(allow_zero=True, max_days=36600, is_long=True)]
+MAX_RETENTION_DAYS = 36600
+_RETENTION = Duration(allow_zero=True, max_days=MAX_RETENTION_DAYS, is_long=True)
+Retention = Annotated[float, _RETENTION]
 Keys = tuple[Secret, ...]
 OptionalText = Annotated[str | None, Optional(Text())]
 OptionalSecret = Annotated[Secret | None, Optional(SecretText())]
@@ -343,6 +345,7 @@ class LimitsConfig:
     max_link_expiry: Seconds = float(MAX_LINK_SECONDS)
     max_retention: Retention = 3653 * 86400.0
     protect_fresh_history: Flag = False
+    protect_history_for: Annotated[float | None, Optional(_RETENTION)] = None
     auth_failures: Annotated[int, Integer(1)] = 10
     max_connections: Annotated[int, Integer(1)] = 10000
 

@@ -361,7 +361,8 @@ def build(
         cluster=ResilientThreadPool(_CLUSTER_THREADS, "callfs-cluster"),
     )
     keyring = Keyring(path=config.encryption.key_file)  # NodeKeys fills it
-    space_requests, reclaimer = build_space_guards(config, reactor, processes, lambda: early_purge)
+    quotas = QuotaSettings(config.limits.protect_fresh_history, config.limits.protect_history_for or 0)
+    space_requests, reclaimer = build_space_guards(config, reactor, processes, quotas, lambda: early_purge)
     disk = build_local_disk(
         config, reactor, pools.disk, pools.queries, metrics, wall_clock, failpoint, keyring, reclaimer
     )
@@ -434,7 +435,7 @@ def build(
         jobs=ThreadRunner(reactor, pools.disk),
         on_replication_queued=lambda: reconciler.kick(),
         has_disk=disk_is_present if disk is None else disk.presence.check,
-        quotas=QuotaSettings(config.limits.protect_fresh_history),
+        quotas=quotas,
         keys=keyring,
     )
     node_keys = NodeKeys(config, storage, disk, bucket, ThreadRunner(reactor, pools.queries), processes)
@@ -484,6 +485,7 @@ def build(
         has_disk=storage.has_disk,
         has_inline_space=inline_space_check(config, raw_store, reactor.seconds),
         free_inline_space=None if config.raft_metadata else space_requests.free_inline_space,
+        free_allowance=space_requests.free_allowance,
         failpoint=failpoint,
         jobs=ThreadRunner(reactor, pools.disk),
         s3_upload_slots=processes.semaphore(MAX_S3_CODED_UPLOADS),

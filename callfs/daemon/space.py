@@ -26,7 +26,7 @@ from callfs.jobs.purge.space_requests import Resource, SpaceRequests
 from callfs.jobs.purge.store_purge import StoreSpace, StoreTools
 from callfs.metadata.sqlite.disk import MIN_FREE_BYTES
 from callfs.runtime.threads import ThreadRunner
-from callfs.storage.context import StorageContext
+from callfs.storage.context import QuotaSettings, StorageContext
 
 _MARGIN_DIVISOR = 10
 """By default, no margin exceeds a tenth of its volume, or of Redis's ``maxmemory``."""
@@ -134,7 +134,7 @@ def _measure_disk(path: Path, data_directory: Path | None) -> tuple[int, int, bo
 
 
 def build_space_guards(
-    config: Config, reactor: Any, processes: ProcessModel, purge: Callable[[], EarlyPurge]
+    config: Config, reactor: Any, processes: ProcessModel, quotas: QuotaSettings, purge: Callable[[], EarlyPurge]
 ) -> tuple[SpaceRequests, Reclaimer]:
     """
     Build the guards of the store and of the disk, which make a write wait for the early purge if it lacks space.
@@ -145,6 +145,7 @@ def build_space_guards(
         processes.procedure("free_space", lambda request: purge().handle(request)),
         reactor,
         config.server.file_op_timeout,
+        quotas,
     )
     reclaimable = processes.procedure("reclaimable", lambda _: succeed(b"%d" % purge().reclaimable_bytes))
     return requests, Reclaimer(

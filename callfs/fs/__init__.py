@@ -19,6 +19,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``people``: the users, groups and display names that a principal may see
 - ``quotas``, ``usage/``, ``usage_reports``: admission under quotas, and the totals behind them
 - ``history_allowance``: the history that a quota allows
+- ``history_protection``: the period within which no shortage purges history
 - ``policies``: storage and history policies of directories
 - ``history/``, ``history_items``, ``history_order``: the trash, versions and rollback
 - ``changes/``, ``feed_entries``, ``webhooks/``: the change feed and its subscribers

@@ -14,6 +14,7 @@ from callfs.fs.usage.reader import UsageReader
 from callfs.fs.users import Users
 from callfs.ids import new_inode_id, new_inode_ids
 from callfs.locks.interfaces import ILease, ILockService
+from callfs.metadata.quotas import Shortfall
 from callfs.model import MAX_LINK_SECONDS, Link
 from callfs.paths import depth
 from callfs.runtime.deferreds import is_settled, release_if_cancelled
@@ -59,6 +60,7 @@ class FileContext(StorageContext):
     :param on_garbage_queued: called when a command may have queued garbage for this node.
     :param has_inline_space: a function that returns whether the metadata store's disk has space for inline content.
     :param free_inline_space: a function that purges history to make such space, and returns whether it has.
+    :param free_allowance: the same for the history that a quota allows.
     """
 
     locks: ILockService
@@ -68,6 +70,7 @@ class FileContext(StorageContext):
     on_garbage_queued: Callable[[], None]
     has_inline_space: Callable[[], bool] = always_true
     free_inline_space: Callable[[], Awaitable[bool]] | None = None
+    free_allowance: Callable[[Shortfall], Awaitable[bool]] | None = None
 
     def parent_ids(self, path: str) -> tuple[str, ...]:
         """Return enough new inode IDs for all ancestors of ``path``."""

@@ -7,7 +7,8 @@ and the rest is *private*. Each pool has an allowance of twice the quota. The us
 private pool, and never below the quota.
 
 :mod:`callfs.jobs.purge.quota_purge` purges a pool that exceeds its allowance. With ``limits.protect_fresh_history``
-it spares the history of the last day, and writes are refused instead.
+it spares the history of the last day, and writes are refused instead. ``limits.protect_history_for`` does the same
+for its period.
 """
 
 from __future__ import annotations
@@ -18,18 +19,30 @@ from typing import cast
 
 import msgspec
 
-from callfs.errors import QuotaExceeded
+from callfs.errors import EMPTYING_DESTROYS, QuotaExceeded
 from callfs.fs.context import FileContext
+from callfs.fs.history_protection import protected_period
 from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.reader import Accuracy
 from callfs.fs.usage.records import UserTotals
 from callfs.grants import USER, settings_of
-from callfs.metadata.history.policy import rule_of
-from callfs.metadata.quotas import MAX_LIMIT, NO_QUOTA, NOTHING, Totals, charged_user, limits_of, user_account
+from callfs.metadata.history.early_purges import FRESH_PERIOD
+from callfs.metadata.history.policy import SECOND, rule_of
+from callfs.metadata.quotas import (
+    MAX_LIMIT,
+    NO_QUOTA,
+    NOTHING,
+    Shortfall,
+    Totals,
+    charged_user,
+    limits_of,
+    user_account,
+)
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_part
 from callfs.model import Inode, Level, Principal, Quota
 from callfs.permissions import OTHERS_MAY_READ
-from callfs.runtime.quantities import amount_text, excess_text
+from callfs.runtime.quantities import amount_text, count_text, excess_text, text_from_seconds
+from callfs.storage.context import StorageContext
 
 
 class Grace(msgspec.Struct, frozen=True):
@@ -54,6 +67,24 @@ class Exempt(msgspec.Struct, frozen=True):
 GRACES = RecordKind("job/quota-grace", Grace)
 EXEMPTIONS = RecordKind("job/quota-exempt", Exempt)
 """Both are named by the user. The purge maintains the exemptions of the users whose history exceeds their quota."""
+
+
+async def allowance_exceeded(context: StorageContext, shortfall: Shortfall) -> QuotaExceeded:
+    """Return the error for a write that :func:`check_write` has refused."""
+    period = await spared_period(context)
+    days, rest = divmod(period, 86_400 * SECOND)
+    age = text_from_seconds(period / SECOND) if rest else count_text(days, "day").removeprefix("1 ")
+    who = "ask a manager of the shared directory to run" if shortfall.is_shared else "run"
+    return QuotaExceeded(
+        f"the quota of the user {shortfall.user} would be exceeded: it has no more room for the files that they "
+        f"deleted or overwrote in the last {age}, which are protected; wait, ask an administrator to raise the "
+        f"quota, or restore what you need and then {who} 'callfs trash empty PATH', {EMPTYING_DESTROYS}"
+    )
+
+
+async def spared_period(context: StorageContext) -> int:
+    """Return the age up to which a quota refuses writes instead of purging history, or 0."""
+    return max(await protected_period(context), FRESH_PERIOD if context.quotas.protects_fresh_history else 0)
 
 
 def allowance(unit: str, limit: int, charged: Totals, grace: Grace | None) -> int:
@@ -107,9 +138,9 @@ async def check_write(
     size: int,
     max_size: int,
     is_part: bool = False,
-) -> int:
+) -> int | Shortfall:
     """
-    Refuse a write that would make the purge take fresh history. Return the largest size that would not.
+    Return the largest size of a write that needs no purge of protected history, or what ``size`` itself lacks.
 
     :param totals: the principal's current totals.
     :param path: the path of the file, or an empty string if it is not known yet.
@@ -122,7 +153,7 @@ async def check_write(
         total = totals.total + Totals(files, candidate)
         return all(getattr(total, unit) <= 2 * limit for unit, limit in limits.items())
 
-    if is_within_twice_the_quota(max_size):
+    if is_within_twice_the_quota(max_size) or not await spared_period(context):
         return max_size
     chain = await context.metadata.get_chain(path) if path else ()
     kept, ordinary = totals.charged, totals.ordinary
@@ -135,23 +166,19 @@ async def check_write(
     exempt, in_share = Exempt() if stored is None else stored.value, is_shared(user, chain)
     pool, grace = ordinary + -(exempt.shared if in_share else exempt.private), await read_grace(context, user)
 
-    def is_refused(candidate: int) -> bool:
+    def shortfall(candidate: int) -> Shortfall | None:
         charged = kept + Totals(files, candidate)
         for unit, limit in limits.items():
             grows = getattr(charged + ordinary, unit) > getattr(totals.total, unit)
-            if grows and getattr(pool, unit) > allowance(unit, limit, NOTHING if in_share else charged, grace):
-                return not is_within_twice_the_quota(candidate)
-        return False
+            excess = getattr(pool, unit) - allowance(unit, limit, NOTHING if in_share else charged, grace)
+            if grows and excess > 0 and not is_within_twice_the_quota(candidate):
+                return Shortfall(user, in_share, unit, excess)
+        return None
 
-    if is_refused(size):
-        who = "ask a manager of the shared directory to empty its trash" if in_share else "empty your trash"
-        raise QuotaExceeded(
-            f"the quota of the user {user} would be exceeded: it has no more room for the files that they "
-            f"deleted or overwrote in the last day, which are protected; {who} ('callfs trash empty'), "
-            "wait a day, or ask an administrator to raise the quota"
-        )
+    if (missing := shortfall(size)) is not None:
+        return missing
     # The limit comes from the verdict itself, so that they cannot differ. A refusal holds for all larger sizes.
-    return size + bisect_left(range(size + 1, max_size + 1), True, key=is_refused)
+    return size + bisect_left(range(size + 1, max_size + 1), True, key=lambda each: shortfall(each) is not None)
 
 
 async def check_restore(context: FileContext, principal: Principal, entry: Inode) -> None:

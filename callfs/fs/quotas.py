@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import Conflict, QuotaExceeded
 from callfs.fs.context import FileContext, locked
-from callfs.fs.history_allowance import check_write
+from callfs.fs.history_allowance import allowance_exceeded, check_write
 from callfs.fs.usage.bounds import Bound
 from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.overwrites import overwritten_bytes
@@ -26,6 +26,7 @@ from callfs.metadata.decisions.history.unfinished import KeepUnfinished
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS, check_demands, part_demands, write_demands
 from callfs.metadata.quotas import NO_QUOTA, NOTHING, USER_PREFIX, Totals, Usage, limits_of, own_quota, user_account
 from callfs.model import Inode, Principal, Quota
+from callfs.runtime.unadmitted import AdmissionRequired, may_reclaim
 
 R = TypeVar("R")
 
@@ -122,9 +123,7 @@ async def _ample_bounds(context: FileContext, quotas: Mapping[str, Quota], size:
         for account, bound in bounds.items():
             if not _has_room(bound.charged, quotas[account], size):
                 return False
-            if context.quotas.protects_fresh_history and not _has_room(
-                bound.with_history, quotas[account], size, 2
-            ):
+            if not _has_room(bound.with_history, quotas[account], size, 2):
                 return False
         return True
 
@@ -186,13 +185,19 @@ async def _check_history(
     :param limit: the largest size that the quotas allow. The result is lower if the history allows less.
     :param reserved: the other files that the user is about to write.
     """
-    totals = reading.users.get(user_account(principal.user))
-    if not context.quotas.protects_fresh_history or totals is None or reading.accuracy is not Accuracy.CURRENT:
-        return limit
-    largest = await check_write(
-        context, principal, totals.plus(Area.LIVE, reserved), path, size, limit or size, is_part
-    )
-    return None if limit is None else largest
+    account = user_account(principal.user)
+    while (totals := reading.users.get(account)) is not None and reading.accuracy is Accuracy.CURRENT:
+        result = await check_write(
+            context, principal, totals.plus(Area.LIVE, reserved), path, size, limit or size, is_part
+        )
+        if isinstance(result, int):
+            return None if limit is None else result
+        if not may_reclaim():
+            raise AdmissionRequired("the history has no room for this write")
+        if context.free_allowance is None or not await context.free_allowance(result):
+            raise await allowance_exceeded(context, result)
+        reading = await _read(context, principal, [account], size)
+    return limit
 
 
 def _expected_accounts(context: FileContext, command: Command[Any]) -> Collection[str]:

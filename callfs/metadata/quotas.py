@@ -44,6 +44,15 @@ Usage = dict[str, Totals | None]
 """The totals of some accounts. ``None`` means that they are being recounted, which suspends the account's quota."""
 
 
+class Shortfall(msgspec.Struct, frozen=True, array_like=True):
+    """The amount, in ``bytes`` or ``files``, by which a write would exceed the allowance of a user's history."""
+
+    user: str
+    is_shared: bool
+    unit: str
+    amount: int
+
+
 def user_account(user: str) -> str:
     """Return the account of a user."""
     return USER_PREFIX + key_part(user)

@@ -26,6 +26,7 @@ Low-level building blocks that the rest of CallFS runs on.
 ``disk_space.py``         Detects full disks and keeps an emergency reserve
 ``sqlite_space.py``       Diagnoses transient SQLite write failures
 ``written_file.py``       Tracks which file the current request is writing
+``recovering.py``         Lets a recovery use the headroom of the metadata store
 ``unadmitted.py``         Keeps a write from reclaiming space before it is admitted
 ``mounts.py``             Reads the mount table and detects unmounted disks
 ``copy_on_write.py``      Controls copy-on-write for directories on btrfs

@@ -104,9 +104,13 @@ class ClusterCache:
 
 @dataclass
 class QuotaSettings:
-    """:param protects_fresh_history: the current value of ``limits.protect_fresh_history``."""
+    """
+    :param protects_fresh_history: the current value of ``limits.protect_fresh_history``.
+    :param protected_seconds: that of ``limits.protect_history_for``, or 0; see ``fs.history_protection``.
+    """
 
     protects_fresh_history: bool = False
+    protected_seconds: float = 0
 
 
 def never_rewound() -> Deferred[bool]:

@@ -274,6 +274,8 @@ limits:
   #max_retention: 3653d
   # Refuse a write if a user's quota would otherwise purge history of the last day
   #protect_fresh_history: false
+  # Refuse a write if a full disk, metadata store or quota would otherwise purge history up to this age, such as 7d
+  #protect_history_for:
   # Failed authentication attempts per minute before requests get 429
   #auth_failures: 10
   # New connections beyond this limit get 503

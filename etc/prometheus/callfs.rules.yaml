@@ -59,6 +59,8 @@ groups:
         #   *_purge          History was purged early within the last three days. The prefix is the reason: disk,
         #                    metadata, quota or lost.
         #   *_purge_paused   Space is short, but an early purge would free nothing.
+        #   *_refusal        A write was refused within the last three days to keep protected history. The prefix
+        #                    is what was full: disk, metadata or quota.
         expr: max by (job, name, severity) (callfs_alarm) > 0
         for: 5m
         annotations:

@@ -106,7 +106,7 @@ def test_a_terminal_asks_again(node):
     occupy(node, 443)
     password = "correct horse battery"
     answers = ["missing.example.org", "Files.Example.org.", "443", "8443", "other", "self-signed", "short", "short"]
-    answers += [password, password, "backups", "none", "", "", "", "https://127.0.0.1:1/secret", "y", "n"]
+    answers += [password, password, "backups", "none", "", "", "", "", "https://127.0.0.1:1/secret", "y", "n"]
     before = node.run(STATE)
     assert node.attempt("on-terminal callfs setup", typed="\n".join([*answers, "n"]))
     assert node.output.count("Error: ") == 6
@@ -114,13 +114,16 @@ def test_a_terminal_asks_again(node):
     kept = node.read("/run/callfs-setup.answers")
     assert (password in kept, "secret" in kept) == (False, False)
     fail(node, "callfs setup --yes", 2, "specify --host")
-    session = node.run("on-terminal callfs setup", typed="\n".join([*[""] * 3, password, password, *[""] * 7, "y"]))
+    session = node.run("on-terminal callfs setup", typed="\n".join([*[""] * 3, password, password, *[""] * 8, "y"]))
     assert ("sftp://files.example.org:2022" in session, "S3 API is at" in session) == (True, False)
     assert not node.path("/run/callfs-setup.answers").exists()
     assert "https://files.example.org:8443/. Sign in" in session
     assert "There are no nightly backups" in session
     assert "explicit" in node.run("callfs policy show /")
+    assert yaml.safe_load(node.read("/etc/callfs/config.yaml"))["limits"]["protect_history_for"] == "7d"
     assert "Nothing to change." in node.run("on-terminal callfs setup", typed="\n" * 6)
+    fail(node, "callfs setup --yes --protect-history-for 7", 2, "such as 7d")
+    assert 'protect_history_for: "0s"' in node.run("callfs setup --yes --dry-run --protect-history-for 0")
 
 
 def test_a_failure_or_an_interruption_leaves_a_working_node(node):

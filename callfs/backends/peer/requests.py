@@ -17,7 +17,7 @@ from callfs.backends.peer.circuit_breaker import BreakerState, CircuitBreaker
 from callfs.backends.peer.client import PeerClient, Recipient
 from callfs.backends.peer.metrics import PeerMetrics
 from callfs.backends.peer.responses import discard_body, error_text, header, read_small
-from callfs.errors import ContentLost, InsufficientStorage, PayloadTooLarge, PeerUnavailable
+from callfs.errors import ContentLost, HistoryProtected, InsufficientStorage, PayloadTooLarge, PeerUnavailable
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.request_body import RequestBody
 from callfs.runtime.http.response_body import BodyFailed
@@ -351,6 +351,8 @@ class PeerSession:
             return PayloadTooLarge(f"The content exceeds the maximum file size on node {self.instance_id}.")
         if status == 507:
             self.context.metrics.peer_failure(self.instance_id, "storage")
+            if HistoryProtected.CAUSE in text:
+                return HistoryProtected.of(f"the disk of node {self.instance_id}")
             return InsufficientStorage(f"the disk of node {self.instance_id} is full or not writable")
         return self.report_bad_response(f"status {status} {text}")
 

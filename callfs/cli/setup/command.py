@@ -76,6 +76,12 @@ _LOCK = "/run/callfs-setup.lock"
     type=click.Choice(["explicit", "modes"]),
     help="With explicit (recommended), local modes and SFTP's chmod neither share nor make anything private.",
 )
+@click.option(
+    "--protect-history-for",
+    metavar="DURATION",
+    help="Refuse writes instead of purging history up to this age for a full disk or quota. 7d is recommended; "
+    "0 turns it off.",
+)
 @click.option("--encrypt", is_flag=True, help="Encrypt new and existing files, and the backups.")
 @click.option(
     "--saved-copy",
@@ -136,8 +142,8 @@ def setup(**given: Any) -> None:
 
     Run the command as root. It asks for the answers that no option gives, and shows its changes before it makes
     them. It also restricts new users to their own and shared directories, keeps versions of overwritten files, and
-    saves the administrator's login. Explicit sharing and encryption are off unless you choose them. If / has no
-    retention period, it gets one of a week.
+    saves the administrator's login. Explicit sharing, protected history and encryption are off unless you choose
+    them. If / has no retention period, it gets one of a week.
 
     Run it again to change an answer. Keys, data and other settings are kept, and encryption is never disabled. If
     the service does not start or the CA refuses, the previous configuration is restored.

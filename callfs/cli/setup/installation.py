@@ -31,6 +31,7 @@ from callfs.config.secret import Secret
 from callfs.config.sources import ConfigurationError
 from callfs.offline.lineage import restore_record
 from callfs.offline.reporting import CommandFailed
+from callfs.runtime.quantities import seconds_from_text
 
 _TIMEOUT_SECONDS = 30.0
 
@@ -100,7 +101,9 @@ class Installation:
         loaded = self.load_with(trial)
         values, defaults = dict(loaded.config.items()), dict(Config().items())
         for key, value in trial.items():
-            if values[key] != (defaults[key] if value is None else value):
+            is_duration = isinstance(values[key], float) and isinstance(value, str)
+            wanted = seconds_from_text(value) if is_duration else value
+            if values[key] != (defaults[key] if wanted is None else wanted):
                 raise CommandFailed(
                     f"the service's {loaded.sources[key]} overrides {key}; remove it with 'systemctl edit callfs'"
                 )

@@ -57,6 +57,7 @@ class Options:
     no_offsite: bool
     offsite_credentials: str | None
     sharing: str | None
+    protect_history_for: str | None
     encrypt: bool
     saved_copy: str | None
     include_secrets: bool

@@ -20,6 +20,7 @@ from callfs.cli.setup.options import Options
 from callfs.cli.setup.prompts import NONE, Prompter, complain, until_valid
 from callfs.cli.setup.settings import (
     ACME,
+    DEFAULT_KEEP_SECONDS,
     FILES,
     HTTPS_PORT,
     LOOPBACK,
@@ -51,6 +52,9 @@ The certificate can be:
 _SHARING = """\
 Explicit sharing is recommended: editors and copy tools then never change who can read a file. In return, local
 modes and SFTP's chmod no longer make anything private; use the web UI or 'callfs chmod o-r' for that."""
+_PROTECTION = """\
+Protected history is recommended: a device that overwrites everything then cannot push the originals out. In
+return, a full disk or quota refuses writes, and deleted files free their space only after a week."""
 _ENCRYPTION = """\
 Encryption protects the content of files if a disk or a backup is stolen without the key file. If the key file and
 its saved copy are lost, so are all files and backups."""
@@ -91,7 +95,8 @@ class Interview:
             return self._with_repository(self._with_secrets(Answers(backup_directory=self._own_backup_directory())))
         answers = replace(self._listener(present_host(self._config)), password=self._password())
         directory = self._own_backup_directory()
-        answers = replace(answers, backup_directory=directory, sharing=self._sharing(), keys=self._keys(directory))
+        answers = replace(answers, backup_directory=directory, sharing=self._sharing())
+        answers = replace(answers, protected_seconds=self._protected_seconds(), keys=self._keys(directory))
         answers = self._with_repository(self._with_secrets(answers))
         return replace(answers, services=self._services(self._config, answers.certificate == PROXY))
 
@@ -121,6 +126,7 @@ class Interview:
             answers,
             backup_directory=backup_directory,
             sharing=options.sharing,
+            protected_seconds=self._protected_seconds(),
             services=self._services(restored, has_proxy),
             is_restore=True,
         )
@@ -285,6 +291,14 @@ class Interview:
             return self._options.sharing
         click.echo(_SHARING, err=True)
         return "explicit" if self._confirm("Use explicit sharing?", True) else None
+
+    def _protected_seconds(self) -> float | None:
+        if (given := self._options.protect_history_for) is not None:
+            return checks.check_protected_period(given)
+        if self._config.limits.protect_history_for is not None or not self._may_offer:
+            return None
+        click.echo(_PROTECTION, err=True)
+        return DEFAULT_KEEP_SECONDS if self._confirm("Protect the history for seven days?", True) else 0
 
     def _keys(self, backup_directory: Path | None) -> tuple[Path, Path] | None:
         options = self._options

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 from callfs.config.addresses import HostPort, is_secure_url, tcp_address
 from callfs.config.schema import Config
 from callfs.offline.offsite.repository import Repository
+from callfs.runtime.quantities import text_from_seconds
 
 ACME, SELF_SIGNED, FILES, PROXY = "acme", "self-signed", "files", "proxy"
 HTTPS_PORT, PROXIED_PORT, SFTP_PORT, S3_PORT = 443, 8443, 2022, 9000
@@ -31,6 +32,7 @@ class Answers:
     :param password: the administrator's password, or ``None`` to leave it as it is.
     :param backup_directory: ``None`` for no backups.
     :param sharing: the root's sharing policy, or ``None`` to leave it as it is.
+    :param protected_seconds: ``limits.protect_history_for``, or ``None`` to leave it as it is.
     :param keys: the encryption key file and its saved copy, or ``None`` to leave encryption as it is.
     :param services: the settings for notifications, SFTP and S3 that were chosen, by full key.
     :param saves_settings: whether the backups include the settings and the secrets.
@@ -50,6 +52,7 @@ class Answers:
     password: str | None = field(default=None, repr=False)
     backup_directory: Path | None = None
     sharing: str | None = None
+    protected_seconds: float | None = None
     keys: tuple[Path, Path] | None = None
     services: Mapping[str, Any] = field(default_factory=dict)
     saves_settings: bool = False
@@ -111,6 +114,9 @@ def changed_settings(config: Config, answers: Answers) -> dict[str, Any]:
     wanted |= answers.services
     present, defaults = dict(config.items()), dict(Config().items())
     changed = {key: value for key, value in wanted.items() if value != present[key]}
+    if (seconds := answers.protected_seconds) is not None and seconds != config.limits.protect_history_for:
+        days, rest = divmod(seconds, 86_400)
+        changed["limits.protect_history_for"] = f"{days:.0f}d" if days and not rest else text_from_seconds(seconds)
     if answers.host and answers.certificate != ACME:
         changed |= {
             key: None for key in present if key.startswith("server.acme_") and present[key] != defaults[key]

@@ -34,6 +34,7 @@ from callfs.metadata.history.traces import NO_NAME, Cause, Trace
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, check_scope
+from callfs.runtime.recovering import recovering
 from callfs.storage.placement.rules import backend_type
 
 MAX_EXAMINED = 10_000
@@ -228,6 +229,7 @@ class History:
         position = (paths.name(page[limit - 1].path),) if len(page) > limit else None
         return ItemPage(items, self._cursors.encode(request, position))
 
+    @recovering
     async def restore(
         self,
         principal: Principal,
@@ -335,6 +337,7 @@ class History:
             earlier.withdrawn + withdrawn,
         )
 
+    @recovering
     async def rollback(
         self,
         principal: Principal,

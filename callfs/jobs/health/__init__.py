@@ -21,6 +21,7 @@ the daemon is down, the commands run the checks of the machine in their own proc
 - ``levels``: the nodes of an older release on PostgreSQL or Redis
 - ``eviction``: the check of Redis's eviction policy
 - ``early_purges``: the history that was recently purged early
+- ``refusals``: the writes that were refused to protect history
 - ``acknowledgments``: ends the alarms about past events
 - ``sync_targets``: the lag of the directories that ``callfs sync --watch`` keeps up to date
 - ``redundancy``: the findings of a redundancy assessment

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from callfs.errors import NotFound
 from callfs.jobs.health.early_purges import acknowledge_purges, check_early_purges
+from callfs.jobs.health.refusals import check_refusals, store_pending_refusals
 from callfs.jobs.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm, store_alarm
 from callfs.storage.context import StorageContext
 
@@ -18,12 +19,13 @@ async def acknowledge(context: StorageContext, alarm: str) -> None:
 
     :raises NotFound: it is not active, or is not about a past event.
     """
-    found = await read_alarm(context, CORRUPTION, CORRUPTION_SECONDS)
-    found += await check_early_purges(context.metadata, context.now())
+    await store_pending_refusals(context)
+    stored = await read_alarm(context, CORRUPTION, CORRUPTION_SECONDS) + await check_refusals(context)
+    found = stored + await check_early_purges(context.metadata, context.now())
     names = [each.alarm for each in found if each.alarm]
     if alarm not in names:
         raise NotFound(f"that is not an active alarm about a past event; those are: {', '.join(names) or 'none'}")
-    if alarm == CORRUPTION:
-        await store_alarm(context, CORRUPTION, None)
+    if any(each.alarm == alarm for each in stored):
+        await store_alarm(context, alarm, None)
     else:
         await acknowledge_purges(context.metadata, alarm.removesuffix("_purge"), context.now())

@@ -33,6 +33,7 @@ from callfs.jobs.health.early_purges import check_early_purges
 from callfs.jobs.health.last_backup import LastBackup
 from callfs.jobs.health.levels import check_levels
 from callfs.jobs.health.planned import excuse_catch_up, excuse_stop
+from callfs.jobs.health.refusals import check_refusals
 from callfs.jobs.health.store import (
     RetentionWatch,
     check_heartbeat,
@@ -357,6 +358,7 @@ class Inspector:
         context = self._context
         found = await self._retention.check() + await read_alarm(context, CORRUPTION, CORRUPTION_SECONDS)
         found += await check_early_purges(context.metadata, context.now())
+        found += await check_refusals(context)
         found += await check_sync_targets(context)
         if stored := await read_stored_backups(context.metadata):
             self._backups[_DISKLESS] = stored

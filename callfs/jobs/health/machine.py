@@ -15,6 +15,7 @@ from pathlib import Path
 from cryptography import x509
 
 from callfs.config.schema import Config
+from callfs.errors import EMPTYING_DESTROYS
 from callfs.jobs.health.acme import AcmeState, check_acme
 from callfs.jobs.health.arrays import check_arrays
 from callfs.jobs.health.offsite import check_offsite
@@ -27,7 +28,7 @@ from callfs.storage.findings import Finding, Verdict, warning
 
 _MIN_OPEN_FILES = 4096
 _EXPIRY_WARNING_DAYS = 30
-_FREE_SPACE = "free up space; after deleting files in CallFS, run callfs trash empty PATH"
+_FREE_SPACE = f"free up space; after deleting files in CallFS, run callfs trash empty PATH, {EMPTYING_DESTROYS}"
 _SAMPLED_DIRECTORIES = 64
 _PROBE_BYTES = 4096
 """The size of the test write, which every node repeats all day."""

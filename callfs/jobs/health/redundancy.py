@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from callfs.errors import EMPTYING_DESTROYS
 from callfs.runtime.quantities import count_text
 from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import CHECKING, IN_PROGRESS, WALKING, Finding, Verdict, limitation, warning
@@ -83,7 +84,10 @@ _FULL_BYTES = 1 << 20
 
 _SEPARATE_ZONES = "give the nodes different values of instance_discovery.zone"
 _ADD_COPIES = "run callfs redundancy list --condition single_copy for the paths; set survive to 1"
-_OLD_COPIES = "Deleted files and old versions keep one copy until they expire or you run callfs trash empty PATH"
+_OLD_COPIES = (
+    "Deleted files and old versions keep one copy until they expire or you run callfs trash empty PATH, "
+    f"{EMPTYING_DESTROYS}"
+)
 _STEPS_WITH_BACKUP = {
     Code.SINGLE_DISK: "",
     Code.METADATA_SINGLE_COPY: "",

@@ -5,6 +5,9 @@ A purge takes the oldest files of the largest *holders*, the users who wrote the
 than half as much as the largest, so that one user's churn does not destroy the history of the others. Unfinished
 uploads go before all other files.
 
+The history is ordered by time, so counts and purges end at the first item within ``limits.protect_history_for``.
+Unfinished uploads were never the content of a file, and are not protected.
+
 Each scan resumes where it stopped, so repeated calls read only new items. A scan misses what changes behind it,
 such as a piece that moves to this node. The scans therefore start over at times, and less often if they are slow.
 """
@@ -19,6 +22,7 @@ from typing import Literal, NamedTuple, TypeVar
 
 from twisted.logger import Logger
 
+from callfs.fs.history_protection import purgeable_until
 from callfs.metadata.commands import MAX_PURGE_PATHS, Destroyed, Purge, PurgeReason
 from callfs.metadata.history.items import UNFINISHED_ITEMS, retained_of
 from callfs.metadata.history.periods import NEVER
@@ -31,6 +35,8 @@ from callfs.storage.tree_walk import with_deep_descendants
 
 Reason = Literal["disk", "metadata", "quota"]
 
+MAX_REFUSAL_AGE_SECONDS = 5.0
+"""How long a write may be refused on the basis of an earlier scan that took little time."""
 _MAX_AGE_SECONDS = 300.0
 """How long background work trusts a scan that took little time."""
 _AGE_PER_BUSY_SECOND = 50
@@ -112,6 +118,7 @@ class Candidates:
     :param weigh: returns how much of the short resource an inode occupies.
     :param find_shared: returns the part of that which stays occupied after a purge. The rest is the weight.
     :param select: returns whether an item counts at all. By default, all do.
+    :param is_protectable: false if only unfinished uploads are selected.
     :ivar weight: the total weight as of the last finished count, less what has been purged here since.
     """
 
@@ -122,7 +129,10 @@ class Candidates:
         weigh: Callable[[Inode], int],
         find_shared: Callable[[Sequence[Inode]], Awaitable[Sequence[int]]] = _nothing_shared,
         select: Callable[[Inode], Awaitable[bool]] | None = None,
+        is_protectable: bool = True,
     ) -> None:
+        self._is_protectable = is_protectable
+        self._until_at = NEVER
         self.weight = 0
         self._find_shared = find_shared
         self._select = select
@@ -136,6 +146,7 @@ class Candidates:
 
     def _restart(self) -> None:
         self._counted, self._purged, self._offered = _Scan(), _Scan(), _Scan()
+        self._with_protected = _Scan()
         self._spared: set[str] = set()
         """The holders whose files the scan of the purge passes over."""
         self._weightless_uploads: set[str] = set()
@@ -159,29 +170,53 @@ class Candidates:
             self._restart()
         return is_due
 
+    async def _read_protection(self) -> None:
+        """Update the time after which items are protected, and start over if the scans may have passed it."""
+        previous = self._until_at
+        self._until_at = await purgeable_until(self._context) if self._is_protectable else NEVER
+        if self._until_at < previous:
+            self._restart()
+
     async def count(self) -> bool:
         """Continue the count for a short time, and return whether it has finished and updated :attr:`weight`."""
         remaining = _ENTRIES_PER_CALL
-        async for _ in self._advance(self._counted):
+        await self._read_protection()
+        async for _ in self._advance(self._counted, self._until_at):
             if not (remaining := remaining - 1):
                 return False
         self.weight, self._by_holder = self._counted.weight, self._counted.by_holder.copy()
         return True
 
     async def suffice(self, wanted: int) -> bool:
-        """Return whether the total weight is at least ``wanted``."""
-        if await self._reaches(self._counted, wanted):
+        """Return whether the weight that may be purged is at least ``wanted``."""
+        await self._read_protection()
+        if await self._older_suffice(wanted):
+            return True
+        if self._until_at == NEVER:
+            return False
+        recent = sum(
+            [each.weight async for each in self._unfinished() if retained_of(each.item).at > self._until_at]
+        )
+        return recent > 0 and await self._older_suffice(wanted - recent)
+
+    async def is_held_back(self, wanted: int) -> bool:
+        """Return whether history is protected, and the weight would otherwise be at least ``wanted``."""
+        await self._read_protection()
+        return self._until_at != NEVER and await self._reaches(self._with_protected, wanted, NEVER)
+
+    async def _older_suffice(self, wanted: int) -> bool:
+        if await self._reaches(self._counted, wanted, self._until_at):
             # The count includes items that have since expired or been restored.
             recount = _Scan() if self._spared else _Scan(self._purged.after, dict(self._purged.positions))
-            if await self._reaches(recount, wanted):
+            if await self._reaches(recount, wanted, self._until_at):
                 return True
             self._counted = recount
         self.weight = self._counted.weight
         return False
 
-    async def _reaches(self, scan: _Scan, wanted: int) -> bool:
+    async def _reaches(self, scan: _Scan, wanted: int, until_at: int) -> bool:
         if scan.weight < wanted:
-            async for _ in self._advance(scan):
+            async for _ in self._advance(scan, until_at):
                 if scan.weight >= wanted:
                     break
         return scan.weight >= wanted
@@ -195,13 +230,17 @@ class Candidates:
         """
         if self._reason != "quota" and (weight := await self._purge_unfinished(wanted)):
             return weight
+        await self._read_protection()
+        return await self._purge_oldest(wanted, until_at)
+
+    async def _purge_oldest(self, wanted: int, until_at: int) -> int | None:
         batch: list[_Entry] = []
         visited = total = 0
         if (holders := await self._choose_holders()) is None:
             return 0
         largest = max(holders.values(), default=0)
         try:
-            async for entry in self._advance(self._purged, until_at):
+            async for entry in self._advance(self._purged, min(until_at, self._until_at)):
                 visited += 1
                 if entry.weight and 2 * max(holders[entry.holder], entry.weight) < largest:
                     self._spared.add(entry.holder)
@@ -230,7 +269,18 @@ class Candidates:
 
     async def _purge_unfinished(self, wanted: int) -> int:
         """Purge the oldest unfinished uploads, and return their weight."""
-        metadata, batch, total = self._context.metadata, list[_Entry](), 0
+        batch, total = list[_Entry](), 0
+        async for entry in self._unfinished():
+            batch.append(entry)
+            total += entry.weight
+            if total >= wanted or len(batch) == MAX_PURGE_PATHS:
+                break
+        if batch:
+            await self._destroy(batch)
+        return total
+
+    async def _unfinished(self) -> AsyncIterator[_Entry]:
+        metadata = self._context.metadata
         async for record in UNFINISHED_ITEMS.read_all(metadata):
             if record.name in self._weightless_uploads or (item := await metadata.get(record.value)) is None:
                 continue
@@ -238,13 +288,7 @@ class Candidates:
             if not (weight := self._weigh(item) - shared):
                 self._weightless_uploads.add(record.name)
                 continue
-            batch.append(_Entry(item, _FINISHED, item, weight))
-            total += weight
-            if total >= wanted or len(batch) == MAX_PURGE_PATHS:
-                break
-        if batch:
-            await self._destroy(batch)
-        return total
+            yield _Entry(item, _FINISHED, item, weight)
 
     async def _choose_holders(self) -> Counter[str] | None:
         """Return each holder's weight once it is known, and rewind the purge if it has spared the now largest."""

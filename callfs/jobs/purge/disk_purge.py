@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Mapping, Sequence
 from functools import partial
 from typing import Protocol
 
-from callfs.jobs.purge.candidates import Candidates
+from callfs.jobs.purge.candidates import MAX_REFUSAL_AGE_SECONDS, Candidates
 from callfs.jobs.purge.collector import Collector, Missing
 from callfs.jobs.purge.evacuation import Evacuation
 from callfs.jobs.purge.pacing import Pacer
@@ -21,8 +21,6 @@ from callfs.jobs.purge.space_requests import Verdict
 from callfs.model import Inode, LocalPlacement
 from callfs.storage.context import StorageContext
 
-_MAX_REFUSAL_AGE_SECONDS = 5.0
-"""How long a write may be refused on the basis of an earlier scan that took little time."""
 _BLOCK_BYTES = 4096
 FIRST_STEP_BYTES = 2 << 20
 """The amount after which a purge first checks that the disk has gained space. It doubles with each check."""
@@ -85,8 +83,8 @@ class DiskPurge:
     async def free(self, free_bytes: int) -> Verdict:
         """Purge until the disk has this much free, or purge nothing if that cannot be reached."""
         missing = partial(self._missing, free_bytes)
-        if not await self._is_reachable(missing):
-            return Verdict.REFUSED
+        if (verdict := await self._assess(missing)) is not Verdict.GRANTED:
+            return verdict
         lacking = await self._collector.collect(missing, is_urgent=True)
         if not self._collector.has_history:
             return Verdict.GRANTED if lacking <= 0 else Verdict.REFUSED
@@ -96,14 +94,16 @@ class DiskPurge:
         # Another job or node may have turned the history into garbage meanwhile.
         if verdict is Verdict.REFUSED and await self._collector.collect(missing, is_urgent=True) <= 0:
             return Verdict.GRANTED
+        if verdict is Verdict.REFUSED and await self.candidates.is_held_back(await missing()):
+            return Verdict.PROTECTED
         return verdict
 
-    async def should_reserve_in_steps(self, declared_bytes: int) -> bool:
-        """Return whether an upload can fit, but reserving its whole size now would displace history or garbage."""
+    async def judge_declared(self, declared_bytes: int) -> Verdict:
+        """Grant an upload that can fit, if reserving its whole size now would displace history or garbage."""
         missing = partial(self._missing, self.min_free_bytes + declared_bytes)
-        if not await self._is_reachable(missing):
-            return False
-        return self.candidates.weight > 0 or await missing() > 0
+        if (verdict := await self._assess(missing)) is not Verdict.GRANTED:
+            return verdict
+        return Verdict.GRANTED if self.candidates.weight > 0 or await missing() > 0 else Verdict.REFUSED
 
     async def keep_margin(self, is_tiering: bool) -> Verdict:
         """
@@ -120,7 +120,7 @@ class DiskPurge:
         if is_tiering or (delayed := await self._collector.delayed_bytes(began_at, lacking)) >= lacking:
             return Verdict.LATER
         self.is_sparing = await self._evacuation.can_write_elsewhere(await self._margin())
-        self.candidates.refresh(_MAX_REFUSAL_AGE_SECONDS)
+        self.candidates.refresh(MAX_REFUSAL_AGE_SECONDS)
         if await self._evacuate(lacking - delayed) or self.is_sparing:
             return Verdict.LATER
         await self.count()
@@ -162,11 +162,25 @@ class DiskPurge:
     async def _missing(self, free_bytes: int) -> int:
         return free_bytes - (await self._disk.measure())[0]
 
+    async def _assess(self, missing: Missing) -> Verdict:
+        """Return whether the missing bytes can be freed. Protected history helps only if other nodes take it."""
+        if await self._is_reachable(missing):
+            return Verdict.GRANTED
+        if not self._collector.has_history:
+            return Verdict.REFUSED
+        if (lacking := await self._history_needed(missing)) <= 0:
+            return Verdict.GRANTED
+        if not await self.candidates.is_held_back(lacking):
+            return Verdict.REFUSED
+        if await self._evacuate(lacking) and await self._is_reachable(missing):
+            return Verdict.GRANTED
+        return Verdict.PROTECTED
+
     async def _is_reachable(self, missing: Missing) -> bool:
         """Return whether the garbage and the history cover the missing bytes."""
         if (lacking := await self._history_needed(missing)) <= 0 or not self._collector.has_history:
             return lacking <= 0
-        self.candidates.refresh(_MAX_REFUSAL_AGE_SECONDS)
+        self.candidates.refresh(MAX_REFUSAL_AGE_SECONDS)
         # Another job or node may turn the history into garbage during the scan.
         return await self._suffices(lacking) or await self._history_needed(missing) <= 0
 

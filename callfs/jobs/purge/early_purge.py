@@ -19,8 +19,10 @@ import msgspec
 from twisted.internet.defer import succeed
 from twisted.logger import Logger
 
-from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, OutcomeUnknown
+from callfs.errors import CallFSError, Conflict, InsufficientStorage, MetadataUnavailable, OutcomeUnknown
+from callfs.fs.history_protection import announce_period, protected_period
 from callfs.fs.users import Users
+from callfs.jobs.health.refusals import report_refusal, store_pending_refusals
 from callfs.jobs.purge.collector import Collector
 from callfs.jobs.purge.disk_purge import DiskPurge, LocalSpace
 from callfs.jobs.purge.pacing import Interrupted, Pacer
@@ -28,6 +30,8 @@ from callfs.jobs.purge.quota_purge import QuotaPurge
 from callfs.jobs.purge.space_requests import MAX_WAIT_FRACTION, Resource, SpaceRequest, Verdict
 from callfs.jobs.purge.store_purge import StorePurge, StoreTools
 from callfs.jobs.purge.trace_purge import TracePurge
+from callfs.metadata.features import Feature
+from callfs.metadata.quotas import Shortfall
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob, PeriodicService
@@ -71,6 +75,7 @@ class EarlyPurge(PeriodicService):
         self._context = context
         self._is_tiering = is_tiering
         self._delayed_bytes = 0
+        self._may_have_record = True
         self._release_caches = release_caches
         self._pacer = Pacer(context.clock, self.job.should_stop)
         self._collector = Collector(context, self._pacer)
@@ -90,14 +95,18 @@ class EarlyPurge(PeriodicService):
         """Handle an encoded :class:`SpaceRequest`, and return the value of a :class:`Verdict`."""
         request = msgspec.msgpack.decode(data, type=SpaceRequest)
         try:
+            if request.resource is Resource.HEADROOM and await self._store.has_headroom():
+                return Verdict.GRANTED.value
             verdict = await self._locked(partial(self._grant, request, self._context.clock.seconds()))
+            if verdict is Verdict.PROTECTED:
+                await report_refusal(self._context, "disk" if request.resource.is_disk else "metadata")
         except InsufficientStorage:
             return Verdict.REFUSED.value
         except (Interrupted, CallFSError) as error:
             if isinstance(error, CallFSError):
                 self._failed(error)
             return Verdict.LATER.value if self._collector.has_history else Verdict.REFUSED.value
-        if verdict is Verdict.GRANTED and request.resource is not Resource.DECLARED:
+        if verdict is Verdict.GRANTED and request.resource not in (Resource.DECLARED, Resource.ALLOWANCE):
             self.job.trigger()  # the margin is used up
         return verdict.value
 
@@ -111,14 +120,34 @@ class EarlyPurge(PeriodicService):
         has_history = await self._collector.look_for_history()
         if request.resource is Resource.METADATA:
             return await self._store.free(request, refused_seconds) if has_history else Verdict.REFUSED
+        if request.shortfall is not None:
+            return await self._free_allowance(request.shortfall)
+        if request.resource is Resource.HEADROOM:
+            return await self._store.free_headroom() if has_history else Verdict.REFUSED
         if request.resource is Resource.INLINE:
             return Verdict.GRANTED if has_history and await self._store.free_pages() else Verdict.REFUSED
         assert self._disk is not None
         if request.resource is Resource.DECLARED:
-            return Verdict.GRANTED if await self._disk.should_reserve_in_steps(request.size) else Verdict.REFUSED
+            return await self._disk.judge_declared(request.size)
         return await self._disk.free(self._disk.min_free_bytes + request.size)
 
+    async def _free_allowance(self, shortfall: Shortfall) -> Verdict:
+        if await protected_period(self._context):
+            await report_refusal(self._context, "quota", shortfall.user)
+        return Verdict.REFUSED
+
+    async def _announce_period(self) -> None:
+        context, seconds = self._context, self._context.quotas.protected_seconds
+        # A node with a period keeps checking, because a restore or a failover can lose its record.
+        if (seconds or self._may_have_record) and context.metadata.supports(Feature.FORMAT_3):
+            self._may_have_record = True
+            with suppress(Conflict, InsufficientStorage):
+                await announce_period(context)
+                self._may_have_record = bool(seconds)
+
     async def _run(self) -> None:
+        await self._announce_period()
+        await store_pending_refusals(self._context)
         await self._store.pause.check()  # a refused write can begin the pause on any node
         if self._context.relies_on_holder:
             raise HandledByAnotherNode

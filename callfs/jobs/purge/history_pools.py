@@ -5,9 +5,8 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Iterable, Sequence
 
-from callfs.fs.history_allowance import is_shared
+from callfs.fs.history_allowance import is_shared, spared_period
 from callfs.jobs.purge.candidates import Candidates
-from callfs.metadata.history.early_purges import FRESH_PERIOD
 from callfs.metadata.history.items import is_unfinished, retained_of
 from callfs.metadata.quotas import NOTHING, Totals, charged_user
 from callfs.model import ROOT_INODE_ID, Inode
@@ -43,7 +42,8 @@ class HistoryPools:
         self._scan = Candidates(context, "quota", lambda inode: inode.size)
         self._directories: dict[str, Inode | None] = {}
         self._sizes: dict[tuple[str, Pool], Totals] = {}
-        self._old_shared: dict[str, Totals] = {}
+        self._unprotected: dict[tuple[str, Pool], Totals] = {}
+        self._period = 0
         self._counted_as_shared: dict[str, dict[tuple[str, ...], bool]] = {}
         """Whether the directories of each user's items were shared when they were counted, by ancestor IDs."""
         self.outdated: set[str] = set()
@@ -52,9 +52,9 @@ class HistoryPools:
         """Return the total size of some of a user's pools."""
         return sum((self._sizes.get((user, pool), NOTHING) for pool in pools), NOTHING)
 
-    def old_shared(self, user: str) -> Totals:
-        """Return the part of a user's shared pool that was no longer fresh when it was counted."""
-        return self._old_shared.get(user, NOTHING)
+    def unprotected(self, user: str, pool: Pool) -> Totals:
+        """Return the part of a user's pool that was no longer protected when it was counted."""
+        return self._unprotected.get((user, pool), NOTHING)
 
     async def check_grants(self, users: Iterable[str], should_stop: Callable[[], bool]) -> int:
         """Read the directories of some users' items again, update :attr:`outdated`, and return their number."""
@@ -93,9 +93,12 @@ class HistoryPools:
 
         :param is_outdated: whether to start over as soon as that does not keep the store busy.
         """
+        period = await spared_period(self._context)
+        is_outdated |= period != self._period
         if self._scan.refresh(0) if is_outdated or self.outdated else self._scan.refresh():
-            self._sizes, self._old_shared, self._counted_as_shared, self.outdated = {}, {}, {}, set()
-        fresh_at = self._context.earliest() - FRESH_PERIOD
+            self._sizes, self._unprotected, self._counted_as_shared, self.outdated = {}, {}, {}, set()
+            self._period = period
+        until_at = self._context.earliest() - period
         async for item, inode, weight in self._scan.unoffered():
             if weight or not inode.is_directory:
                 retained, user, size = retained_of(item), charged_user(inode), Totals(1, weight)
@@ -103,8 +106,8 @@ class HistoryPools:
                 self._sizes[user, pool] = self.size(user, pool) + size
                 if pool in (Pool.PRIVATE, Pool.SHARED):
                     await self._note_directory(user, retained.ancestor_ids)
-                if pool is Pool.SHARED and retained.at <= fresh_at:
-                    self._old_shared[user] = self.old_shared(user) + size
+                if retained.at <= until_at:
+                    self._unprotected[user, pool] = self.unprotected(user, pool) + size
             if should_stop():
                 return
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from callfs.errors import Conflict
-from callfs.fs.history_allowance import EXEMPTIONS, GRACES, Exempt, Grace, allowance
+from callfs.fs.history_allowance import EXEMPTIONS, GRACES, Exempt, Grace, allowance, spared_period
 from callfs.fs.usage.ledger import ALL_USERS
 from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.reader import Accuracy, UsageReader
@@ -133,9 +133,13 @@ class QuotaPurge:
     async def _store_exemptions(self, users: dict[str, UserTotals]) -> None:
         """Tell the writes which history must not cause a refusal."""
         pools, wanted = self._pools, {}
-        for user in users if self._context.quotas.protects_fresh_history else ():
+        period = await spared_period(self._context) if users else 0
+        for user in users if period else ():
             private = pools.size(user, Pool.SHARED, Pool.FOREIGN)
-            wanted[user] = Exempt(private, pools.size(user, Pool.PRIVATE, Pool.FOREIGN) + pools.old_shared(user))
+            if period < FRESH_PERIOD:  # older private history is purged before it can cause a refusal
+                private += pools.unprotected(user, Pool.PRIVATE)
+            shared = pools.size(user, Pool.PRIVATE, Pool.FOREIGN) + pools.unprotected(user, Pool.SHARED)
+            wanted[user] = Exempt(private, shared)
         async for stored in EXEMPTIONS.read_all(self._context.metadata):
             if (exempt := wanted.pop(stored.name, None)) != stored.value:
                 await self._write(stored.delete() if exempt is None else stored.replace(exempt))
@@ -179,11 +183,19 @@ class QuotaPurge:
     async def _is_in(self, target: _Target, item: Inode) -> bool:
         return retained_of(item).user == target.user and await self._pools.pool_of(item) is target.pool
 
+    def _new_candidates(self, target: _Target) -> Candidates:
+        return Candidates(
+            self._context,
+            "quota",
+            partial(_weight, target.user, target.unit),
+            select=partial(self._is_in, target),
+            is_protectable=target.pool is not Pool.UNFINISHED,
+        )
+
     async def _purge(self, target: _Target) -> None:
         context = self._context
         if target not in self._candidates:
-            weigh = partial(_weight, target.user, target.unit)
-            self._candidates[target] = Candidates(context, "quota", weigh, select=partial(self._is_in, target))
+            self._candidates[target] = self._new_candidates(target)
         candidates = self._candidates[target]
         candidates.refresh()
         try:

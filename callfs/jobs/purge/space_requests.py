@@ -8,11 +8,15 @@ outage.
 
 A declared size costs a client nothing. If reserving it would displace history, the upload therefore reserves space
 only as its data arrives.
+
+Protected history could fill the metadata store until even a rollback fails. Other additions and moves therefore
+stop earlier, and leave the store's *headroom* to recoveries and deletions.
 """
 
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, TypeVar
 
@@ -22,13 +26,16 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from callfs.errors import InsufficientStorage, ServiceUnavailable
-from callfs.metadata.commands import ClaimLink, Command, ConsumeLink, Purge, RevokeLink, SettleClaim
+from callfs.errors import HistoryProtected, InsufficientStorage, ServiceUnavailable
+from callfs.metadata.commands import ClaimLink, Command, ConsumeLink, Move, Purge, RevokeLink, SettleClaim
 from callfs.metadata.decisions.history.unfinished import KeepUnfinished
 from callfs.metadata.decisions.tree.write_locks import TOO_MANY_LOCKS
+from callfs.metadata.quotas import Shortfall
 from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
 from callfs.runtime.ipc import Procedure
+from callfs.runtime.recovering import is_recovering
 from callfs.runtime.unadmitted import AdmissionRequired, may_reclaim
+from callfs.storage.context import QuotaSettings
 
 R = TypeVar("R")
 
@@ -40,6 +47,8 @@ take a longer silence for an outage.
 _MIN_DELAY_SECONDS = 0.01
 _MAX_DELAY_SECONDS = 0.25
 _RETRY_AFTER_SECONDS = 5.0
+_HEADROOM_SECONDS = 1.0
+"""How long a process relies on the answer that the store has its headroom."""
 
 
 class Resource(enum.Enum):
@@ -51,6 +60,14 @@ class Resource(enum.Enum):
     METADATA = "metadata"
     INLINE = "inline"
     """Free pages in the database, without which a small file cannot be stored inline on a full disk."""
+    HEADROOM = "headroom"
+    ALLOWANCE = "allowance"
+    """Room in the history that a user's quota allows."""
+
+    @property
+    def is_disk(self) -> bool:
+        """Whether it is space on the disk of the blobs."""
+        return self in (Resource.DISK, Resource.DECLARED)
 
 
 class SpaceRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -58,11 +75,13 @@ class SpaceRequest(msgspec.Struct, frozen=True, array_like=True):
     A request to free space for ``size`` bytes.
 
     :param is_repeated: whether the write has failed again after an earlier request was granted.
+    :param shortfall: what is missing of :attr:`Resource.ALLOWANCE`.
     """
 
     resource: Resource
     size: int
     is_repeated: bool
+    shortfall: Shortfall | None = None
 
 
 class Verdict(enum.Enum):
@@ -71,6 +90,8 @@ class Verdict(enum.Enum):
     GRANTED = b"granted"
     REFUSED = b"refused"
     """Purging all ordinary history would not free enough."""
+    PROTECTED = b"protected"
+    """Only the history within ``limits.protect_history_for`` could free enough."""
     LATER = b"later"
     """The space cannot be freed at the moment."""
 
@@ -89,24 +110,33 @@ class SpaceRequests:
     :param timeout_seconds: ``server.file_op_timeout``.
     """
 
-    def __init__(self, request: Procedure, clock: IReactorTime, timeout_seconds: float) -> None:
+    def __init__(
+        self, request: Procedure, clock: IReactorTime, timeout_seconds: float, settings: QuotaSettings | None = None
+    ) -> None:
+        self._settings = settings or QuotaSettings()
+        self._headroom_until_seconds = -math.inf
         self._request = request
         self._clock = clock
         self._timeout_seconds = MAX_WAIT_FRACTION * timeout_seconds
 
-    async def attempts(self, resource: Resource, size: int = 0) -> AsyncIterator[None]:
+    async def attempts(
+        self, resource: Resource, size: int = 0, shortfall: Shortfall | None = None
+    ) -> AsyncIterator[None]:
         """
         Yield each time that the space is free. Another write can take it first. End if it cannot be freed.
 
         :raises callfs.errors.ServiceUnavailable: the space was not freed in time.
+        :raises callfs.errors.HistoryProtected: protected history occupies the space.
         """
         deadline, delay = self._clock.seconds() + self._timeout_seconds, _MIN_DELAY_SECONDS
         while (seconds := deadline - self._clock.seconds()) > 0:
-            request = msgspec.msgpack.encode(SpaceRequest(resource, size, is_repeated=delay > _MIN_DELAY_SECONDS))
+            request = msgspec.msgpack.encode(SpaceRequest(resource, size, delay > _MIN_DELAY_SECONDS, shortfall))
             response = await with_timeout(shielded(self._request(request)), seconds, self._clock, _still_full)
             verdict = Verdict(response)
             if verdict is Verdict.REFUSED:
                 return
+            if verdict is Verdict.PROTECTED:
+                raise HistoryProtected.of("the disk" if resource.is_disk else "the metadata store")
             if verdict is Verdict.LATER:
                 break
             yield
@@ -122,9 +152,13 @@ class SpaceRequests:
         """Return whether an upload can fit, but reserving its whole size now would displace history."""
         return await self._ask(Resource.DECLARED, declared_bytes, if_late=True)
 
-    async def _ask(self, resource: Resource, size: int, if_late: bool) -> bool:
+    async def free_allowance(self, shortfall: Shortfall) -> bool:
+        """Make room in a user's history, and return whether the write should be checked again."""
+        return await self._ask(Resource.ALLOWANCE, 0, if_late=False, shortfall=shortfall)
+
+    async def _ask(self, resource: Resource, size: int, if_late: bool, shortfall: Shortfall | None = None) -> bool:
         try:
-            async for _ in self.attempts(resource, size):
+            async for _ in self.attempts(resource, size, shortfall):
                 return True
         except ServiceUnavailable:
             return if_late
@@ -143,7 +177,24 @@ class SpaceRequests:
                 return fail(AdmissionRequired(error.message))
             return self._retry(error, len(getattr(command, "content", None) or b""), lambda: apply(command))
 
-        return lambda command: apply(command).addErrback(failed, command, may_reclaim())
+        def guarded(command: Command[R]) -> Deferred[R]:
+            reclaims = may_reclaim()
+            if self._settings.protected_seconds and self._may_lack_headroom(command):
+                checked = self._check_headroom()
+                return checked.addCallback(lambda _: apply(command).addErrback(failed, command, reclaims))
+            return apply(command).addErrback(failed, command, reclaims)
+
+        return guarded
+
+    def _may_lack_headroom(self, command: Command[Any]) -> bool:
+        if self._clock.seconds() < self._headroom_until_seconds or is_recovering():
+            return False
+        return isinstance(command, Move) or (command.needs_space and hasattr(command, "principal"))
+
+    @returns_deferred
+    async def _check_headroom(self) -> None:
+        await self._ask(Resource.HEADROOM, 0, if_late=True)
+        self._headroom_until_seconds = self._clock.seconds() + _HEADROOM_SECONDS
 
     @returns_deferred
     async def _retry(self, error: InsufficientStorage, size: int, apply: Callable[[], Awaitable[R]]) -> R:
@@ -159,4 +210,6 @@ def _is_upkeep(command: Command[Any]) -> bool:
     """Return whether a command may be part of freeing space, and must therefore not wait for it."""
     if isinstance(command, ConsumeLink | ClaimLink | SettleClaim | RevokeLink):
         return False
-    return isinstance(command, Purge) or not (command.needs_space or hasattr(command, "principal"))
+    if isinstance(command, Purge):
+        return command.principal is None
+    return not (command.needs_space or hasattr(command, "principal"))

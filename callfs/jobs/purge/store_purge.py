@@ -12,7 +12,7 @@ from typing import NamedTuple
 from callfs.errors import InsufficientStorage
 from callfs.fs.feed_entries import Cursor
 from callfs.fs.usage.records import STATE_NAME, STATES
-from callfs.jobs.purge.candidates import Candidates
+from callfs.jobs.purge.candidates import MAX_REFUSAL_AGE_SECONDS, Candidates
 from callfs.jobs.purge.collector import Collector, Missing
 from callfs.jobs.purge.disk_purge import DiskPurge
 from callfs.jobs.purge.pacing import Pacer
@@ -32,6 +32,7 @@ _SAFETY_FACTOR = 2
 _BLIND_STEPS = (1 << 20, 4 << 20, 16 << 20)
 """The amounts that successive refusals purge from a store whose space cannot be measured. A pause follows."""
 _BLIND_RESET_SECONDS = 60.0
+_PERIOD_PER_VACUUM_SECOND = 10
 _RECOVERY_SECONDS = 2.0
 """How long a store may go on refusing commands after space was freed."""
 
@@ -109,7 +110,7 @@ class StorePurge:
         self._inline = Candidates(context, "metadata", _inline_weight)
         self._any = Candidates(context, "metadata", _metadata_weight)
         self.pause = PurgePause(context, "metadata")
-        self._freed_seconds = -math.inf
+        self._freed_seconds = self._next_vacuum_seconds = -math.inf
         self._unmergeable_seconds = -math.inf
         """When a store that cannot be measured last had only traces that no merge shortens."""
         self._blind_steps = iter(_BLIND_STEPS)
@@ -122,7 +123,8 @@ class StorePurge:
     async def free(self, request: SpaceRequest, refused_seconds: float) -> Verdict:
         """Free space for a command that the store has refused."""
         if (space := await self._tools.measure()) is None:
-            return await self._free_blindly(refused_seconds)
+            verdict = await self._free_blindly(refused_seconds)
+            return await self._free_without_purge(request) if verdict is Verdict.REFUSED else verdict
         needed = space.needed + request.size
         missing = self._lacks(lambda now: needed - now.usable)
         if await missing() <= 0:
@@ -138,8 +140,50 @@ class StorePurge:
                 await self._trim_feed(_MIN_FEED_ENTRIES)
         # Even less than the target may be enough for this command.
         if await missing() > 0 and self._freed_seconds == freed_before:
-            return Verdict.REFUSED
+            return await self._refusal()
         self._freed_seconds = self._context.clock.seconds()
+        return Verdict.GRANTED
+
+    async def has_headroom(self) -> bool:
+        """Return whether the store has the space that is kept for recoveries. This needs no lock."""
+        return await self._lacks(self._missing_headroom)() <= 0
+
+    async def free_headroom(self) -> Verdict:
+        """Restore the headroom, if the history that is not protected suffices."""
+        missing = self._lacks(self._missing_headroom)
+        if (space := await self._tools.measure()) is None:
+            return Verdict.GRANTED
+        if space.is_shared and self._disk is not None:
+            await self._disk.free(space.free + self._missing_headroom(space))
+        self._any.refresh(MAX_REFUSAL_AGE_SECONDS)
+        await self._reach(self._any, self._headroom(space), space)
+        return Verdict.GRANTED if await missing() <= 0 else await self._refusal()
+
+    def _headroom(self, space: StoreSpace) -> int:
+        if space.is_shared and self._disk is not None:
+            return self._disk.min_free_bytes // 2
+        return space.low // 2
+
+    def _missing_headroom(self, space: StoreSpace) -> int:
+        return self._headroom(space) - space.free - space.reusable
+
+    async def _refusal(self) -> Verdict:
+        is_protected = await self._any.is_held_back(1) or self._traces.has_protected
+        return Verdict.PROTECTED if is_protected else Verdict.REFUSED
+
+    async def _free_without_purge(self, request: SpaceRequest) -> Verdict:
+        """Give a command one more attempt with the space of deleted rows, if all history is protected."""
+        if (verdict := await self._refusal()) is Verdict.REFUSED or request.is_repeated:
+            return verdict
+        if self._context.clock.seconds() >= self._next_vacuum_seconds:
+            began_seconds = self._context.clock.seconds()
+            await self._trim_feed(_MIN_FEED_ENTRIES)
+            with suppress(InsufficientStorage):
+                while await self._pacer.step(self._collector.collect_some):
+                    pass
+            await self._tools.vacuum()
+            busy_seconds = self._context.clock.seconds() - began_seconds
+            self._next_vacuum_seconds = began_seconds + _PERIOD_PER_VACUUM_SECOND * busy_seconds
         return Verdict.GRANTED
 
     async def free_pages(self) -> bool:

@@ -10,6 +10,8 @@ oldest traces, and a second summary of a directory is merged like any other trac
 
 The traces of a directory that no longer exists go to its nearest ancestor. If the store is short of space, the
 users with the most traces give up half at a time, before any history is purged.
+
+The traces within ``limits.protect_history_for`` are neither counted nor merged.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from collections import Counter, defaultdict
 
 from twisted.logger import Logger
 
+from callfs.fs.history_protection import purgeable_until
 from callfs.ids import new_inode_id
 from callfs.jobs.purge.pacing import Pacer
 from callfs.metadata.commands import WriteRecords
@@ -45,11 +48,16 @@ def _weight(record: Stored[Trace]) -> int:
 
 
 class TracePurge:
-    """The purge for traces. Its methods must run under the pacer's lock."""
+    """
+    The purge for traces. Its methods must run under the pacer's lock.
+
+    :ivar has_protected: whether the protection has left less to merge in the last count.
+    """
 
     def __init__(self, context: StorageContext, pacer: Pacer) -> None:
         self._context = context
         self._pacer = pacer
+        self.has_protected = False
         self._weights = defaultdict[str, Counter[int]](Counter)
         """The bytes of each user's traces by the second in which they were added, as of the last finished count."""
         self._counting = defaultdict[str, Counter[int]](Counter)
@@ -112,6 +120,14 @@ class TracePurge:
             pass
         self._weights, self._counting = self._counting, defaultdict(Counter)
         self._slow_seconds = max(0.0, self._busy_seconds - _QUICK_SECONDS)
+        await self._omit_protected()
+
+    async def _omit_protected(self) -> None:
+        if spare := self._spare():
+            last = await purgeable_until(self._context) // SECOND
+            for user, weights in self._weights.items():
+                self._weights[user] = Counter({at: size for at, size in weights.items() if at <= last})
+        self.has_protected = self._spare() < spare
 
     async def _count_page(self) -> bool:
         began_seconds = self._seconds()
@@ -178,9 +194,10 @@ class _Merge:
         context, exists = self._context, {ROOT_INODE_ID: True}
         page = await TRACES.read_page(context.metadata, "", self._after, _PAGE_SIZE)
         groups = defaultdict[str, list[Stored[Trace]]](list)
+        until_at = await purgeable_until(context)
         for record in page:
             retained = retained_of(record.value.entry)
-            if record.value.at // SECOND <= self.due.get(retained.user, -1):
+            if record.value.at <= until_at and record.value.at // SECOND <= self.due.get(retained.user, -1):
                 for directory in reversed((ROOT_INODE_ID, *retained.ancestor_ids)):
                     if directory not in exists:
                         exists[directory] = await context.metadata.get_by_id(directory) is not None

@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import Hasher, IBlobReader, IStagedBlob, IStagedFile, IVerifyingReader
 from callfs.backends.shared_digest import MAX_UNTHREADED_BYTES, SharedDigest, digest_of
-from callfs.errors import InsufficientStorage, InternalError, PeerUnavailable
+from callfs.errors import HistoryProtected, InsufficientStorage, InternalError, PeerUnavailable
 from callfs.ids import new_blob_id
 from callfs.metadata.storage.layout import BUCKET, location_of, placement_at
 from callfs.model import BlobRef
@@ -83,6 +83,9 @@ class CopyWriter:
         failures = list(self._failures.values())
         if plan.min_copies == 1 and failures:
             failures[0].raiseException()
+        for failure in failures:
+            if failure.check(HistoryProtected):
+                failure.raiseException()
         text = f"{plan.min_copies} copies in different zones are required, but too few nodes"
         if any(failure.check(InsufficientStorage) for failure in failures):
             raise InsufficientStorage(f"{text} have enough free space")

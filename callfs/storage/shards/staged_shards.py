@@ -10,7 +10,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import CommittedBlob, IStagedBlob
-from callfs.errors import CallFSError, InsufficientShards, InsufficientStorage, PeerUnavailable
+from callfs.errors import CallFSError, HistoryProtected, InsufficientShards, InsufficientStorage, PeerUnavailable
 from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.storage.topology import NO_TOPOLOGY, Topology
 from callfs.model import BlobPlacement, LocalPlacement, Shard
@@ -151,6 +151,9 @@ class StagedShards:
         await DeferredList([each.abort() for _, _, each in staged.values()], consumeErrors=True)
 
     def _insufficient_error(self) -> CallFSError:
+        for failure in self.failed_placements.values():
+            if isinstance(failure, HistoryProtected):
+                return failure
         if any(isinstance(failure, InsufficientStorage) for failure in self.failed_placements.values()):
             return InsufficientStorage("there is not enough free space for the file's shards")
         return InsufficientShards("too few nodes are currently available to store the file's shards")
