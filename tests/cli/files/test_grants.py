@@ -175,7 +175,7 @@ def test_copying_stranded_files(run, files, home):
     run("chmod", "o-r", trip, user="bob")
     run("rm", "-r", trip, user="bob")
     assert run("trash", "ls", share).stdout.count("  stranded  ") == 2
-    assert files.usage(share).history_files == 2
+    assert files.usage(share).history.files == 2
     assert "user:alice to copy" in run("access", trip, user="bob").stdout
     run("trash", "restore", trip, "--stranded", status=2)
     files.write(f"{home}/copies/a", b"in the way")
