@@ -19,6 +19,7 @@ from callfs import paths
 from callfs.metadata import system_attributes
 from callfs.metadata.export_format import MAX_BATCH_RECORDS, Record, feature_of
 from callfs.metadata.features import Feature
+from callfs.metadata.history.early_purges import BURST
 from callfs.metadata.history.items import item_path
 from callfs.metadata.history.policy import NO_HISTORY, HistoryPolicy
 from callfs.metadata.quotas import Usage
@@ -1046,7 +1047,7 @@ class Purge(Command[Destroyed], omit_defaults=True, frozen=True, kw_only=True, t
     :param paths: at most :data:`MAX_PURGE_PATHS` hidden paths of items or of entries in them. A directory becomes a
         removed tree; see :class:`callfs.metadata.commands.TakeApart`.
     :param principal: who requests the purge, for :attr:`PurgeReason.REQUESTED`.
-    :param shortage: ``disk``, ``metadata`` or ``quota``, for :attr:`PurgeReason.EARLY`.
+    :param shortage: ``disk``, ``metadata``, ``quota`` or ``burst``, for :attr:`PurgeReason.EARLY`.
     :raises callfs.errors.BadRequest: there are too many paths, or one is not in an item.
     """
 
@@ -1059,6 +1060,8 @@ class Purge(Command[Destroyed], omit_defaults=True, frozen=True, kw_only=True, t
     since = Feature.FORMAT_3
 
     def required_feature(self) -> Feature:
+        if self.shortage == BURST:
+            return Feature.FORMAT_6
         return self.since if self.shortage is None else Feature.FORMAT_4
 
     def locks(self) -> tuple[str, ...]:

@@ -123,6 +123,7 @@ class Code(StrEnum):
     HISTORY_DISABLED = "history_disabled", "Deleted files are not kept."
     HISTORY_PURGED_EARLY = "history_purged_early", "History was purged before it expired."
     HISTORY_BLOCKS_WRITES = "history_blocks_writes", "A write was refused to keep protected history."
+    HISTORY_THINNED = "history_thinned", "Versions from the middle of bursts were purged."
     HISTORY_UNPROTECTED = "history_unprotected", "A full disk or quota can purge recent history."
     HISTORY_PURGE_PAUSED = "history_purge_paused", "Space is low, but the early purge is paused."
     RETENTION_REDUCED = "retention_reduced", "A firm retention is about to end or become shorter."

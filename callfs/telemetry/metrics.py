@@ -166,6 +166,9 @@ class Metrics(MetricRegistry):
         )
         for reason in ("disk", "metadata", "quota"):  # export from startup, so that the first purge is an increase
             self._history_purged_early[reason,].inc(0)
+        self._history_thinned = self._counters(
+            "callfs_history_thinned_bytes_total", "Bytes of versions purged from the middle of bursts.", "reason"
+        )
         self._history_purge_paused = self._gauges(
             "callfs_history_purge_paused", "1 while space is low but purging history frees none.", "reason"
         )
@@ -427,6 +430,10 @@ class Metrics(MetricRegistry):
     def history_purged_early(self, reason: str, size: int) -> None:
         """Count the bytes of files that were purged from the history before they expired."""
         self._history_purged_early[reason,].inc(size)
+
+    def history_thinned(self, reason: str, size: int) -> None:
+        """Count the surplus versions of bursts that were purged."""
+        self._history_thinned[reason,].inc(size)
 
     def history_purge_paused(self, reason: str, is_paused: bool) -> None:
         """Set whether the early purge is paused because it frees no space."""

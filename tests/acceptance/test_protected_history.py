@@ -210,3 +210,27 @@ def test_a_node_without_the_setting_obeys_the_others(tmp_path, disk):
             check_refusal(node.client().put("/new", bytes(MIB), pinned))
             eventually(lambda node=node: alarms(node) == {"disk_refusal"})
         assert trash(full.client()) == ["/old"]
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        ["PUT f"],
+        ["PUT new", "MOVE new f"],
+        ["PUT new", "DELETE f", "MOVE new f"],
+        ["PUT new", "MOVE f old", "MOVE new f", "DELETE old"],
+        ["MOVE f f~", "PUT f", "DELETE f~"],
+    ],
+    ids=", ".join,
+)
+def test_an_editors_saves_are_thinned_instead_of_refused(start_daemon, steps):
+    node = start_daemon(PROTECTED)
+    set_history(node, "/", overwrites=True)
+    dave = add_dave(node, "4000B")
+    dave.stored("/home/dave/f", bytes(999))
+    for method, name, *to in map(str.split, steps * 20):
+        headers = {"Destination": f"/dav/home/dave/{to[0]}"} if to else None
+        answer = dave.request(method, f"/dav/home/dave/{name}", bytes(1000) if method == "PUT" else None, headers)
+        assert answer.status < 300, answer.body
+    assert dave.request("GET", "/v1/history/home/dave/f").json()["items"][-1]["size"] == 999
+    assert metric(node, "callfs_history_thinned_bytes_total", reason="quota") > 10_000

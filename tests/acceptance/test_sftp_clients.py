@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 import shlex
+import sqlite3
 import subprocess
 from contextlib import closing
 from types import SimpleNamespace
@@ -167,11 +168,33 @@ def test_sshfs_reports_a_full_protected_history(team, daemon, tmp_path, needs_ro
         admin.set_policy("/home/dora", history={"keep": 86_400, "overwrites": True})
     team.run("""
         mkdir m; sshfs $O dora@127.0.0.1: m; trap 'fusermount3 -uz m' EXIT
-        for _ in 1 2 3 4 5; do head -c 1500000 tree/large > m/often; done
+        for n in 1 2 3 4 5; do rm -f m/file*; head -c 1500000 tree/large > m/file$n; done
         head -c 1000000 tree/large > only-copy
         if mv only-copy m/; then exit 1; fi
         test -s only-copy
     """)
+
+
+def test_commits_on_sshfs_do_not_exhaust_the_history(team, daemon, tmp_path, needs_root):
+    with Client(daemon.origin, daemon.keys["carol"]) as admin:
+        admin.add_user("emil", quota={"bytes": 2**20})
+        admin.create_key(user="emil", ssh_public_key=(tmp_path / "id.pub").read_text())
+        admin.set_policy("/home/emil", history={"keep": 86_400, "overwrites": True})
+    team.run("mkdir m; sshfs $O emil@127.0.0.1: m")
+    try:
+        with closing(sqlite3.connect(tmp_path / "m/db", isolation_level=None)) as database:
+            database.execute("CREATE TABLE t AS SELECT zeroblob(100000) AS x")
+            for _ in range(50):
+                database.execute("INSERT INTO t VALUES (1)")
+        team.run("""
+            cd m; head -c 100000 /dev/zero > text
+            for n in $(seq 15); do head -c 100000 /dev/zero > text; sed -i "1i$n" text; done
+        """)
+    finally:
+        team.run("fusermount3 -uz m")
+    with closing(sqlite3.connect(":memory:")) as stored:
+        stored.deserialize(daemon.client("carol").get("/home/emil/db").body)
+        assert stored.execute("SELECT count(*) FROM t").fetchall() == [(51,)]
 
 
 @pytest.mark.parametrize("team", ["append"], indirect=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.history.early_purges import EARLY_PURGES, LOST, REPORT_PERIOD, EarlyPurges
+from callfs.metadata.history.early_purges import BURST, EARLY_PURGES, LOST, REPORT_PERIOD, EarlyPurges
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
 from callfs.runtime.quantities import count_text, size_text
@@ -21,9 +21,12 @@ _ACKNOWLEDGED = RecordKind("job/acknowledged", EarlyPurges)
 
 
 async def check_early_purges(store: IMetadataStore, now: int) -> list[Finding]:
-    """Return a finding for each reason. It is an alarm, unless a quota has only taken history that is not fresh."""
+    """Return a finding for each reason. It is an alarm, except for bursts and for a quota's older history."""
     found = []
     for stored in await EARLY_PURGES.read_page(store):
+        if stored.name == BURST:
+            found += _describe_thinning(stored.value, now)
+            continue
         purges, (cause, step) = stored.value, _CAUSES[stored.name]
         if abs(now - purges.last_at) <= REPORT_PERIOD:
             is_routine = stored.name == "quota" and abs(now - purges.fresh_at) > REPORT_PERIOD
@@ -56,6 +59,16 @@ async def check_early_purges(store: IMetadataStore, now: int) -> list[Finding]:
                 )
             )
     return found
+
+
+def _describe_thinning(purges: EarlyPurges, now: int) -> list[Finding]:
+    if abs(now - purges.last_at) > REPORT_PERIOD:
+        return []
+    text = (
+        f"{count_text(purges.files, 'version')} ({size_text(purges.bytes)}) from the middle of rapid series of "
+        f"saves purged since {time_text(purges.first_at)}, because space or a quota was short"
+    )
+    return [Finding(Code.HISTORY_THINNED, about(Kind.HISTORY), text)]
 
 
 async def acknowledge_purges(store: IMetadataStore, reason: str, now: int) -> None:

@@ -5,6 +5,7 @@ The early purge, which destroys ordinary history before it expires if space is s
 - ``disk_purge``, ``store_purge``, ``quota_purge``: its rules for a disk, the metadata store and quotas
 - ``trace_purge``: merges the traces of moves and purges that take too much space
 - ``candidates``: finds the files for them
+- ``bursts``: finds the versions that go first
 - ``history_pools``: finds the part of the history that a quota applies to
 - ``evacuation``: moves those files to other nodes instead, if possible
 - ``early_tiering``: moves files to the bucket before any of that is needed, if the node is configured to

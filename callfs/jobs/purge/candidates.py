@@ -3,10 +3,10 @@ Finds, counts and purges the files of the ordinary history whose purge would rel
 
 A purge takes the oldest files of the largest *holders*, the users who wrote them. It spares a user who holds less
 than half as much as the largest, so that one user's churn does not destroy the history of the others. Unfinished
-uploads go before all other files.
+uploads and the surplus of :mod:`callfs.jobs.purge.bursts` go before all other files.
 
 The history is ordered by time, so counts and purges end at the first item within ``limits.protect_history_for``.
-Unfinished uploads were never the content of a file, and are not protected.
+Unfinished uploads were never the content of a file, and are not protected. Neither is that surplus.
 
 Each scan resumes where it stopped, so repeated calls read only new items. A scan misses what changes behind it,
 such as a piece that moves to this node. The scans therefore start over at times, and less often if they are slow.
@@ -23,7 +23,9 @@ from typing import Literal, NamedTuple, TypeVar
 from twisted.logger import Logger
 
 from callfs.fs.history_protection import purgeable_until
+from callfs.jobs.purge.bursts import SurplusVersions
 from callfs.metadata.commands import MAX_PURGE_PATHS, Destroyed, Purge, PurgeReason
+from callfs.metadata.history.early_purges import BURST
 from callfs.metadata.history.items import UNFINISHED_ITEMS, retained_of
 from callfs.metadata.history.periods import NEVER
 from callfs.metadata.quotas import charged_user
@@ -147,6 +149,7 @@ class Candidates:
     def _restart(self) -> None:
         self._counted, self._purged, self._offered = _Scan(), _Scan(), _Scan()
         self._with_protected = _Scan()
+        self._surplus = SurplusVersions(self._context, self._weigh_item)
         self._spared: set[str] = set()
         """The holders whose files the scan of the purge passes over."""
         self._weightless_uploads: set[str] = set()
@@ -197,6 +200,7 @@ class Candidates:
         recent = sum(
             [each.weight async for each in self._unfinished() if retained_of(each.item).at > self._until_at]
         )
+        recent += await self._timed(partial(self._surplus.weight_after, self._until_at, wanted - recent))
         return recent > 0 and await self._older_suffice(wanted - recent)
 
     async def is_held_back(self, wanted: int) -> bool:
@@ -231,7 +235,43 @@ class Candidates:
         if self._reason != "quota" and (weight := await self._purge_unfinished(wanted)):
             return weight
         await self._read_protection()
+        # History may exceed a quota while all of it is spared. That alone is no reason to thin it.
+        if self._reason == "quota" and not await self._has_purgeable(min(until_at, self._until_at)):
+            return None
+        if (thinned := await self._thin(wanted)) is not None:
+            return thinned
         return await self._purge_oldest(wanted, until_at)
+
+    async def thin_if_enough(self, wanted: int) -> bool:
+        """Purge some surplus of bursts if its weight reaches ``wanted``, and return whether it did."""
+        is_enough = await self._timed(partial(self._surplus.weight_after, 0, wanted)) >= wanted
+        return is_enough and await self._thin(wanted) is not None
+
+    async def _thin(self, wanted: int) -> int | None:
+        """Like :meth:`purge`, for the surplus of bursts."""
+        try:
+            if (items := await self._timed(partial(self._surplus.take, wanted, _ENTRIES_PER_CALL))) is None:
+                return None
+            if items:
+                self._discount([_Entry(item, _FINISHED, item, weight) for item, weight in items])
+                destroyed = await self._apply([item.path for item, _ in items], BURST)
+                self._context.metrics.history_thinned(self._reason, destroyed.bytes)
+        except Exception:
+            self._restart()  # the scan has passed items that may still exist
+            raise
+        return sum(weight for _, weight in items)
+
+    async def _weigh_item(self, item: Inode) -> int:
+        if not (size := self._weigh(item)) or (self._select is not None and not await self._select(item)):
+            return 0
+        return size - (await self._find_shared([item]))[0]
+
+    async def _has_purgeable(self, until_at: int) -> bool:
+        ahead = _Scan(self._purged.after, dict(self._purged.positions))
+        if await self._reaches(ahead, 1, until_at):
+            return True
+        self._purged = ahead
+        return False
 
     async def _purge_oldest(self, wanted: int, until_at: int) -> int | None:
         batch: list[_Entry] = []
@@ -316,17 +356,25 @@ class Candidates:
             )
         self._unreported_files = self._unreported_bytes = 0
 
-    async def _destroy(self, batch: Sequence[_Entry]) -> None:
-        """Purge some entries, and then the trees in which no file remains."""
+    def _discount(self, batch: Sequence[_Entry]) -> None:
+        """Take entries out of the counts that include them."""
         for entry in batch:
+            if self._with_protected.has_visited(entry):
+                self._with_protected.weight -= entry.weight
+            if retained_of(entry.item).at > self._until_at:
+                continue
+            self.weight = max(0, self.weight - entry.weight)
             self._by_holder[entry.holder] -= entry.weight
             if self._counted.has_visited(entry):
                 self._counted.weight -= entry.weight
                 self._counted.by_holder[entry.holder] -= entry.weight
-        self.weight = max(0, self.weight - sum(entry.weight for entry in batch))
+
+    async def _destroy(self, batch: Sequence[_Entry]) -> None:
+        """Purge some entries, and then the trees in which no file remains."""
+        self._discount(batch)
         trees = {entry.item.id: entry for entry in batch if entry.item.is_directory}
         if files := [entry.path for entry in batch if entry.position != _FINISHED or not entry.item.is_directory]:
-            destroyed = await self._apply(files)
+            destroyed = await self._apply(files, self._reason)
             self._unreported_files += len(destroyed.paths)
             self._unreported_bytes += destroyed.bytes
             self._context.metrics.history_purged_early(self._reason, destroyed.bytes)
@@ -337,9 +385,9 @@ class Candidates:
             if not (await self._has_file(last.item, last.position) or await self._has_file(last.item, ""))
         ]
         if emptied:
-            await self._apply(emptied)
+            await self._apply(emptied, self._reason)
 
-    async def _apply(self, paths: Sequence[str]) -> Destroyed:
+    async def _apply(self, paths: Sequence[str], shortage: str) -> Destroyed:
         at = self._context.now()
         # Running downloads need the delay. Only a disk gains from skipping it.
         not_before_at = at if self._reason == "disk" else self._context.garbage_not_before(at)
@@ -348,7 +396,7 @@ class Candidates:
             paths=tuple(paths),
             garbage_not_before_at=not_before_at,
             reason=PurgeReason.EARLY,
-            shortage=self._reason,
+            shortage=shortage,
         )
         return await self._context.metadata.apply(command)
 

@@ -132,6 +132,8 @@ class EarlyPurge(PeriodicService):
         return await self._disk.free(self._disk.min_free_bytes + request.size)
 
     async def _free_allowance(self, shortfall: Shortfall) -> Verdict:
+        if await self._quotas.thin(shortfall):
+            return Verdict.GRANTED
         if await protected_period(self._context):
             await report_refusal(self._context, "quota", shortfall.user)
         return Verdict.REFUSED

@@ -56,9 +56,13 @@ class HistoryPools:
         """Return the part of a user's pool that was no longer protected when it was counted."""
         return self._unprotected.get((user, pool), NOTHING)
 
+    def forget_directories(self) -> None:
+        """Make :meth:`pool_of` read the grants again."""
+        self._directories.clear()
+
     async def check_grants(self, users: Iterable[str], should_stop: Callable[[], bool]) -> int:
         """Read the directories of some users' items again, update :attr:`outdated`, and return their number."""
-        self._directories.clear()
+        self.forget_directories()
         checked = 0
         for user in users:
             directories = self._counted_as_shared.get(user, {})

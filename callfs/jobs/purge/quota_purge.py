@@ -23,14 +23,23 @@ from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.fs.usage.records import NO_FILES, STATE_NAME, STATES, UserTotals
 from callfs.fs.users import Users
-from callfs.jobs.purge.candidates import Candidates
+from callfs.jobs.purge.candidates import MAX_REFUSAL_AGE_SECONDS, Candidates
 from callfs.jobs.purge.collector import purge_expired
 from callfs.jobs.purge.history_pools import HistoryPools, Pool
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.history.early_purges import FRESH_PERIOD
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.history.periods import NEVER
-from callfs.metadata.quotas import NO_QUOTA, NOTHING, USER_PREFIX, Totals, charged_user, limits_of, user_account
+from callfs.metadata.quotas import (
+    NO_QUOTA,
+    NOTHING,
+    USER_PREFIX,
+    Shortfall,
+    Totals,
+    charged_user,
+    limits_of,
+    user_account,
+)
 from callfs.metadata.records import SetRecord
 from callfs.model import Inode
 from callfs.storage.context import StorageContext
@@ -72,6 +81,18 @@ class QuotaPurge:
         self._not_before_seconds = 0.0
         self._pools = HistoryPools(context)
         self._candidates: dict[_Target, Candidates] = {}
+        self._for_writes: dict[_Target, Candidates] = {}
+        """The candidates of :meth:`thin`, which can be called during a run."""
+
+    async def thin(self, shortfall: Shortfall) -> bool:
+        """Thin a user's bursts if that makes room for a write, and return whether it did. Any node may do that."""
+        target = _Target(shortfall.user, shortfall.unit, Pool.SHARED if shortfall.is_shared else Pool.PRIVATE)
+        if target not in self._for_writes:
+            self._for_writes[target] = self._new_candidates(target)
+        candidates = self._for_writes[target]
+        candidates.refresh(MAX_REFUSAL_AGE_SECONDS)
+        self._pools.forget_directories()
+        return not await self._context.is_rewound() and await candidates.thin_if_enough(shortfall.amount)
 
     async def run(self) -> None:
         """Bring every user's history within their quota, as far as it may be purged."""

@@ -32,6 +32,7 @@ _SAFETY_FACTOR = 2
 _BLIND_STEPS = (1 << 20, 4 << 20, 16 << 20)
 """The amounts that successive refusals purge from a store whose space cannot be measured. A pause follows."""
 _BLIND_RESET_SECONDS = 60.0
+_MAX_HEADROOM_BYTES = 512 << 20
 _PERIOD_PER_VACUUM_SECOND = 10
 _RECOVERY_SECONDS = 2.0
 """How long a store may go on refusing commands after space was freed."""
@@ -146,7 +147,10 @@ class StorePurge:
 
     async def has_headroom(self) -> bool:
         """Return whether the store has the space that is kept for recoveries. This needs no lock."""
-        return await self._lacks(self._missing_headroom)() <= 0
+        try:
+            return await self._lacks(self._missing_headroom)() <= 0
+        except OSError:
+            return True  # the store reports the faults of its disk
 
     async def free_headroom(self) -> Verdict:
         """Restore the headroom, if the history that is not protected suffices."""
@@ -162,7 +166,7 @@ class StorePurge:
     def _headroom(self, space: StoreSpace) -> int:
         if space.is_shared and self._disk is not None:
             return self._disk.min_free_bytes // 2
-        return space.low // 2
+        return min(space.low // 2, _MAX_HEADROOM_BYTES)
 
     def _missing_headroom(self, space: StoreSpace) -> int:
         return self._headroom(space) - space.free - space.reusable

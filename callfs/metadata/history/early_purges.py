@@ -12,6 +12,8 @@ FRESH_PERIOD = 86_400 * SECOND
 REPORT_PERIOD = 3 * 86_400 * SECOND
 """How long a purge is reported. The totals start over after this long without one."""
 
+BURST = "burst"
+"""The name for the surplus versions of bursts, whatever the shortage."""
 LOST = "lost"
 """The name for content that was purged because it is lost. The other names are the shortages."""
 

@@ -177,7 +177,7 @@ class StatusResource:
         """
         Acknowledge an alarm about a past event.
 
-        This ends the alarm corruption, or one that ends in _purge, until the next such event.
+        This ends the alarm corruption, or one that ends in _purge or _refusal, until the next such event.
         """
         await self._acknowledge(request.captured["alarm"])
 

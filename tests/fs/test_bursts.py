@@ -1,0 +1,157 @@
+"""Under pressure, the middle of a burst goes first. Each version has its own size, which identifies it."""
+
+from random import Random
+
+from msgspec.structs import replace
+
+from callfs.jobs.health.early_purges import check_early_purges
+from callfs.jobs.purge.candidates import Candidates
+from callfs.jobs.purge.space_requests import Resource
+from callfs.jobs.purge.store_purge import StoreSpace
+from callfs.metadata.commands import AttributeChanges
+from callfs.model import FIRM_ID, HISTORY_ID
+from tests.fs.test_early_purge import FILE, MIB, ROW, PurgeCase
+from tests.fs.test_history_allowance import DAY, AllowanceCase
+from tests.fs.test_quotas import DAVE
+from tests.support.engine import ADMIN, ALICE
+
+LAPTOP, PHONE = (replace(DAVE, quota=None, key_id=key) for key in ("laptop", "phone"))
+PATH = "/dave/d/f"
+
+
+class BurstCase(AllowanceCase):
+    async def setUp(self):
+        await super().setUp()
+        self.candidates = Candidates(self.context, "disk", lambda _: 1)
+
+    async def save(self, *sizes, device=LAPTOP, path=PATH, pause=60):
+        for size in sizes:
+            await self.advance(pause)
+            await self.write(path, size, device)
+
+    async def sizes(self, directory=HISTORY_ID):
+        return [item.size for item in await self.store.list_children(directory)]
+
+    async def thin(self):
+        while await self.candidates.thin_if_enough(1):
+            pass
+        return await self.sizes()
+
+
+class TestKeepers(BurstCase):
+    async def test_the_previous_the_first_with_content_and_the_last_stay(self):
+        await self.save(1)
+        await self.save(0, pause=600)
+        await self.save(2, 3, 0, 4, 5, pause=599)
+        await self.save(6, pause=600)
+        assert await self.thin() == [1, 2, 5]
+        assert [each.needs_action for each in await check_early_purges(self.store, self.now())] == [False]
+
+    async def test_a_truncation_does_not_cost_the_last_content(self):
+        await self.save(1, 2, 3, 0)
+        assert await self.thin() == [1, 3]
+        await self.save(4)
+        assert await self.thin() == [1]
+
+    async def test_any_schedule_of_thinning_keeps_the_same_versions(self):
+        random, bursts, device = Random(0), [], None
+        for number in range(1, 150):
+            previous, device = device, random.choice([LAPTOP, PHONE, *[device or LAPTOP] * 10])
+            pause, size = random.choice([700, *[1, 400] * 6]), random.choice([0, number, number])
+            await self.save(size, device=device, pause=pause)
+            if device is not previous or pause > 600:
+                bursts.append([])
+            bursts[-1].append(size)
+            if random.random() < 0.4:
+                await self.thin()
+        expected = []
+        for burst in bursts:
+            full = [size for size in burst if size]
+            expected += dict.fromkeys([*full[:1], *full[-1:], burst[-1]])
+        assert await self.thin() == expected[:-1]
+
+    async def test_unknown_credentials_and_firm_history_are_exempt(self):
+        for device in (replace(LAPTOP, key_id=None), replace(LAPTOP, via="link")):
+            await self.save(1, 2, 3, 4, device=device)
+        await self.save(1, 2, 3, 4, device=replace(ALICE, key_id="key"), path="/firm/f")
+        assert (len(await self.thin()), await self.sizes(FIRM_ID)) == (7, [1, 2, 3])
+
+    async def test_a_burst_continues_across_renames(self):
+        await self.save(1, 2)
+        await self.move(PATH, "/dave/d/g", LAPTOP)
+        await self.save(3, 4, path="/dave/d/g", pause=400)
+        await self.move("/dave/d", "/dave/e", LAPTOP)
+        await self.save(5, 6, path="/dave/e/g", pause=400)
+        assert await self.thin() == [1]
+
+    async def test_neither_an_mtime_nor_a_restore_puts_an_original_into_a_burst(self):
+        await self.save(1, 2)
+        await self.advance(DAY)
+        await self.filesystem.session(LAPTOP).set_attributes(PATH, AttributeChanges(mtime=self.now()))
+        before = self.now()
+        await self.save(3, 4)
+        assert await self.thin() == [1, 2, 3]
+        await self.filesystem.history.rollback(LAPTOP, PATH, before)
+        await self.save(5, 6)
+        assert 2 in await self.thin()
+
+    async def test_a_rollback_names_the_version_that_it_lacks(self):
+        await self.save(1, 2)
+        inside = self.now() + 1_000_000
+        await self.save(3)
+        await self.thin()
+        steps = (await self.filesystem.history.rollback(ADMIN, "/dave", inside)).steps
+        assert [(step.path, "was purged" in step.problem) for step in steps] == [(PATH, True)]
+
+    async def test_each_version_is_judged_once_and_nothing_goes_in_vain(self):
+        await self.save(*range(1, 61))
+        queries, read = [], self.store.records
+        self.patch(self.store, "records", lambda *args, **options: queries.append(args) or read(*args, **options))
+        assert not await self.candidates.thin_if_enough(100)
+        assert 0 < (first := len(queries)) < 3 * 60
+        assert not await self.candidates.thin_if_enough(100)
+        assert (len(queries), len(await self.sizes())) == (first, 59)
+
+
+class TestQuota(BurstCase):
+    async def test_a_burst_stays_until_other_history_would_go(self):
+        await self.discard("/dave/old", size=40)
+        await self.save(20, 21, 22, 23)
+        await self.purge()
+        assert await self.sizes() == [40, 20, 21, 22]
+        await self.advance(DAY)
+        await self.purge()
+        assert await self.sizes() == [40, 20]
+
+
+class TestSpace(PurgeCase):
+    """Five surplus versions follow the ten deleted files."""
+
+    async def setUp(self):
+        await super().setUp()
+        for _ in range(7):
+            await self.advance(1)
+            await self.write("/often", FILE, replace(ALICE, key_id="key"))
+
+    async def measure_store(self):
+        return self.space._replace(reusable=self.space.reusable + ROW * (16 - await self.items()))
+
+    async def check_only_the_surplus_went(self):
+        losses, _ = await self.filesystem.history.losses(ADMIN, "/", recursive=True)
+        assert ([lost.path for _, lost in losses], await self.items()) == (["/often"] * 5, 11)
+
+    async def test_a_full_disk(self):
+        await self.disk.leave(MIB)
+        assert await self.ask(Resource.DISK, 5 * FILE)
+        await self.check_only_the_surplus_went()
+
+    async def test_a_full_store(self):
+        self.space = StoreSpace(0, MIB - 5 * ROW, MIB, MIB)
+        assert await self.ask(Resource.METADATA)
+        await self.check_only_the_surplus_went()
+
+
+class TestProtectedSpace(TestSpace):
+    async def setUp(self):
+        await super().setUp()
+        self.context.quotas.protected_seconds = DAY
