@@ -11,13 +11,26 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.acceptance.conftest import ROOMY_LIMITS
-from tests.support.daemon import Daemon
+from tests.support.daemon import Daemon, merged
 from tests.support.engine import FAST_FOLDER
 from tests.support.s3_api import s3_settings
 from tests.support.sftp import sftp_settings
 
+PROTECTION = {"protect_fresh_history": True, "protect_history_for": "7d"}
 SEEDS_PER_DAEMON = 10
 """A seed takes longer with each earlier one whose users and files are still on its daemon."""
+
+
+def new_daemon(folder, is_current, changes=None, wrapper=()):
+    settings = {
+        "auth": {"stored_users": True, **({"restrict_new_users": True} if is_current else {})},
+        "metadata_store": {"initial_keep": "7d"},
+        "limits": {**ROOMY_LIMITS, **(PROTECTION if is_current else {})},
+        "log": {"level": "warn"},
+        **sftp_settings(),
+    }
+    launcher = (sys.executable, "-m", "tests.model.workday.server")
+    return Daemon(folder, s3_settings(merged(settings, changes or {})), launcher=launcher, wrapper=wrapper)
 
 
 @pytest.fixture(scope="module")
@@ -32,16 +45,8 @@ def daemons(commands_in_this_process):
                 started.pop(is_current).close()
                 shutil.rmtree(Path(folder, str(is_current)))
             if is_current not in started:
-                settings = {
-                    "auth": {"stored_users": True, **({"restrict_new_users": True} if is_current else {})},
-                    "metadata_store": {"initial_keep": "7d"},
-                    "limits": {**ROOMY_LIMITS, **({"protect_fresh_history": True} if is_current else {})},
-                    "log": {"level": "warn"},
-                    **sftp_settings(),
-                }
                 (own := Path(folder, str(is_current))).mkdir()
-                launcher = (sys.executable, "-m", "tests.model.workday.server")
-                started[is_current] = Daemon(own, s3_settings(settings), launcher=launcher)
+                started[is_current] = new_daemon(own, is_current)
                 started[is_current].start()
             return started[is_current]
 

@@ -7,13 +7,17 @@ start with explicit sharing.
 
 from __future__ import annotations
 
+from contextlib import closing
 from random import Random
 
 import pytest
 
+from tests.model.conftest import new_daemon
 from tests.model.seeds import chosen_seeds
+from tests.model.workday import shortages
 from tests.model.workday.day import run_day
 from tests.model.workday.office import Office
+from tests.support.mounts import SmallDisk
 from tests.tiers import sized, slow_after
 
 
@@ -27,3 +31,21 @@ def test_a_working_day(daemons, seed, tmp_path):
     finally:
         print(f"CALLFS_MODEL_SEEDS={seed}", *office.events, sep="\n")
         office.close()
+
+
+@pytest.mark.parametrize("seed", chosen_seeds(range(sized(2, 100))))
+def test_a_day_with_shortages(commands_in_this_process, needs_root, seed, tmp_path):
+    """All seeds follow today's guide. The blobs and the database share one small disk."""
+    for name in ("disk", "node"):
+        (tmp_path / name).mkdir()
+    with (
+        closing(SmallDisk(tmp_path / "disk", shortages.DISK_BYTES)) as disk,
+        closing(new_daemon(tmp_path / "node", True, shortages.settings(disk), disk.wrapper)) as daemon,
+    ):
+        office = Office(daemon.start(), seed, Random(seed), tmp_path, True, ("explicit", "modes")[seed % 2])
+        office.disk = disk
+        try:
+            run_day(office, shortages.STEPS)
+        finally:
+            print(f"CALLFS_MODEL_SEEDS={seed}", *office.events, sep="\n")
+            office.close()

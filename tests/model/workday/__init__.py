@@ -8,6 +8,7 @@ The model test of a team's working day. It runs seeded days of ordinary work aga
 - ``checks``: compares the server with the oracle
 - ``player`` and ``replay``: send the requests of a real program, and check the server after each
 - ``work``, ``programs``, ``sessions``, ``sharing``, ``members``, ``publishing`` and ``recovery``: the steps
+- ``shortages``: the steps in which the disk or a quota is full
 - ``second_site``: keeps a copy of the share during the day
 - ``day``: chooses the steps
 """

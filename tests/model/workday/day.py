@@ -30,7 +30,8 @@ MORNING = (work.make_directory, work.create, work.create)
 LENGTH = 16
 
 
-def run_day(office):
+def run_day(office, extra_steps=()):
+    """:param extra_steps: steps that the day must include, at random times."""
     office.open()
     office.published = publishing.Published()
     for user in office.users:
@@ -41,7 +42,10 @@ def run_day(office):
     # Each day does without some kinds of step, so that the others meet more often.
     steps = [step for step in STEPS if step is work.create or office.random.random() < 0.7]
     taken = 0
+    due = dict(zip(office.random.sample(range(LENGTH), len(extra_steps)), extra_steps, strict=True))
     while taken < LENGTH:
+        if taken in due:
+            assert take(office, due.pop(taken))
         taken += take(office, *office.random.choices(steps, [STEPS[step] for step in steps]))
         if taken == LENGTH // 2:
             second_site.check(office)

@@ -81,6 +81,7 @@ class Content:
     :param stays_at: the path of its file, if that was deleted or moved over another before a rollback restored an
         earlier version. That version is a new file, because the other can still be restored beside it.
     :param prefix: the earlier content to which it was appended.
+    :param follows: the content that ``writer`` replaced with it.
     :param seen_by: the users who could read it while it was in place.
     """
 
@@ -92,6 +93,8 @@ class Content:
     stays_at: str | None = None
     copies: list[Content] = field(default_factory=list)
     prefix: bytes = b""
+    writer: str | None = None
+    follows: Content | None = None
     seen_by: set[str] = field(default_factory=set)
 
     @property
@@ -157,7 +160,7 @@ class Oracle:
 
     def write(self, file, user, base_size=100):
         """Give a file new content, and return it."""
-        content = Content(self.next_content(base_size).size, file, {user})
+        content = Content(self.next_content(base_size).size, file, {user}, writer=user, follows=file.content)
         self.contents[content.size] = content
         self.replace(file, content)
         return content
@@ -306,6 +309,16 @@ class Oracle:
         for entry in self.entries:
             if entry.is_deleted and not (entry.content and entry.content.is_promised):
                 entry.is_destroyed = True
+
+    def accept_thinning(self, kept_sizes):
+        """Drop the promises for missing contents whose writer also wrote the previous and the next one."""
+        for later in self.contents.values():
+            content = later.follows
+            if not (content and content.follows and later.writer == content.writer == content.follows.writer):
+                continue
+            if content.is_promised and not content.is_live and (content.size not in kept_sizes or content.copies):
+                content.is_promised = False
+                self.note("obstacle")
 
     def learn_names(self):
         """Record the names that each user can see now. With ``write``, they include those in the trash."""

@@ -214,6 +214,11 @@ def roll_back_to(office, user, directory, moment, renames):
 def _purge_and_lift_quota(office, user):
     office.run_purge()
     office.cli(ADMIN, "user", "set", user, "--quota", "none")
+    accept_thinning(office)
+
+
+def accept_thinning(office):
+    office.oracle.accept_thinning({item["size"] for item in checks.history(office)})
 
 
 def set_a_tiny_quota(office):
