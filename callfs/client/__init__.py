@@ -116,7 +116,18 @@ from callfs.client.errors import (
     UriTooLong,
 )
 from callfs.client.grants import Access, AccessKey, AccessLink, Grant, Owner, PrivateEntry, SharedDirectory
-from callfs.client.history import HistoryItem, Loss, Purged, Restored, Retention, Rollback, RollbackStep, WayIn
+from callfs.client.history import (
+    Device,
+    DeviceActivity,
+    HistoryItem,
+    Loss,
+    Purged,
+    Restored,
+    Retention,
+    Rollback,
+    RollbackStep,
+    WayIn,
+)
 from callfs.client.moves import Moved, Reader
 from callfs.client.names import safe_join
 from callfs.client.policies import Policy, PolicyPreview, RecallBatch
@@ -166,6 +177,8 @@ __all__ = [
     "ContentDamaged",
     "ContentLost",
     "CursorExpired",
+    "Device",
+    "DeviceActivity",
     "DirectoryNotEmpty",
     "Download",
     "Entry",

@@ -40,6 +40,33 @@ class Retention:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Device:
+    """
+    The credential that made a change.
+
+    :ivar kind: ``key``, ``session``, ``config`` (a key in the configuration), ``link``, ``job`` or ``unknown``.
+    :ivar key_id: the ID of a key or session, for :meth:`Client.rollback`.
+    :ivar label: its label. Only its user and administrators get this and ``has_ended``.
+    """
+
+    user: str
+    kind: str
+    key_id: str | None = None
+    label: str | None = None
+    has_ended: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeviceActivity:
+    """The number of a device's writes, moves and deletions, and the times of the first and last in UTC."""
+
+    device: Device
+    changes: int
+    first_at: datetime
+    last_at: datetime
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryItem:
     """
     A file or directory tree in the history. Times are in UTC.
@@ -51,6 +78,8 @@ class HistoryItem:
     :ivar is_firm: whether the item cannot be purged before it expires.
     :ivar is_partial: whether a part of the tree has been purged.
     :ivar is_stranded: whether it is your file in another user's private directory. Its restore needs a destination.
+    :ivar device: the credential that ``retained_by`` used. Servers up to 0.5.0 do not report it.
+    :ivar written_by: the credential that wrote this content, if it was recorded.
     """
 
     entry: Entry
@@ -62,6 +91,8 @@ class HistoryItem:
     is_firm: bool
     is_partial: bool
     is_stranded: bool = False
+    device: Device | None = None
+    written_by: Device | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,6 +170,8 @@ class RollbackStep:
     :ivar problem: why the entry is not, or not completely, as it was. ``None`` means success.
     :ivar is_move: whether the entry was moved back to the path.
     :ivar displaced_to: the new path of the entry that was in the way of that move.
+    :ivar kept: set if nothing was done because of somebody's later change, which it names.
+    :ivar is_trashed: whether the file was moved to the trash.
     """
 
     path: str
@@ -147,6 +180,8 @@ class RollbackStep:
     problem: str | None
     is_move: bool = False
     displaced_to: str | None = None
+    kept: str | None = None
+    is_trashed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -260,6 +295,9 @@ class HistoryMethods(BaseClient, ABC):
         *,
         dry_run: bool = False,
         renames: bool = False,
+        user: str | None = None,
+        key_id: str | None = None,
+        trash_new: bool = False,
         on_step: Callable[[RollbackStep], object] | None = None,
     ) -> Rollback:
         """
@@ -270,11 +308,16 @@ class HistoryMethods(BaseClient, ABC):
         :param to: a timezone-aware time in the past.
         :param dry_run: whether to only report the steps.
         :param renames: whether to also undo the renames and moves within the path. Otherwise they are problems.
+        :param user: undo only this user's changes, including the renames. The later changes of others stay, and
+            the path ``/`` stands for everything that you can write. Servers up to 0.5.0 refuse this.
+        :param key_id: likewise for one key or session, which may have been revoked.
+        :param trash_new: whether the files that only this user or key wrote go to the trash.
         :param on_step: called with each step as soon as the server has reported it.
         """
         steps, newer, warnings = list[RollbackStep](), 0, dict[str, None]()
         reopened, lost = dict[WayIn, None](), dict[WayIn, None]()
         query = _query(to=time_text(to, "to"), dry_run=dry_run, renames=renames)
+        query |= _query(user=_limit(user, "user"), key=_limit(key_id, "key_id"), trash_new=trash_new)
         for page in self._batches("POST", _target(_ROLLBACK, path), query, repeatable=dry_run):
             for step in map(_parse_step, page["steps"]):
                 steps.append(step)
@@ -287,6 +330,22 @@ class HistoryMethods(BaseClient, ABC):
         return Rollback(
             steps=tuple(steps), newer=newer, warnings=tuple(warnings), reopened=tuple(reopened), lost=tuple(lost)
         )
+
+    def device_activity(self, path: ServerPath = "/", since: datetime | None = None) -> tuple[DeviceActivity, ...]:
+        """Return the devices that have changed what you can write at and below a path, the busiest first."""
+        found: dict[Device, DeviceActivity] = {}
+        query = _query(to=None if since is None else time_text(since, "since"))
+        for page in self._batches("GET", _target(_ROLLBACK, path), query, repeatable=True):
+            for fields in page["devices"]:
+                device, changes = _parse_device(fields), fields["changes"]
+                times = [datetime.fromisoformat(fields[name]) for name in ("first_at", "last_at")]
+                if (earlier := found.get(device)) is not None:
+                    changes += earlier.changes
+                    times += (earlier.first_at, earlier.last_at)
+                found[device] = DeviceActivity(
+                    device=device, changes=changes, first_at=min(times), last_at=max(times)
+                )
+        return tuple(sorted(found.values(), key=lambda each: -each.changes))
 
     def trash_access(self, path: ServerPath = "/", *, user: str | None = None) -> tuple[WayIn, ...]:
         """
@@ -335,6 +394,23 @@ def _query(**values: str | bool | None) -> dict[str, str]:
     return {name: value for name, value in given.items() if isinstance(value, str)}
 
 
+def _limit(value: object, name: str) -> str | None:
+    """Check the limit of a rollback. If it were dropped from the query, everybody's changes would be undone."""
+    if value is not None and not isinstance(value, str):
+        raise TypeError(f"{name} must be a string, not {type(value).__name__}")
+    return value
+
+
+def _parse_device(device: Mapping[str, Any]) -> Device:
+    return Device(
+        user=device["user"],
+        kind=device["kind"],
+        key_id=device.get("key_id"),
+        label=device.get("label"),
+        has_ended=device.get("ended", False),
+    )
+
+
 def _parse_item(item: Mapping[str, Any]) -> HistoryItem:
     return HistoryItem(
         entry=from_listing(item),
@@ -346,6 +422,8 @@ def _parse_item(item: Mapping[str, Any]) -> HistoryItem:
         is_firm=item["firm"],
         is_stranded=item.get("stranded", False),
         is_partial=item["partial"],
+        device=_parse_device(item["device"]) if "device" in item else None,
+        written_by=_parse_device(item["written_by"]) if "written_by" in item else None,
     )
 
 
@@ -381,4 +459,6 @@ def _parse_step(step: Mapping[str, Any]) -> RollbackStep:
         problem=step["problem"],
         is_move=step.get("moved", False),
         displaced_to=step.get("displaced_to"),
+        kept=step.get("kept"),
+        is_trashed=step.get("trashed", False),
     )

@@ -22,6 +22,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``history_protection``: the period within which no shortage purges history
 - ``policies``: storage and history policies of directories
 - ``history/``, ``history_items``, ``history_order``: the trash, versions and rollback
+- ``devices``: names the keys that the history records
 - ``changes/``, ``feed_entries``, ``webhooks/``: the change feed and its subscribers
 - ``write_locks``: WebDAV locks
 - ``copies/``: server-side copies

@@ -171,6 +171,10 @@ class ItemReader:
     def _is_visible(self, item: FoundItem) -> bool:
         return item.access is not None or self._yields_hidden
 
+    async def locate(self, top: Inode, relative: str = "") -> FoundItem | None:
+        """Return an unexpired item or trace's entry, or an entry below it, even if the principal may not see it."""
+        return await self._entry(top, relative)
+
     async def newest_file(self, item: Item) -> Inode | None:
         """Return the newest file of an item's document, with its actual path, unless it is gone."""
         return await self._facts.run(partial(newest_file, self._facts, item.inode, item.retained.file_id))

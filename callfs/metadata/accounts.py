@@ -191,10 +191,24 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.expires_at is not None and self.expires_at <= now
 
 
+class FormerKey(msgspec.Struct, frozen=True):
+    """
+    What the history needs to name a key or session after its record is gone. It needs format 6.
+
+    :param ended_at: when the key was deleted, or when the session expires.
+    """
+
+    user: str
+    user_id: str
+    label: str
+    ended_at: int
+
+
 USERS = RecordKind("user", User)
 GROUPS = RecordKind("group", Group)
 KEYS = RecordKind("key", Key)
 SESSIONS = RecordKind("session", Key)
+FORMER_KEYS = RecordKind("former-key", FormerKey)
 IDENTITIES = RecordKind("identity", str)
 """The name of the user who has an :class:`Identity`."""
 

@@ -8,6 +8,7 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``browse.py``          ``callfs ls``, ``tree`` and ``cat``
 ``change.py``          ``callfs cp``, ``mv``, ``rm`` and ``mkdir``
 ``history.py``         ``callfs trash``, ``versions`` and ``rollback``
+``devices.py``         Prints the keys that the history names
 ``undo.py``            Prints how to undo a deletion
 ``home_hint.py``       Names the user's home after a refused write
 ``attributes.py``      ``callfs chmod``, ``chown`` and ``tag``

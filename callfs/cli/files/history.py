@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
 from datetime import datetime
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from posixpath import normpath
@@ -16,6 +17,7 @@ from typing import Any
 import click
 
 from callfs.cli.files.common import json_option, long_line, print_entry, print_json, printable, utc_time
+from callfs.cli.files.devices import DEVICE_COLUMNS, device_cells, device_fields, devices_option, print_activity
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, hint, report_failures
 from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
@@ -40,7 +42,7 @@ from callfs.runtime.disk_check import require_disk
 
 _TRASH_KINDS = ("deleted", "replaced")
 _MAX_NOTED_LOSSES = 5
-_COLUMNS = ("VERSION", "KIND", "WHEN", "BY", "EXPIRES", "SIZE", "PATH")
+_COLUMNS = ("VERSION", "KIND", "WHEN", "BY", "EXPIRES", "SIZE")
 
 
 @contextmanager
@@ -65,10 +67,15 @@ def trash() -> None:
 @click.option("-a", "--all", "all_kinds", is_flag=True, help="Include the versions of overwritten files.")
 @click.option("--version", metavar="ID", help="List the contents of this version of the directory PATH.")
 @click.option("--purged", is_flag=True, help="List the entries and versions that were purged before they expired.")
+@devices_option
 @json_option
-def list_command(path: str, all_kinds: bool, version: str | None, purged: bool, as_json: bool) -> None:
+def list_command(
+    path: str, all_kinds: bool, version: str | None, purged: bool, devices: bool, as_json: bool
+) -> None:
     """List the entries that were deleted or replaced at and below PATH, which defaults to the root."""
     with _connected("trash ls", path) as (client, remote, failures):
+        if devices and (purged or version is not None):
+            raise UsageFailure("--devices cannot be combined with --purged or --version")
         if purged:
             if version is not None:
                 raise UsageFailure("specify either --purged or --version, not both")
@@ -76,7 +83,7 @@ def list_command(path: str, all_kinds: bool, version: str | None, purged: bool, 
             return
         if version is None:
             items = client.history(remote.path, recursive=True, kinds=() if all_kinds else _TRASH_KINDS)
-            if not _print_items(items, as_json):
+            if not _print_items(items, devices, as_json):
                 failures.note(f"the trash has nothing at or below {remote.path} that you may restore")
             _note_losses(client.losses(remote.path, recursive=True), failures)
             return
@@ -271,9 +278,15 @@ def empty(path: str, version: str | None, yes: bool, as_json: bool) -> None:
 @click.option("--get", "get_version", metavar="ID", help="Download this version.")
 @click.option("-o", "--output", metavar="FILE", help="With --get: write to this file instead of standard output.")
 @click.option("--restore", "restore_version", metavar="ID", help="Make this version the current one.")
+@devices_option
 @json_option
 def versions(
-    path: str, get_version: str | None, output: str | None, restore_version: str | None, as_json: bool
+    path: str,
+    get_version: str | None,
+    output: str | None,
+    restore_version: str | None,
+    devices: bool,
+    as_json: bool,
 ) -> None:
     """
     List the earlier versions of a file, newest first, or download or restore one.
@@ -288,12 +301,14 @@ def versions(
             raise UsageFailure("--output requires --get")
         if get_version is not None and (restore_version is not None or as_json):
             raise UsageFailure("--get cannot be combined with --restore or --json")
+        if devices and (get_version is not None or restore_version is not None):
+            raise UsageFailure("--devices cannot be combined with --get or --restore")
         if restore_version is not None:
             _restore(client, remote.path, restore_version, None, True, as_json, failures)
         elif get_version is not None:
             _download(client, remote, get_version, output)
         else:
-            has_items = _print_items(client.history(remote.path), as_json)
+            has_items = _print_items(client.history(remote.path), devices, as_json)
             if not _note_losses(client.losses(remote.path), failures) and not has_items:
                 client.stat(remote.path)
                 failures.note(
@@ -317,13 +332,14 @@ def _download(client: Client, remote: RemotePath, version: str, output: str | No
     writes.flush()
 
 
-def _print_items(items: Iterator[HistoryItem], as_json: bool) -> bool:
+def _print_items(items: Iterator[HistoryItem], devices: bool, as_json: bool) -> bool:
     """Print items. Return whether there were any."""
     rows, has_items = [], False
     for item in items:
         has_items = True
         if not as_json:
-            rows.append(_row(item))
+            *cells, path = _row(item)
+            rows.append((*cells, *(device_cells(item.device) if devices else ()), path))
             continue
         print_entry(
             item.entry,
@@ -335,9 +351,12 @@ def _print_items(items: Iterator[HistoryItem], as_json: bool) -> bool:
             firm=item.is_firm,
             partial=item.is_partial,
             **({"stranded": True} if item.is_stranded else {}),
+            device=item.device and device_fields(item.device),
+            written_by=item.written_by and device_fields(item.written_by),
         )
     if rows:
-        click.echo("\n".join(table(_COLUMNS, rows, right={_COLUMNS.index("SIZE")})))
+        columns = (*_COLUMNS, *(DEVICE_COLUMNS if devices else ()), "PATH")
+        click.echo("\n".join(table(columns, rows, right={_COLUMNS.index("SIZE")})))
     return has_items
 
 
@@ -394,15 +413,31 @@ def _exact_time(when: datetime) -> str:
 @click.option(
     "--to",
     "time",
-    required=True,
     type=Time(),
-    help="A time such as 2026-01-31T08:15:00Z, a local date or time, or an age such as 2h.",
+    help="A time such as 2026-01-31T08:15:00Z, a local date or time, or an age such as 2h. A rollback requires it.",
 )
 @click.option("--renames", is_flag=True, help="Also undo the renames and moves within PATH.")
+@click.option("--user", metavar="NAME", help="Undo only this user's changes.")
+@click.option(
+    "--key", "key_id", metavar="ID", help="Undo only the changes of this key or session, even a revoked one."
+)
+@click.option("--trash-new", is_flag=True, help="Move the files that only this user or key wrote to the trash.")
+@click.option("--list-devices", is_flag=True, help="Only list the users and keys that have changed PATH.")
 @click.option("-n", "--dry-run", is_flag=True, help="Show what would be restored without changing anything.")
 @click.option("-v", "--verbose", is_flag=True, help="Show each restored entry.")
 @json_option
-def rollback(path: str, time: datetime, renames: bool, dry_run: bool, verbose: bool, as_json: bool) -> None:
+def rollback(
+    path: str,
+    time: datetime | None,
+    renames: bool,
+    user: str | None,
+    key_id: str | None,
+    trash_new: bool,
+    list_devices: bool,
+    dry_run: bool,
+    verbose: bool,
+    as_json: bool,
+) -> None:
     """
     Restore the entries at and below PATH that were deleted or overwritten after a time.
 
@@ -415,28 +450,35 @@ def rollback(path: str, time: datetime, renames: bool, dry_run: bool, verbose: b
 
     Nothing is restored into a newer private directory that would lock out the former readers, unless that directory
     replaces a private one.
+
+    With --user or --key, renames are always undone, and the later changes of others stay and are listed. The PATH /
+    then stands for everything that you can write.
     """
+    is_limited = user is not None or key_id is not None
+    if list_devices:
+        if is_limited or renames or trash_new or dry_run or verbose:
+            raise click.UsageError("--list-devices can be combined only with --to and --json")
+        _list_devices(path, time, as_json)
+        return
+    if time is None:
+        raise click.UsageError("Missing option '--to'.")
+    if trash_new and not is_limited:
+        raise click.UsageError("--trash-new requires --user or --key")
     with _connected("rollback", path) as (client, remote, failures):
         counts = Counter[str]()
-
-        def report(step: RollbackStep) -> None:
-            kind = "directory" if step.is_directory else "file"
-            action = "move" if step.is_move else "restore"
-            counts["problem" if step.problem else action if step.is_move else kind] += 1
-            if as_json:
-                more = {"displaced_to": step.displaced_to} if step.displaced_to else {}
-                print_json(
-                    action=action, path=step.path, type=kind, version=step.version, problem=step.problem, **more
-                )
-            elif verbose or dry_run:
-                if step.displaced_to:
-                    click.echo(printable(f"rename   {step.path} -> {step.displaced_to} (it is in the way)"))
-                if not step.problem:
-                    click.echo(f"{action:7}  {printable(step.path)}{'/' * step.is_directory}")
-            if step.problem:
-                failures.add(CallFSError(step.problem), step.path)
-
-        result = client.rollback(remote.path, time, dry_run=dry_run, renames=renames, on_step=report)
+        report = partial(
+            _report_step, counts=counts, failures=failures, verbose=verbose or dry_run, as_json=as_json
+        )
+        result = client.rollback(
+            remote.path,
+            time,
+            dry_run=dry_run,
+            renames=renames,
+            user=user,
+            key_id=key_id,
+            trash_new=trash_new,
+            on_step=report,
+        )
         for way in result.reopened:
             failures.note(f"{'would reopen' if dry_run else 'reopened'} {way.description}")
         for warning in result.warnings:
@@ -444,10 +486,46 @@ def rollback(path: str, time: datetime, renames: bool, dry_run: bool, verbose: b
         if as_json:
             restored, warnings = counts["file"] + counts["directory"], result.warnings
             totals = {"restored": restored, "problems": counts["problem"], "newer": result.newer}
-            totals |= {"moved": counts["move"]} if renames else {}
+            totals |= {"moved": counts["move"]} if renames or is_limited else {}
+            totals |= {"trashed": counts["trash"], "kept": counts["keep"]} if is_limited else {}
             print_json(action="summary", **totals, warnings=warnings, dry_run=dry_run, **_way_fields(result))
         else:
             click.echo(_summary(counts, result.newer, dry_run))
+
+
+def _list_devices(path: str, since: datetime | None, as_json: bool) -> None:
+    with _connected("rollback", path) as (client, remote, failures):
+        print_activity(found := client.device_activity(remote.path, since), as_json)
+        if not found:
+            failures.note(f"no changes that you may roll back are recorded at or below {remote.path}")
+
+
+def _action_of(step: RollbackStep) -> str:
+    if step.kept:
+        return "keep"
+    if step.is_trashed:
+        return "trash"
+    return "move" if step.is_move else "restore"
+
+
+def _report_step(
+    step: RollbackStep, counts: Counter[str], failures: Failures, verbose: bool, as_json: bool
+) -> None:
+    kind, action = "directory" if step.is_directory else "file", _action_of(step)
+    counts["problem" if step.problem else kind if action == "restore" else action] += 1
+    line = f"{action:7}  {printable(step.path)}{'/' * step.is_directory}"
+    if as_json:
+        more = {name: value for name, value in (("displaced_to", step.displaced_to), ("kept", step.kept)) if value}
+        print_json(action=action, path=step.path, type=kind, version=step.version, problem=step.problem, **more)
+    elif step.kept:
+        click.echo(f"{line} ({printable(step.kept)})")
+    elif verbose:
+        if step.displaced_to:
+            click.echo(printable(f"rename   {step.path} -> {step.displaced_to} (it is in the way)"))
+        if not step.problem:
+            click.echo(line)
+    if step.problem:
+        failures.add(CallFSError(step.problem), step.path)
 
 
 def _summary(counts: Counter[str], newer: int, dry_run: bool) -> str:
@@ -457,6 +535,10 @@ def _summary(counts: Counter[str], newer: int, dry_run: bool) -> str:
     text += " restored, "
     if counts["move"]:
         text += f"{count_text(counts['move'], 'rename')} undone, "
+    if counts["trash"]:
+        text += f"{count_text(counts['trash'], 'new file')} moved to the trash, "
+    if counts["keep"]:
+        text += f"{count_text(counts['keep'], 'later change')} kept, "
     text += f"{count_text(newer, 'newer file')} left in place"
     if counts["problem"]:
         text += f", {count_text(counts['problem'], 'problem')}"

@@ -13,7 +13,17 @@ from callfs.client.changes import ChangePage
 from callfs.client.errors import CallFSError
 from callfs.client.files import FileMethods
 from callfs.client.grants import Access, SharedDirectory
-from callfs.client.history import HistoryItem, Loss, Purged, Restored, Retention, Rollback, RollbackStep, WayIn
+from callfs.client.history import (
+    DeviceActivity,
+    HistoryItem,
+    Loss,
+    Purged,
+    Restored,
+    Retention,
+    Rollback,
+    RollbackStep,
+    WayIn,
+)
 from callfs.client.moves import Moved
 from callfs.client.policies import Policy, PolicyPreview, PolicyValue, RecallBatch
 from callfs.client.sign_in import Invitation, Login, Session
@@ -100,6 +110,9 @@ class AsyncMethods:
     ) -> Key: ...
     async def create_share(self, path: ServerPath, grants: Mapping[str, str]) -> bool: ...
     async def delete_upload(self, upload_id: str) -> None: ...
+    async def device_activity(
+        self, path: ServerPath = ..., since: datetime | None = ...
+    ) -> tuple[DeviceActivity, ...]: ...
     async def display_names(self) -> Mapping[str, str]: ...
     async def download(
         self,
@@ -197,6 +210,9 @@ class AsyncMethods:
         *,
         dry_run: bool = ...,
         renames: bool = ...,
+        user: str | None = ...,
+        key_id: str | None = ...,
+        trash_new: bool = ...,
         on_step: Callable[[RollbackStep], object] | None = ...,
     ) -> Rollback: ...
     async def rotate_user(self, name: str, *, now: bool = ...) -> Key: ...

@@ -14,19 +14,22 @@ from callfs.errors import AuthenticationFailed, Conflict, NotFound, PermissionDe
 from callfs.fs.context import FileContext
 from callfs.fs.users import TRUST_SECONDS
 from callfs.metadata.accounts import (
+    FORMER_KEYS,
     IDENTITIES,
     KEYS,
     REVISION_NAME,
     REVISIONS,
     SESSIONS,
     USERS,
+    FormerKey,
+    Key,
     User,
     is_name,
     is_session,
 )
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature, require
-from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range
+from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored, key_range
 from callfs.model import INTERNAL_USER, Principal
 
 R = TypeVar("R")
@@ -149,6 +152,27 @@ async def _guard_caller(context: FileContext, writes: Sequence[Write]) -> Sequen
     return () if is_written else (stored.replace(stored.value),)
 
 
+async def _keep_labels(context: FileContext, writes: Sequence[Write]) -> Sequence[Write]:
+    """
+    Return the writes that let the history name the keys that a change deletes.
+
+    Sessions end without being read, and are not exported, so theirs is written when they begin.
+    """
+    kept: list[Write] = []
+    for write in writes if context.metadata.supports(Feature.FORMAT_6) else ():
+        if isinstance(write, DropRecords) and write.start.startswith(KEYS.prefix):
+            for each in KEYS.decode(await context.metadata.records(write.start, write.end)):
+                kept += _as_former(each, context.now())
+        elif isinstance(write, SetRecord) and write.key.startswith(SESSIONS.prefix) and write.new and not write.old:
+            (session,) = SESSIONS.decode([(write.key, write.new)])
+            kept += _as_former(session, session.value.expires_at or context.now())
+    return kept
+
+
+def _as_former(key: Stored[Key], ended_at: int) -> Sequence[Write]:
+    return FORMER_KEYS.put(key.name, FormerKey(key.value.user, key.value.user_id, key.value.label, ended_at))
+
+
 def no_such_user(name: str) -> NotFound:
     """Return the error for an unknown user."""
     return NotFound(f"there is no user {name[:64]}; 'callfs user list' shows all users")
@@ -166,7 +190,7 @@ async def commit(context: FileContext, plan: Callable[[], Awaitable[Change[R]]],
         change = await plan()
         writes = tuple(change.writes)
         if writes:
-            writes = (*await _guard_caller(context, writes), *writes)
+            writes = (*await _guard_caller(context, writes), *writes, *await _keep_labels(context, writes))
         if writes and change.invalidates:
             writes += (drop(REVISIONS, REVISION_NAME), REVISIONS.create(REVISION_NAME, context.token_bytes(16)))
         try:

@@ -17,4 +17,5 @@ The history of deleted and overwritten content; see :mod:`callfs.metadata.histor
 - ``rollback``: returns a directory to an earlier time
 - ``timeline``: determines what a path had at that time
 - ``renames``: undoes or reports a move since that time
+- ``limited``: the rollback of one user or key
 """

@@ -7,7 +7,8 @@ A page can end at an item that its reader may not see. The position contains tha
 from __future__ import annotations
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
 
 import msgspec
 from cryptography.exceptions import InvalidTag
@@ -18,6 +19,19 @@ from callfs.fs.history_items import Position
 from callfs.ids import TokenBytes
 
 _NONCE_BYTES = 12
+
+
+Pass = Callable[[Position], AsyncGenerator[Position, None]]
+"""A scan that continues after a position, and yields each position that it reaches."""
+
+
+async def run_passes(passes: Sequence[Pass], after: Position) -> AsyncGenerator[Position, None]:
+    """Run several passes as one. A position starts with the number of its pass."""
+    first, *start = after or ("0",)
+    for number in range(int(first), len(passes)):
+        async with aclosing(passes[number](tuple(start) if number == int(first) else ())) as positions:
+            async for position in positions:
+                yield (str(number), *position)
 
 
 class Cursors:

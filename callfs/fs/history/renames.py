@@ -18,6 +18,7 @@ from callfs.metadata.history.items import Kind
 from callfs.metadata.history.lineage import document_id, was_in_place
 from callfs.metadata.history.periods import end_of_period
 from callfs.metadata.history.policy import SECOND
+from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode, Principal
 from callfs.permissions import OTHERS_MAY_READ, is_in_scope
 
@@ -78,7 +79,7 @@ class Renames:
         if (planned := await self._planned_chain(departure, path)) is not None:
             check_stays_private(departure, planned)
         if (live := timeline.live) and live.created_at > self._to and not self._replaces(departure, live):
-            self.displaced_to = await self._free_path(path)
+            self.displaced_to = await displaced_path(self._context.metadata, path)
         return True
 
     async def link_target_after(self, departure: FoundItem) -> str | None:
@@ -238,14 +239,16 @@ class Renames:
         self._reader.forget()
 
     async def _move_aside(self, path: str) -> str:
-        free = await self._free_path(path)
+        free = await displaced_path(self._context.metadata, path)
         await self._move(MoveRequest(source=path, destination=free))
         return free
 
-    async def _free_path(self, path: str) -> str:
-        stem = paths.name(path).encode()[:_MAX_STEM_BYTES].decode(errors="ignore")
-        for number in count(1):
-            free = paths.join(paths.parent(path), f"{stem}.displaced-{number}")
-            if await self._context.metadata.get(free) is None:
-                break
-        return free
+
+async def displaced_path(metadata: IMetadataStore, path: str) -> str:
+    """Return a free path for an entry that is in the way."""
+    stem = paths.name(path).encode()[:_MAX_STEM_BYTES].decode(errors="ignore")
+    for number in count(1):
+        free = paths.join(paths.parent(path), f"{stem}.displaced-{number}")
+        if await metadata.get(free) is None:
+            break
+    return free

@@ -37,6 +37,7 @@ from callfs.errors import (
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.history.access_report import AccessReport, FormerWay
+from callfs.fs.history.cursors import Pass, run_passes
 from callfs.fs.history.recreating import check_recreatable, has_versions_below, recreate
 from callfs.fs.history.renames import Renames
 from callfs.fs.history.timeline import (
@@ -71,7 +72,7 @@ from callfs.model import Inode, Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access
 
 _PAGE_SIZE = 500
-_REFUSALS = (
+REFUSALS = (
     BadRequest,
     Conflict,
     FileNotFound,
@@ -87,7 +88,7 @@ _PARTIAL = "some of its entries have been purged"
 _PURGED = "its content from that time was purged before it expired"
 _PURGED_INSIDE = "content that it had at that time was purged before it expired"
 _ERASED = "an entry that it had at that time was deleted permanently"
-_HIDDEN = "something in it has changed that you may not restore; its owner or an administrator can"
+HIDDEN = "something in it has changed that you may not restore; its owner or an administrator can"
 
 
 @dataclass(frozen=True)
@@ -99,6 +100,8 @@ class Step:
     :param problem: why the path is not as it was at that time, or ``None`` if it was restored.
     :param is_move: whether the entry was moved back to the path.
     :param displaced_to: the new path of the entry that was in the way of that move.
+    :param kept: why a limited rollback has left somebody's later change in place.
+    :param is_trashed: whether a limited rollback has moved a new file to the trash.
     """
 
     path: str
@@ -107,6 +110,8 @@ class Step:
     problem: str | None = None
     is_move: bool = False
     displaced_to: str | None = None
+    kept: str | None = None
+    is_trashed: bool = False
 
 
 class Rollback:
@@ -229,7 +234,7 @@ class Rollback:
     def _reaches(self, keep: int) -> bool:
         return self._to > self._context.now() - keep * SECOND
 
-    async def run(self, after: Position) -> AsyncGenerator[Position, None]:
+    def run(self, after: Position) -> AsyncGenerator[Position, None]:
         """Take the steps that follow a position, and yield each position that is reached."""
         renames = Renames(
             self._context,
@@ -241,16 +246,12 @@ class Rollback:
             self._planned_chain,
             self._check_readers,
         )
-        passes: list[Callable[[Position], AsyncGenerator[Position, None]]] = []
+        passes: list[Pass] = []
         if self._undoes_renames and not self._dry_run:
             passes += [partial(self._visit_traces, partial(self._undo_move, renames))] * 2
         check_traces = partial(self._visit_traces, partial(self._check_trace, renames))
         passes += (self._restore_items, check_traces, self._check_live_entries)
-        first, *start = after or ("0",)
-        for number in range(int(first), len(passes)):
-            async with aclosing(passes[number](tuple(start) if number == int(first) else ())) as positions:
-                async for position in positions:
-                    yield (str(number), *position)
+        return run_passes(passes, after)
 
     async def _visit_traces(
         self, visit: Callable[[Trace, FoundItem], Awaitable[None]], start: Position
@@ -284,7 +285,7 @@ class Rollback:
 
     async def _undo_move(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
         if trace.cause is Cause.MOVED and entry.access is not None:
-            with suppress(*_REFUSALS):  # the last pass over the traces reports it
+            with suppress(*REFUSALS):  # the last pass over the traces reports it
                 if await self._move_back(renames, entry):
                     path, is_directory = target_of(entry, self._to), entry.inode.is_directory
                     self.steps.append(Step(path, is_directory, is_move=True, displaced_to=renames.displaced_to))
@@ -312,7 +313,7 @@ class Rollback:
                 problem = await renames.problem(entry, is_moved and self._dry_run, self._undoes_renames)
                 if is_moved and not self._dry_run and not await renames.is_settled(entry):
                     problem = problem or "it was moved back after other entries were checked; run this again"
-            except _REFUSALS as error:
+            except REFUSALS as error:
                 is_moved, problem = False, f"it can't be moved back: {error.message}"
             if problem is not None or is_moved:
                 self.steps.append(step(problem=problem, is_move=problem is None, displaced_to=renames.displaced_to))
@@ -341,7 +342,7 @@ class Rollback:
         parent = paths.parent(target_of(entry, self._to))
         visible = (await access_to(self._context.metadata, self._principal, parent)).inode
         path = visible.path if visible.is_directory and paths.is_within(visible.path, self._path) else self._path
-        self._report_once(Step(path, True, None, _HIDDEN))
+        self._report_once(Step(path, True, None, HIDDEN))
 
     def _report_once(self, step: Step) -> None:
         if self._is_new(step.path, str(step.problem)):
@@ -450,7 +451,7 @@ class Rollback:
                 if not self._dry_run:
                     await recreate(self._context, self._principal, item)
                     self._reader.forget(trees=False)
-        except _REFUSALS as error:
+        except REFUSALS as error:
             problem = error.message
         else:
             await self._report_access(item, ways, live, is_merged)

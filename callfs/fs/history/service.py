@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence, Sized
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
@@ -13,9 +13,14 @@ from twisted.internet.task import deferLater
 from callfs import paths
 from callfs.errors import BadRequest, Conflict, FileNotFound, NotADirectory, PermissionDenied
 from callfs.fs.context import FileContext
+from callfs.fs.devices import Devices
 from callfs.fs.history.access_report import AccessReport
 from callfs.fs.history.copying import copy_stranded
 from callfs.fs.history.cursors import Cursors
+from callfs.fs.history.limited.actions import Actions
+from callfs.fs.history.limited.activity import Activity, Tally
+from callfs.fs.history.limited.rollback import LimitedRollback, check_path
+from callfs.fs.history.limited.selection import select
 from callfs.fs.history.restoring import Restoring
 from callfs.fs.history.rollback import Rollback, Step
 from callfs.fs.history.stranded_search import Scan, StrandedSearch
@@ -28,6 +33,7 @@ from callfs.fs.types import OpenFile
 from callfs.metadata.commands import Purge, PurgeReason
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.access import access_to_item
+from callfs.metadata.history.authors import Actor
 from callfs.metadata.history.items import HISTORY_KINDS, Kind, unfinished_path
 from callfs.metadata.history.periods import NEVER
 from callfs.metadata.history.traces import NO_NAME, Cause, Trace
@@ -362,21 +368,74 @@ class History:
         after = self._cursors.decode(request, cursor)
         await rollback.follow_renames()
         warnings = [] if after else await rollback.check()
-        deadline, examined, position = context.clock.seconds() + MAX_SECONDS, 0, None
-        async with aclosing(rollback.run(after)) as positions:
-            async for reached in positions:
-                examined += 1
-                if (
-                    examined == MAX_EXAMINED
-                    or len(rollback.steps) >= _MAX_STEPS
-                    or context.clock.seconds() >= deadline
-                ):
-                    position = reached
-                    break
-        cursor = self._cursors.encode(request, position)
+        cursor = await self._run_page(request, rollback.run(after), rollback.steps)
         return RollbackPage(
             rollback.steps, rollback.newer, warnings, cursor, tuple(report.reopened), tuple(report.lost)
         )
+
+    @recovering
+    async def limited_rollback(
+        self,
+        principal: Principal,
+        path: str,
+        to: int,
+        *,
+        user: str | None = None,
+        key_id: str | None = None,
+        trash_new: bool = False,
+        dry_run: bool = False,
+        cursor: str | None = None,
+    ) -> RollbackPage:
+        """
+        Continue to undo what one user or key has changed below a path after ``to``, including the renames.
+
+        :param trash_new: whether the files that only they wrote go to the trash. Otherwise they count as newer.
+        :raises callfs.errors.NotFound: the user or key is unknown.
+        """
+        context, path = self._context, principal.scope if path == paths.ROOT else path
+        require(context.metadata, Feature.FORMAT_6, "rolling back one user or key")
+        reader, report = self._reader(principal, path), await self._access_report(principal, to)
+        selection = await select(context, user, key_id, to)
+        request = f"limited {to} {dry_run} {trash_new} {selection.user} {key_id} {path}"
+        actions = Actions(context, principal, reader, report, path, selection, dry_run, trash_new)
+        rollback = LimitedRollback(context, principal, path, selection, actions)
+        after = self._cursors.decode(request, cursor)
+        access = await check_path(context, principal, path)
+        warnings = [] if after else await rollback.check(access)
+        cursor = await self._run_page(request, rollback.run(after), actions.steps)
+        return RollbackPage(
+            actions.steps, actions.newer, warnings, cursor, tuple(report.reopened), tuple(report.lost)
+        )
+
+    async def activity(
+        self, principal: Principal, path: str, after: int, cursor: str | None = None
+    ) -> tuple[Mapping[Actor, Tally], str | None]:
+        """Return a page of the count of the changes below a path after a time, and the next cursor."""
+        path = principal.scope if path == paths.ROOT else path
+        activity = Activity(self._context, principal, self._reader(principal, path), path, after)
+        await check_path(self._context, principal, path)
+        request = f"activity {after} {path}"
+        cursor = await self._run_page(
+            request, activity.run(self._cursors.decode(request, cursor)), activity.tallies
+        )
+        return activity.tallies, cursor
+
+    def devices(self, principal: Principal) -> Devices:
+        """Return the names of the credentials in the history, for one request."""
+        return Devices(self._context, principal)
+
+    async def _run_page(
+        self, request: str, positions: AsyncGenerator[Position, None], results: Sized
+    ) -> str | None:
+        """Advance a scan that adds to ``results`` until a page is full, and return the cursor of the next."""
+        clock, examined = self._context.clock, 0
+        deadline = clock.seconds() + MAX_SECONDS
+        async with aclosing(positions):
+            async for reached in positions:
+                examined += 1
+                if examined == MAX_EXAMINED or len(results) >= _MAX_STEPS or clock.seconds() >= deadline:
+                    return self._cursors.encode(request, reached)
+        return None
 
     def _reader(self, principal: Principal, path: str) -> ItemReader:
         self._check(principal, path)

@@ -3,6 +3,7 @@ Cleanup jobs and the consistency check.
 
 - ``janitor``: schedules the cleanup jobs, and removes the remains of interrupted copies
 - ``expiry``: purges expired history
+- ``former_keys``: deletes the labels of ended keys
 - ``lineages``: deletes the records by which the history followed files
 - ``upload_results``: deletes the results of finished shared uploads
 - ``garbage``: deletes the blobs in the garbage queue

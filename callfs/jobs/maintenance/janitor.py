@@ -22,6 +22,7 @@ from callfs.fs.copies.unfinished import has_temporary_name
 from callfs.fs.deliveries import delete_expired_deliveries
 from callfs.jobs.maintenance.bucket_sweep import BucketSweep
 from callfs.jobs.maintenance.expiry import Expiry
+from callfs.jobs.maintenance.former_keys import delete_former_keys
 from callfs.jobs.maintenance.garbage import GarbageQueue, HeldFrom
 from callfs.jobs.maintenance.lineages import delete_unused_lineages
 from callfs.jobs.maintenance.orphans import Sweep
@@ -411,6 +412,7 @@ class Janitor(Service):
 
     async def _delete_unused_records(self) -> None:
         await delete_unused_lineages(self._metadata, self._now, self._lineages.should_stop)
+        await delete_former_keys(self._metadata, self._earliest(), self._lineages.should_stop)
         await delete_expired_deliveries(self._metadata, self._earliest())
         await delete_expired_vacancies(self._metadata, self._earliest(), self._lineages.should_stop)
         await delete_expired_results(self._metadata, self._earliest(), self._lineages.should_stop)

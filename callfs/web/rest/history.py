@@ -15,12 +15,15 @@ from msgspec.structs import asdict, replace
 
 from callfs import paths
 from callfs.errors import BadRequest
+from callfs.fs.devices import DeviceKind, Devices
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.history import service
 from callfs.fs.history.stranded import StrandedFile
 from callfs.fs.history.ways_in import WayIn as FoundWay
 from callfs.fs.history.ways_in import WayKind
 from callfs.fs.history_items import Item
 from callfs.fs.types import OpenFile
+from callfs.metadata.history.authors import Actor, edits_of
 from callfs.metadata.history.items import HISTORY_KINDS, Kind, is_version
 from callfs.model import Inode
 from callfs.web import response_headers
@@ -52,6 +55,12 @@ _ORDER = Parameter(
 _TO = Parameter("to", "Required. An RFC 3339 time or UTC date in the past.", is_reserved=False)
 _DRY_RUN = Parameter("dry_run", "Change nothing, and report the steps.", bool, is_reserved=False)
 _RENAMES = Parameter("renames", "Also undo the renames and moves within the path.", bool, is_reserved=False)
+_ONLY_USER = Parameter("user", "Undo only this user's changes, including the renames.", is_reserved=False)
+_ONLY_KEY = Parameter("key", "Likewise for the key or session with this ID, even a revoked one.", is_reserved=False)
+_TRASH_NEW = Parameter(
+    "trash_new", "With user or key: move the files that only they wrote to the trash.", bool, is_reserved=False
+)
+_SINCE = Parameter("to", "Count only the changes after this RFC 3339 time or UTC date.", is_reserved=False)
 _PURGED_CURSOR = Parameter("purged_cursor", "List only the next page of the losses.", is_reserved=False)
 _USER = Parameter(
     "user", "List only this user's grants and links. Only administrators can name others.", is_reserved=False
@@ -59,7 +68,7 @@ _USER = Parameter(
 _SUBJECT = Parameter("subject", "Required. user:NAME, group:NAME or anyone.", is_reserved=False)
 _READ_PARAMETERS = (_VERSION, _DOWNLOAD, _RECURSIVE, _KIND, _ORDER, LIMIT, CURSOR, _PURGED_CURSOR)
 _PURGE_PARAMETERS = (_VERSION, _RECURSIVE, CURSOR)
-_ROLLBACK_PARAMETERS = (_TO, _DRY_RUN, _RENAMES, CURSOR)
+_ROLLBACK_PARAMETERS = (_TO, _DRY_RUN, _RENAMES, _ONLY_USER, _ONLY_KEY, _TRASH_NEW, CURSOR)
 _NextCursor = Annotated[Cursor, Meta(description="Present if more follows, even after an empty page.")]
 
 
@@ -114,11 +123,47 @@ class Restored(Entry, frozen=True, kw_only=True):
     lost: Sequence[WayIn] | UnsetType = UNSET
 
 
+class Device(Struct, kw_only=True):
+    """
+    The credential that made a change.
+
+    :param kind: config is any of the user's keys in the configuration. Releases up to 0.5.0 recorded only the user.
+    :param key_id: the ID of a key or session.
+    :param label: its label, if it has one. Only its user and administrators get this field and the next.
+    :param ended: present if it no longer works.
+    """
+
+    user: str
+    kind: DeviceKind
+    key_id: str | UnsetType = UNSET
+    label: str | UnsetType = UNSET
+    ended: bool | UnsetType = UNSET
+
+
+class DeviceActivity(Device, kw_only=True):
+    """
+    :param changes: the number of its writes, moves and deletions in this page.
+    """
+
+    changes: Count
+    first_at: DateTime
+    last_at: DateTime
+
+
+class ActivityPage(Struct):
+    """The devices of this page. A device can appear in several pages."""
+
+    devices: Sequence[DeviceActivity]
+    next_cursor: _NextCursor | UnsetType = UNSET
+
+
 class HistoryItem(Entry, frozen=True, kw_only=True):
     """
     :param version: identifies the item, together with its path.
     :param retained_at: when the entry was deleted, replaced or overwritten.
     :param retained_by: the user who made that change.
+    :param device: the credential that they used.
+    :param written_by: the credential that wrote this content, if it was recorded.
     :param firm: whether the item cannot be purged before it expires.
     :param partial: whether a part of the deleted tree has been purged.
     :param stranded: present for your file in another user's private directory, as you could last read it. You can
@@ -133,6 +178,8 @@ class HistoryItem(Entry, frozen=True, kw_only=True):
     firm: bool
     partial: bool
     stranded: bool | UnsetType = UNSET
+    device: Device
+    written_by: Device | UnsetType = UNSET
 
 
 class Loss(Struct):
@@ -187,6 +234,8 @@ class _Step(Struct):
     :param problem: why the entry is not as it was.
     :param moved: present if the entry was moved back to the path.
     :param displaced_to: the new path of the entry that was in the way of that move, if there was one.
+    :param kept: with user or key: present if nothing was done because of somebody's later change, which it names.
+    :param trashed: present if the file was moved to the trash.
     """
 
     path: str
@@ -195,13 +244,16 @@ class _Step(Struct):
     problem: str | None
     moved: bool | UnsetType = UNSET
     displaced_to: str | UnsetType = UNSET
+    kept: str | UnsetType = UNSET
+    trashed: bool | UnsetType = UNSET
 
 
 class RollbackPage(Struct):
     """
     The steps of this page.
 
-    :param newer: the number of files created after the time that were left in place.
+    :param newer: the number of files created after the time that were left in place. With user or key, only
+        those that nobody else wrote count.
     :param warnings: the reasons why the history may lack changes, and a sentence for each lost way in.
     :param reopened: the ways in that work again, if any.
     :param lost: the ways in that led to the recovered entries and no longer do, if any.
@@ -272,7 +324,8 @@ class HistoryResource:
                 LIMIT.of(request) or DEFAULT_LIMIT,
                 by_time=order == "newest",
             )
-            listing = _page(request, [self._item(item) for item in page.items], page.cursor)
+            devices = self._history.devices(request.principal)
+            listing = _page(request, [await self._item(item, devices) for item in page.items], page.cursor)
             if _cursor(request) is None:
                 listing = await self._with_losses(request, listing, None)
             return json_response(request, listing, headers=NO_STORE)
@@ -359,12 +412,12 @@ class HistoryResource:
 
         Repeat the request with next_cursor until there is none. If a step has a problem or there is a warning, the
         result may differ from the state at that time.
+
+        With user or key, the later changes of others stay, and the path / stands for everything that you can write.
+        Releases up to 0.5.0 refuse these parameters with 400.
         """
         await _check_query_only(request, _ROLLBACK_PARAMETERS)
-        to, dry_run = parse_time("to", _TO.of(request) or ""), _DRY_RUN.of(request)
-        page = await self._history.rollback(
-            request.principal, request.path, to, dry_run, _cursor(request), _RENAMES.of(request)
-        )
+        page = await self._roll_back(request)
         steps = [
             _Step(
                 step.path,
@@ -373,6 +426,8 @@ class HistoryResource:
                 step.problem,
                 step.is_move or UNSET,
                 step.displaced_to or UNSET,
+                step.kept or UNSET,
+                step.is_trashed or UNSET,
             )
             for step in page.steps
         ]
@@ -383,6 +438,43 @@ class HistoryResource:
         ]
         reopened, lost = _ways(page.reopened), _ways(page.lost)
         return RollbackPage(steps, page.newer, warnings, reopened or UNSET, lost or UNSET, page.cursor or UNSET)
+
+    async def _roll_back(self, request: Request) -> service.RollbackPage:
+        principal, path, cursor = request.principal, request.path, _cursor(request)
+        to, dry_run, renames = parse_time("to", _TO.of(request) or ""), _DRY_RUN.of(request), _RENAMES.of(request)
+        # An empty value must not mean everybody.
+        user, key_id, trash_new = request.query("user"), request.query("key"), _TRASH_NEW.of(request)
+        if user is None and key_id is None:
+            if trash_new:
+                raise BadRequest("trash_new needs user or key")
+            return await self._history.rollback(principal, path, to, dry_run, cursor, renames)
+        if not renames and request.query("renames") is not None:
+            raise BadRequest("a rollback of one user or key always undoes their renames; omit renames")
+        return await self._history.limited_rollback(
+            principal, path, to, user=user, key_id=key_id, trash_new=trash_new, dry_run=dry_run, cursor=cursor
+        )
+
+    @route(router, "/v1/rollback/{path}", parameters=(_SINCE, CURSOR))
+    @Operation("listDeviceActivity", "history", errors=(400, 403, 404))
+    async def list_activity(self, request: Request) -> ActivityPage:
+        """
+        List the users and keys that have changed the entries at and below a path that you can write.
+
+        Repeat the request with next_cursor until there is none, and add up the pages.
+        """
+        after = 0 if (since := _SINCE.of(request)) is None else parse_time("to", since)
+        tallies, cursor = await self._history.activity(request.principal, request.path, after, _cursor(request))
+        devices = self._history.devices(request.principal)
+        found = [
+            DeviceActivity(
+                **asdict(await _device(devices, actor)),
+                changes=tally.changes,
+                first_at=rfc3339(tally.first_at),
+                last_at=rfc3339(tally.last_at),
+            )
+            for actor, tally in tallies.items()
+        ]
+        return ActivityPage(found, cursor or UNSET)
 
     @route(router, "/v1/trash-access/{path}", parameters=(_USER,))
     @Operation("listTrashAccess", "history", errors=(400, 403))
@@ -401,7 +493,10 @@ class HistoryResource:
         await _check_query_only(request, (_SUBJECT,))
         await self._trash_access.revoke(request.principal, request.path, _SUBJECT.of(request) or "")
 
-    def _item(self, item: Item) -> HistoryItem:
+    async def _item(self, item: Item, devices: Devices) -> HistoryItem:
+        edits, actor = edits_of(item.inode), item.retained.actor
+        if isinstance(item, StrandedFile):  # its owner must learn nothing else about the directory
+            edits, actor = (), Actor(actor.user)
         return HistoryItem(
             **asdict(entry(item.inode, self._instance_id)),
             version=item.version,
@@ -412,7 +507,20 @@ class HistoryResource:
             firm=item.is_firm,
             partial=item.retained.is_partial and item.inode.is_directory,
             stranded=isinstance(item, StrandedFile) or UNSET,
+            device=await _device(devices, actor),
+            written_by=await _device(devices, edits[0].actor) if edits and edits[0].actor.user else UNSET,
         )
+
+
+async def _device(devices: Devices, actor: Actor) -> Device:
+    found = await devices.of(actor)
+    return Device(
+        user=found.user,
+        kind=found.kind,
+        key_id=found.key_id or UNSET,
+        label=found.label or UNSET,
+        ended=found.has_ended or UNSET,
+    )
 
 
 def _ways(ways: Sequence[FoundWay]) -> list[WayIn]:

@@ -1,0 +1,244 @@
+"""Carries out the verdicts of a limited rollback. Each action is one command that retains what it replaces."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.errors import CallFSError, Conflict, PermissionDenied
+from callfs.fs import namespace
+from callfs.fs.context import FileContext
+from callfs.fs.history.access_report import AccessReport
+from callfs.fs.history.limited.contents import Contents
+from callfs.fs.history.limited.entries import Entries, Entry
+from callfs.fs.history.limited.placements import (
+    DISPLACED,
+    WAS_PRIVATE,
+    Placement,
+    Placements,
+    Spot,
+    former_ancestors,
+    leaves_private,
+)
+from callfs.fs.history.limited.selection import Selection
+from callfs.fs.history.renames import displaced_path
+from callfs.fs.history.rollback import REFUSALS, Step
+from callfs.fs.history_items import FoundItem, ItemReader
+from callfs.fs.types import MoveRequest
+from callfs.metadata.buckets.versioning import versioning_of
+from callfs.metadata.decisions.namespace.restore import check_stays_shared
+from callfs.metadata.history.policy import SECOND, rule_of
+from callfs.model import Level, Preconditions, Principal
+from callfs.permissions import Access
+
+_CHANGED = "it was changed during the rollback; run this again"
+
+
+class Actions:
+    """
+    The changes of one request, or in a dry run their prediction.
+
+    :param trash_new: whether the files that only the selected changes wrote go to the trash.
+    :ivar newer: the number of such files so far that stay.
+    """
+
+    def __init__(
+        self,
+        context: FileContext,
+        principal: Principal,
+        reader: ItemReader,
+        report: AccessReport,
+        path: str,
+        selection: Selection,
+        dry_run: bool,
+        trash_new: bool,
+    ) -> None:
+        self._context = context
+        self._principal = principal
+        self._report = report
+        self._selection = selection
+        self.trash_new = trash_new
+        self.dry_run = dry_run
+        self.entries = Entries(context.metadata, reader)
+        self.contents = Contents(self.entries, selection)
+        self.placements = Placements(principal, self.entries, self.contents, selection, path, context.now())
+        self.steps: list[Step] = []
+        self.newer = 0
+
+    async def settle_name(self, entry: Entry) -> None:
+        """Put an entry where it belongs, or report why it stays."""
+        step, path = partial(Step, is_directory=entry.inode.is_directory), entry.path
+        try:
+            placement = await self.placements.judge(entry)
+            path = placement.claimed
+            if placement.kept or placement.problem:
+                self.steps.append(step(path, problem=placement.problem, kept=placement.kept))
+            elif placement.returns and placement.spot:
+                for ancestor in () if self.dry_run else placement.spot.chain[1:-1]:
+                    if ancestor.id and (await self.placements.of_directory(ancestor.id)).returns:
+                        await self._return(ancestor.id)
+                await self._return(entry.inode.id)
+        except REFUSALS as error:
+            self.steps.append(step(path, problem=error.message))
+
+    async def _return(self, inode_id: str) -> None:
+        """Move or restore an entry whose directory is in place."""
+        entry = await self._current(inode_id)
+        placement = await self.placements.judge(entry)
+        if not placement.returns or (spot := placement.spot) is None:
+            raise Conflict(placement.problem or _CHANGED)
+        ways = [] if placement.departure is None else await self._report.collect(placement.departure)
+        displaced_to = await self._plan_for_occupant(placement, spot)
+        if self.dry_run:
+            await self._report.predict(ways, spot.chain)
+        else:
+            await self._take_name(inode_id, spot)
+            await self._report.verify(ways, spot.path)
+        version = entry.item.version if entry.item and not placement.is_move else None
+        self.steps.append(Step(spot.path, entry.inode.is_directory, version, None, placement.is_move, displaced_to))
+
+    async def _plan_for_occupant(self, placement: Placement, spot: Spot) -> str | None:
+        """Trash the new file that has a claimed name, or else return the path that it will get."""
+        if (occupant := placement.occupant) is None:
+            return None
+        if not await self._goes_to_trash(occupant):
+            free = await displaced_path(self._context.metadata, spot.stored_at)
+            return paths.join(paths.parent(spot.path), paths.name(free))
+        own_spot = Spot(spot.stored_at, (*spot.chain[:-1], replace(occupant.inode, path=spot.path)))
+        self._check_trash(own_spot)
+        if not self.dry_run:  # a dry run meets the file again
+            await self._trash(occupant, own_spot)
+        return None
+
+    async def _take_name(self, inode_id: str, spot: Spot) -> None:
+        """Put an entry at a spot. The one that gives way moves aside, and returns to its own name in its turn."""
+        if spot.stored_at != spot.path:
+            raise Conflict(_CHANGED)
+        occupant = await self.entries.at(spot.path)
+        if occupant is not None:
+            await self._put(occupant, await displaced_path(self._context.metadata, spot.path))
+        try:
+            await self._put(await self._current(inode_id), spot.path)
+        except CallFSError:
+            if occupant is not None and await self.contents.is_new(occupant):
+                with suppress(CallFSError):
+                    await self._put(await self._current(occupant.inode.id), spot.path)
+            raise
+        if not spot.chain[-2].id:
+            self.placements.forget()
+
+    async def _put(self, entry: Entry, path: str) -> None:
+        if entry.item is not None:
+            await namespace.restore(self._context, self._principal, entry.item, path, overwrite=False)
+        else:
+            request = MoveRequest(source=entry.path, destination=path, create_parents=True)
+            await namespace.move(self._context, self._principal, request)
+        self.entries.reader.forget(trees=entry.inode.is_directory)
+        if entry.inode.is_directory:
+            self.placements.forget()
+
+    async def _current(self, inode_id: str) -> Entry:
+        if (entry := await self.entries.get(inode_id)) is None:
+            raise Conflict(_CHANGED)
+        return entry
+
+    async def settle_content(self, file: Entry) -> None:
+        """Give a file its earlier content, or trash it. In a real run, all names must have been settled."""
+        spot: Spot | None = Spot(file.path, file.chain)
+        if self.dry_run:
+            with suppress(Conflict):
+                spot = (await self.placements.judge(file)).spot
+        if spot is None or not self._may_change(spot):
+            return
+        content = await self.contents.judge(file)
+        try:
+            if content.source_id is not None:
+                await self._restore(await self._current(content.source_id), file, spot)
+            elif content.is_new and await self._goes_to_trash(file):
+                self._check_trash(spot)
+                await self._trash(file, spot)
+            elif content.is_new:
+                self.newer += 1
+        except REFUSALS as error:
+            self.steps.append(Step(spot.path, False, problem=error.message))
+        if content.kept or content.problem:
+            self.steps.append(Step(spot.path, False, problem=content.problem, kept=content.kept))
+
+    async def trash_early(self, entry: Entry) -> None:
+        """Trash a live file if it is new. After a refusal, :meth:`settle_content` tries again and reports it."""
+        if entry.inode.is_directory or not (await self.contents.is_new(entry) and await self._goes_to_trash(entry)):
+            return
+        with suppress(*REFUSALS):
+            if (spot := (await self.placements.judge(entry)).spot) and self._may_change(spot):
+                self._check_trash(spot)
+                await self._trash(entry, spot)
+
+    def _may_change(self, spot: Spot) -> bool:
+        level = Access.along(self._principal, spot.chain).level_at(spot.path)
+        return level >= Level.WRITE and versioning_of(spot.chain) is None
+
+    async def _restore(self, source: Entry, file: Entry, spot: Spot) -> None:
+        """Replace a file's content with that of a version, or of an editor's backup."""
+        context, version = self._context, source.item
+        check_stays_shared(self._principal, source.inode, spot.chain)
+        if version is not None:
+            if not version.is_readable:
+                raise PermissionDenied(
+                    "its earlier version is private; its owner or an administrator can restore it"
+                )
+            await self._check_reveals_nothing(version, file, spot)
+            ways = await self._report.collect(version)
+            if self.dry_run:
+                await self._report.predict(ways, spot.chain)
+            else:
+                await namespace.restore(context, self._principal, version, spot.path, overwrite=True)
+                await self._report.verify(ways, spot.path)
+        elif leaves_private(source.chain[:-1], spot.chain):
+            raise Conflict(WAS_PRIVATE)
+        elif not self.dry_run:
+            keep = 1 + (context.now() - self._selection.after) // SECOND
+            request = MoveRequest(
+                source=source.path, destination=spot.path, overwrite=True, is_save=True, min_keep=keep
+            )
+            await namespace.move(context, self._principal, request)
+        if not self.dry_run:
+            self.entries.reader.forget(trees=False)
+        self.steps.append(Step(spot.path, False, None if version is None else version.version))
+
+    async def _check_reveals_nothing(self, version: FoundItem, file: Entry, spot: Spot) -> None:
+        """Refuse a version from a private directory, unless it had been moved there from outside."""
+        if not leaves_private(former_ancestors(version), spot.chain):
+            return
+        for _, departure in await self.entries.moves(file.inode, self._selection.after):
+            is_same = departure.inode.content_id == version.inode.content_id
+            if is_same and not leaves_private(former_ancestors(departure), spot.chain):
+                return
+        raise Conflict(WAS_PRIVATE)
+
+    async def _goes_to_trash(self, file: Entry) -> bool:
+        """Return whether a new file is to be trashed. It stays if somebody else has renamed or restored it."""
+        path = file.path
+        for move, departure in await self.entries.moves(file.inode, self._selection.after):
+            source = departure.place.slot_path
+            is_displacement = source != path and (DISPLACED.search(path) or DISPLACED.search(source))
+            if not self._selection.includes(move) and not is_displacement:
+                return False
+            path = source
+        return self.trash_new
+
+    def _check_trash(self, spot: Spot) -> None:
+        if not rule_of(spot.chain, self._context.now()).keep:
+            raise Conflict(
+                "its directory has no trash, so the new file was left in place; move or delete it by hand"
+            )
+
+    async def _trash(self, file: Entry, spot: Spot) -> None:
+        if not self.dry_run:
+            self._check_trash(Spot(file.path, file.chain))  # its directory may not have returned yet
+            unchanged = Preconditions(if_match=(str(file.inode.etag),))
+            await namespace.remove(self._context, self._principal, file.path, False, False, unchanged)
+            self.entries.reader.forget(trees=False)
+        self.steps.append(Step(spot.path, False, is_trashed=True))
