@@ -77,6 +77,7 @@ from callfs.jobs.health.acknowledgments import acknowledge
 from callfs.jobs.health.bucket_hold import BucketHolds, HoldPublisher
 from callfs.jobs.health.inspector import Inspector, StatusWatch
 from callfs.jobs.health.last_backup import record_directory
+from callfs.jobs.leftovers import LeftoversJob
 from callfs.jobs.lifecycle import LifecycleJob
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.maintenance_lease import MaintenanceLease
@@ -631,6 +632,7 @@ def build(
     jobs.add("the feed trimmer", trimmer)
     jobs.add("the webhook dispatcher", dispatcher, stops_first=True)  # so that another node takes over at once
     jobs.add("the usage job", UsageJob(instance_id, store, wall_clock, reactor, metrics, recent, maintenance))
+    jobs.add("the cleanup after ended credentials", LeftoversJob(storage, filesystem))
     jobs.add("the charge job", ChargeJob(storage))
     jobs.add("the upgrade of older links", OlderLinksJob(storage, filesystem.links))
     jobs.add("the early purge", early_purge)

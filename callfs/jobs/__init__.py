@@ -24,6 +24,7 @@ Each job is a Twisted service that only the main process runs. :func:`callfs.dae
 - ``usage``: stores the usage totals
 - ``charges``: charges the files of moved trees to their movers
 - ``older_links``: upgrades the administrators' links from before format 4
+- ``leftovers``: releases the locks and uploads of ended credentials
 - ``webhooks``: delivers the change feed to webhooks
 - ``feed_trimming``: deletes the oldest entries of the change feed
 - ``health/``: assesses the cluster

@@ -225,6 +225,11 @@ def is_session(key_id: str | None) -> bool:
     return key_id is not None and key_id.startswith("s")
 
 
+def session_expiry(session_id: str) -> int:
+    """Return the time in a session's ID: its expiry, rounded down to a second."""
+    return int(session_id[1:11], 16) * 1_000_000
+
+
 def key_id_of(token: str) -> str | None:
     """Return the ID in a key of the form ``cfs_<id>_<secret>``, or ``None`` if the key has another form."""
     match = _TOKEN.fullmatch(token)

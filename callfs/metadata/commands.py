@@ -458,6 +458,8 @@ class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param owner: the client's description of itself, as XML.
     :param delivered_by: the ID of the key that took the lock with only ``append``, for a file that it is uploading.
         It is empty for a key in the configuration.
+    :param key_id: the stored key or session that took or last refreshed the lock, which ends with it. Rules before
+        version 6 record none.
     """
 
     token: str
@@ -469,6 +471,7 @@ class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     deep: bool = False
     owner: str = ""
     delivered_by: str | None = None
+    key_id: str | None = None
 
 
 class Locked(msgspec.Struct, frozen=True):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Generic, TypeVar
@@ -10,7 +11,15 @@ from typing import Generic, TypeVar
 import msgspec
 from twisted.internet.task import deferLater
 
-from callfs.errors import AuthenticationFailed, Conflict, NotFound, PermissionDenied, ServiceUnavailable
+from callfs.errors import (
+    AuthenticationFailed,
+    CallFSError,
+    Conflict,
+    NotFound,
+    PermissionDenied,
+    ServiceUnavailable,
+)
+from callfs.fs.accounts.leftovers import release_leftovers
 from callfs.fs.context import FileContext
 from callfs.fs.users import TRUST_SECONDS
 from callfs.metadata.accounts import (
@@ -200,5 +209,7 @@ async def commit(context: FileContext, plan: Callable[[], Awaitable[Change[R]]],
             continue
         if change.invalidates and settle:
             await deferLater(context.clock, SETTLE_SECONDS)
+            with suppress(CallFSError):  # the change holds, and a job repeats this
+                await release_leftovers(context)
         return change.result
     raise ServiceUnavailable("too many concurrent changes to this account; try again")

@@ -457,6 +457,7 @@ class File:
     async def _store_staged(self) -> tuple[HandlePublisher, Written]:
         state = self._state
         publisher = HandlePublisher(state.context, state.principal, self.path, self._spec(), None)
+        await publisher.check_sender()  # the key may have been revoked during an outage
         return publisher, await store_staged(publisher, self._staged, state.max_size)
 
 

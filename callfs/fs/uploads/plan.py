@@ -34,6 +34,7 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
         upload.
     :param found: the entity tag at the path before the first attempt to publish, empty if there was no file, or
         ``None`` before that attempt.
+    :param continued_by: the key that last took the upload over, or an empty string for one in the configuration.
     """
 
     user: str
@@ -47,6 +48,12 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
     said: str = ""
     concat: str = ""
     found: str | None = None
+    continued_by: str | None = None
+
+    @property
+    def last_key_id(self) -> str | None:
+        """The stored key or session that last added to the upload, which ends with it."""
+        return self.key_id if self.continued_by is None else self.continued_by or None
 
     @property
     def is_part(self) -> bool:

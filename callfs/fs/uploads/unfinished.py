@@ -32,6 +32,7 @@ from callfs.errors import (
     ResourceLocked,
     RetryableError,
 )
+from callfs.fs.accounts.leftovers import Endings
 from callfs.fs.context import FileContext
 from callfs.fs.upload_limits import UploadCounts, Uploader
 from callfs.fs.uploads.errors import (
@@ -168,6 +169,20 @@ class UnfinishedUploads:
         """Run the expiry job ahead of its schedule, because a user was removed."""
         self._expiry_job.trigger()
 
+    async def remove_abandoned(self, user: str | None = None) -> None:
+        """Delete the uploads whose credential has ended: those of one user, or all."""
+        endings = Endings(self.context)
+        for upload in [each for each in self._open.values() if user in (None, each.plan.user)]:
+            if await endings.is_abandoned(upload.plan.last_key_id) and upload.content.id in self._open:
+                with suppress(ResourceLocked):  # the next run tries again
+                    await self._terminate(upload)
+                    _log.info(
+                        "an upload of {path} was deleted because the key or session of {user} has ended",
+                        event="upload_expired",
+                        path=upload.plan.path,
+                        user=upload.plan.user,
+                    )
+
     def path_for_log(self, upload_id: str, if_complete: bool) -> str | None:
         """
         Return the path of an unfinished upload's file. No permissions are checked.
@@ -204,6 +219,8 @@ class UnfinishedUploads:
                 "a node without a disk has no resumable uploads until all nodes are upgraded; PUT the whole file"
             )
         plan = await admit_upload(self.context, principal, plan)
+        with suppress(RetryableError):
+            await self.remove_abandoned(principal.user)
         await self._reservation(principal, plan).check(0 if plan.deferred else plan.length)
         context = self.context
         upload_id = await context.new_blob_id(LocalPlacement(context.settings.instance_id))
@@ -282,6 +299,8 @@ class UnfinishedUploads:
             if length is not None and (plan := with_length(upload.plan, length, stored_bytes)) != upload.plan:
                 await self._reservation(principal, upload.plan).check(length)
                 await upload.change_plan(plan)
+            if principal.key_id != upload.plan.last_key_id:
+                await upload.change_plan(msgspec.structs.replace(upload.plan, continued_by=principal.key_id or ""))
             remaining = upload.plan.length - stored_bytes
             if body.declared_length is not None and body.declared_length > remaining:
                 raise length_exceeded(remaining)

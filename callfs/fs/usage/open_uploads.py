@@ -46,6 +46,7 @@ class UploadSummary(NamedTuple):
     :param bucket_id: the ID of its bucket, or that of the root for a shared upload.
     :param length: the declared size of a shared upload. A deferred one may show only with the next part.
     :param is_final: whether it concatenates partial uploads.
+    :param last_key_id: the stored key or session that last added to it.
     """
 
     id: str
@@ -55,6 +56,7 @@ class UploadSummary(NamedTuple):
     parts: Totals
     length: int | None
     is_final: bool
+    last_key_id: str | None
 
     @classmethod
     def of(cls, item: Inode) -> UploadSummary:
@@ -69,6 +71,7 @@ class UploadSummary(NamedTuple):
             parts=state.parts,
             length=state.length,
             is_final=bool(plan.concat) and retained.path != paths.ROOT,
+            last_key_id=state.last_key_id,
         )
 
     @property

@@ -47,6 +47,7 @@ class UploadState(msgspec.Struct, frozen=True, omit_defaults=True):
     :param must_encrypt: whether the client demanded encryption, which requires that all nodes are upgraded.
     :param plan: for a resumable upload, its :class:`callfs.fs.uploads.plan.UploadPlan` as JSON.
     :param length: the total size of a resumable upload, once it is declared.
+    :param continued_by: the key that last took the upload over, or an empty string for one in the configuration.
     """
 
     content_type: str | None = None
@@ -59,6 +60,12 @@ class UploadState(msgspec.Struct, frozen=True, omit_defaults=True):
     must_encrypt: bool = False
     plan: str | None = None
     length: int | None = None
+    continued_by: str | None = None
+
+    @property
+    def last_key_id(self) -> str | None:
+        """The stored key or session that last added to the upload, which ends with it."""
+        return self.key_id if self.continued_by is None else self.continued_by or None
 
     def encode(self) -> str:
         """Return the text of the attribute."""

@@ -155,6 +155,8 @@ def put_part(command: PutPart, facts: Facts) -> Decision:
         effects += changes.record(facts, ChangeKind.DELETE, command.at, principal.user, (old, ()), None)
     effects.append(AddInode(part, command.content))
     effects += changes.record(facts, ChangeKind.CREATE, command.at, principal.user, None, (part, ()))
+    if facts.rules >= 6 and principal.key_id != state.last_key_id:
+        state = replace(state, continued_by=principal.key_id or "")
     counted = with_attribute(item, UPLOAD, replace(state, parts=state.parts + growth).encode())
     retained = retained_of(item)
     # The item is rewritten only if its expiry changes, and the clocks of nodes differ.

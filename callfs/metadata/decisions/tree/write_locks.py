@@ -66,8 +66,13 @@ def requested_lock(command: LockPath, facts: Facts) -> tuple[WriteLock, Sequence
         deep=command.deep,
         owner=command.owner,
         delivered_by=delivered_by,
+        key_id=_key_id(command, facts),
     )
     return new, access.chain
+
+
+def _key_id(command: LockPath | RefreshLock, facts: Facts) -> str | None:
+    return command.principal.key_id if facts.rules >= 6 else None
 
 
 def check_limits(own: Sequence[WriteLock], is_full: bool = False) -> None:
@@ -84,7 +89,7 @@ def refresh_lock(command: RefreshLock, facts: Facts) -> Decision:
         lock = stored.value
         if lock.token in command.tokens and lock.user == command.principal.user and covers(lock, command.path):
             _check_may_refresh(command, lock, chain[: paths.depth(lock.path) + 1])
-            refreshed = msgspec.structs.replace(lock, ends_at=command.ends_at)
+            refreshed = msgspec.structs.replace(lock, ends_at=command.ends_at, key_id=_key_id(command, facts))
             flag = _flag(chain, lock.path, [refreshed, *(each.value for each in locks if each is not stored)])
             return Decision(Locked(refreshed, chain[-1]), (*lock_records.replace(stored, refreshed), flag))
     raise PreconditionFailed("you no longer hold such a lock on this path")

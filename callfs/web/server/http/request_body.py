@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Protocol
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from callfs.errors import CallFSError, Conflict, PayloadTooLarge
+from callfs.errors import CallFSError, Conflict, InternalError, PayloadTooLarge, RetryableError
 from callfs.runtime.quantities import size_text
 from callfs.web.messages import Sender
 
@@ -17,6 +18,9 @@ HIGH_WATER_BYTES = 1024 * 1024
 
 MAX_CHUNK_BYTES = 1024 * 1024
 _SMALL_CHUNK_BYTES = 16 * 1024
+
+SENDER_CHECK_SECONDS = 10.0
+"""The time between checks of a long body's sender, so that a revoked key cannot go on filling the disk."""
 
 
 class BodySource(Protocol):
@@ -47,12 +51,15 @@ class BodyStream:
 
     :param declared_length: the ``Content-Length``, or ``None`` if the body is chunked.
     :param source: the connection that supplies the body by calling :meth:`received` and :meth:`fail`.
+    :param seconds: a monotonic clock.
     :ivar sender: if set, and the route had to wait for the body, the sender is authenticated again before the route
         gets the end of the body. A client can delay that end indefinitely, and its key may have been revoked since.
     :ivar has_sender_changed: whether that yielded another principal, in which case :meth:`read` fails.
     """
 
-    def __init__(self, declared_length: int | None, source: BodySource) -> None:
+    def __init__(
+        self, declared_length: int | None, source: BodySource, seconds: Callable[[], float] = time.monotonic
+    ) -> None:
         self.declared_length = declared_length
         self.complete = declared_length == 0
         self.bytes_received = 0
@@ -60,6 +67,8 @@ class BodyStream:
         self._has_waited = False
         self.has_sender_changed = False
         self._source = source
+        self._seconds = seconds
+        self._check_due_seconds: float | None = None
         self._chunks: deque[bytes | bytearray] = deque()
         self._buffered = 0
         self._requested = False
@@ -125,6 +134,8 @@ class BodyStream:
         return self
 
     async def __anext__(self) -> bytes:
+        if self.sender is not None and not self.complete:
+            self._check_sender_if_due(self.sender)
         while True:
             if self._error is not None:
                 raise self._error
@@ -159,6 +170,22 @@ class BodyStream:
         if self.has_sender_changed:
             raise Conflict("your permissions changed while the request was being sent; send it again")
         return b"".join(chunks)
+
+    def _check_sender_if_due(self, sender: Sender) -> None:
+        now = self._seconds()
+        if self._check_due_seconds is None:
+            self._check_due_seconds = now + SENDER_CHECK_SECONDS
+        elif now >= self._check_due_seconds:
+            self._check_due_seconds = now + SENDER_CHECK_SECONDS
+            Deferred.fromCoroutine(self._fail_if_refused(sender))  # the body must not wait for a slow store
+
+    async def _fail_if_refused(self, sender: Sender) -> None:
+        try:
+            await sender.authenticate()
+        except (RetryableError, InternalError):
+            return  # the check at the end of the body decides
+        except CallFSError as error:
+            self.fail(error)
 
     async def _reauthenticate(self) -> None:
         if self.sender is not None:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.task import Clock
 
-from callfs.errors import BadRequest, CallFSError
-from callfs.web.server.http.request_body import BodyStream
+from callfs.errors import AuthenticationFailed, BadRequest, CallFSError, MetadataUnavailable
+from callfs.model import Principal
+from callfs.web.messages import Sender
+from callfs.web.server.http.request_body import SENDER_CHECK_SECONDS, BodyStream
 
 
 class Quiet:
@@ -72,3 +75,15 @@ def test_what_was_taken_is_told() -> None:
     body.received(b"hij", True)
     body.discard()
     assert source.acked_bytes == 10
+
+
+def test_a_long_body_outlasts_an_outage_but_not_its_key() -> None:
+    clock, errors = Clock(), []
+    checks = [MetadataUnavailable("down"), AuthenticationFailed("revoked")]
+    body = BodyStream(None, Quiet(), clock.seconds)
+    body.sender = Sender(Principal("alice"), lambda: fail(checks.pop(0)))
+    Deferred.fromCoroutine(body.read(100)).addErrback(lambda failure: errors.append(failure.type))
+    for expected in ([], [], [], [AuthenticationFailed]):
+        clock.advance(SENDER_CHECK_SECONDS / 2)
+        body.received(b"x", False)
+        assert errors == expected

@@ -83,6 +83,7 @@ function showSettings({ label, user, key, settings }) {
     </div>
     <${Copyable} label="rclone configuration" text=${settings.rclone} />
     <p class="hint">Add it to the file that <code>rclone config file</code> names. It contains the key, and so does the QR code.</p>
+    <${Copyable} label="Mount command" text="rclone mount callfs: /mnt/files --vfs-cache-mode writes --dir-cache-time 1s" />
     ${settings.webdav.startsWith("https:") && html`<p class="hint">If the server's certificate is self-signed, get it from the administrator and install it on the device first.</p>`}
     <p class="buttons"><button class="main" onClick=${() => close()}>Done</button></p>
   `;
