@@ -7,6 +7,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``read``, ``write/``: open a file, and write one
 - ``admission``: the checks of a write's decision, before its content has arrived
 - ``handles/``: files that stay open and are changed in place
+- ``failed_replacements``: keeps rclone from deleting a file that it has failed to replace
 - ``deliveries``, ``drive_session``: the further requests of an upload that ``append`` allows
 - ``host_keys``: the SSH host keys in the metadata store
 - ``namespace``, ``relocation``: directories, removal, moves, and moves of content

@@ -12,6 +12,7 @@ from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.context import FileContext
 from callfs.fs.copies.background import BackgroundCopies
 from callfs.fs.drive_session import DriveSession
+from callfs.fs.failed_replacements import FailedReplacements
 from callfs.fs.grants import Grants
 from callfs.fs.handles.table import Handles
 from callfs.fs.history.service import History
@@ -88,6 +89,7 @@ class Filesystem:
         self.imports = Imports(context, upload_store)
         self.links = SharedLinks(context, tokens)
         self.copies = BackgroundCopies(context)
+        self.failed_replacements = FailedReplacements(context)
         self.grants = Grants(context)
         self.people = People(context)
         self.previews = Previews(context, self.links)

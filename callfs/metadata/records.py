@@ -27,6 +27,7 @@ Key                              Exported  Value
 ``resume/<hash>/<hash>``         yes       The mark of an SFTP upload that has not finished
 ``session/<ID>``                 no        A session
 ``shared/<subject>``             rebuilt   The index of grants
+``short-lived/<kind>/``          no        A name that an exclusive open holds; a failed upload by rclone
 ``sync/<inode ID>``              yes       The progress of ``callfs sync`` into a directory
 ``takeover/<ID>``                yes       A moved tree whose files are yet to be charged to its mover
 ``trace/``, ``trace-end/``       yes       An entry that was moved away or destroyed, by path and by expiry
@@ -133,6 +134,7 @@ _NOT_EXPORTED = (
     "node",
     "session",
     "shared",
+    "short-lived",
     "unfinished",
     "upload",
     "usage",

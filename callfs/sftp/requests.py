@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from itertools import count
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 
 from callfs import paths
@@ -16,11 +16,13 @@ from callfs.errors import (
     AuthenticationFailed,
     BadRequest,
     CallFSError,
+    Conflict,
     FileAlreadyExists,
     InternalError,
     PermissionDenied,
     RateLimited,
 )
+from callfs.fs.failed_replacements import is_rclone
 from callfs.fs.handles.context import Entry
 from callfs.fs.handles.table import Handle, OpenMode
 from callfs.sftp import packets
@@ -86,6 +88,8 @@ class Requests:
         self._home: str | None = None
         self._unchecked_until = -math.inf
         self._is_openssh = b"OpenSSH" in client_version
+        self._is_rclone = is_rclone(client_version.decode(errors="replace"))
+        self._noting_failures: list[Deferred[None]] = []
         self._uploaded_directories: dict[str, tuple[int, bool]] = {}
         """The mode that each recent ``mkdir`` requested, and whether it succeeded. See :meth:`_set_attributes`."""
         server.metrics.sftp_sessions(+1)
@@ -139,6 +143,8 @@ class Requests:
         except Exception:
             _log.failure("request {request_id} failed", request_id=self._log.session_id)
             reply = packets.failure(InternalError(f"internal error; the log has it as {self._log.session_id}"))
+        while self._noting_failures:
+            await self._noting_failures.pop()
         return packets.packet(request_id, reply)
 
     async def _refresh(self, uses_handle: bool) -> None:
@@ -238,6 +244,10 @@ class Requests:
 
     def _on_result(self, path: str, size: int, error: Exception | None) -> None:
         self._log.report("WRITE", error, path, bytes_in=size)
+        if error is not None and self._is_rclone:
+            self._noting_failures.append(
+                self._server.filesystem.failed_replacements.note(self._login.principal, path)
+            )
 
     def _report_read(self, opened: _OpenFile, error: Exception | None = None) -> None:
         if opened.bytes_out or not opened.handle.is_writable:
@@ -301,8 +311,18 @@ class Requests:
 
     async def _remove(self, request: Reader) -> Reply:
         with self._log.operation("REMOVE", path := self._path(request)):
+            if self._is_rclone:
+                await self._refuse_cleanup(path)
             await self._table.remove_file(path)
         return OK
+
+    async def _refuse_cleanup(self, path: str) -> None:
+        """If a removal is meant for a failed upload, end that upload and keep the file."""
+        try:
+            await self._server.filesystem.failed_replacements.check_removal(self._login.principal, path)
+        except Conflict:
+            await self._table.abandon_upload(path)
+            raise
 
     async def _rename(self, request: Reader, overwrite: bool = False) -> Reply:
         source, destination = self._path(request), self._path(request)
@@ -338,7 +358,7 @@ class Requests:
 
     async def _fstat(self, request: Reader) -> Reply:
         opened = self._opened(request.string())
-        entry = opened.handle.file.entry() if isinstance(opened, _OpenFile) else await self._table.stat(opened.path)
+        entry = await opened.handle.stat() if isinstance(opened, _OpenFile) else await self._table.stat(opened.path)
         return Type.ATTRS, packets.attributes_of(entry)
 
     async def _setstat(self, request: Reader) -> Reply:

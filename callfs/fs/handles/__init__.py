@@ -8,7 +8,8 @@ ordinary write.
 - ``file``: one open file, which all handles for its path share
 - ``modes``: the modes of new entries, which ignore the client's umask
 - ``chmod``: logs the changes of mode that affect readers, or would have
-- ``read_access``: ends reading when the permission has ended
+- ``read_access``: ends reading when the permission has ended, or the content to edit is outdated
+- ``reservations``: holds the name of a file that is opened exclusively
 - ``resuming``: what a key sees of its interrupted uploads, and which writes may continue them
 - ``upload``: the progress of one file's changes, and the mark that lets them be resumed
 - ``unfinished``: puts changes that cannot be published into the trash

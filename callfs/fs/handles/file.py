@@ -24,6 +24,7 @@ from callfs.errors import Conflict, MetadataUnavailable, PayloadTooLarge, Permis
 from callfs.fs.access import access_to
 from callfs.fs.deliveries import Step
 from callfs.fs.handles.context import Entry, SessionContext
+from callfs.fs.handles.reservations import NameReservation
 from callfs.fs.handles.restarts import check_not_resuming
 from callfs.fs.handles.resuming import (
     RESUMABLE_BYTES,
@@ -43,6 +44,7 @@ from callfs.fs.write.spec import CHECKSUMS_HEADER, WriteSpec
 from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.decisions.tree.deliveries import stamp_of
+from callfs.metadata.features import Feature
 from callfs.metadata.system_attributes import RENAMED_FROM
 from callfs.model import FILE_MODE, Inode, Preconditions
 from callfs.permissions import OTHERS_MAY_READ
@@ -101,6 +103,7 @@ class File:
         self._state = state
         self._staged = StagedCopy(state.scratch, base)
         self._stream: Stream | None = None
+        self._reservation: NameReservation | None = None
         self._sequential_bytes: int | None = 0
         """The length of the prefix that was written in order, or ``None`` after any other write."""
         self._is_edit = base is not None
@@ -191,6 +194,25 @@ class File:
         if isinstance(plan, CopiesPlan) and plan.copies and list(plan.nodes) == [context.settings.instance_id]:
             await self._state.scratch.check_space(MEMORY_BYTES)
 
+    async def reserve_name(self) -> None:
+        """Exclude other exclusive opens until this new file is published, removed or released."""
+        context = self._state.context
+        if context.metadata.supports(Feature.FORMAT_6):
+            reservation = NameReservation(context, self._state.principal.key_id, self.path, self.parent_id)
+            await reservation.acquire()
+            self._reservation = reservation
+
+    async def free_name(self) -> None:
+        """End the reservation, if there is one."""
+        reservation, self._reservation = self._reservation, None
+        if reservation is not None:
+            await reservation.release()
+
+    async def note_removed(self) -> None:
+        """Record that the session has removed or replaced the file."""
+        self.is_removed = True
+        await self.free_name()
+
     async def pin(self) -> None:
         """Keep the stored content readable even if another client replaces it."""
         if self._staged.base is not None and self._staged.base_bytes:
@@ -246,6 +268,12 @@ class File:
         await self._release(CancelledError())
 
     async def _release(self, cause: Exception) -> None:
+        # A client that reconnects needs both, so neither waits for the other.
+        freeing = self._state.context.background.run(self.free_name())
+        await self._release_content(cause)
+        await freeing
+
+    async def _release_content(self, cause: Exception) -> None:
         state, upload, stream, staged = self._state, self.upload, self._stream, self._staged
         self._stream = None
         if not upload.has_data or self.is_removed:
@@ -431,6 +459,8 @@ class File:
             current = await despite_outage(state.context, lambda: state.context.metadata.get(self.path))
             if current is not None and is_private(current.mode):
                 self.mode = closed(self.mode)
+        if self._reservation is not None:
+            await despite_outage(state.context, self._reservation.confirm)
         if (stream := self._stream) is not None and stream.is_open:
             publisher: HandlePublisher = stream
             written = await stream.finish(self.path, self._spec())
@@ -450,6 +480,7 @@ class File:
         self.inode, self.mode = inode, inode.mode
         await self._staged.close()
         self._staged = StagedCopy(state.scratch, Version(state.context, inode))
+        await self.free_name()
         await upload.note_published()
         if self._is_delivery:
             await state.deliveries.note(state.principal, inode)

@@ -1,4 +1,4 @@
-"""Checks that the user of an open file may still read it."""
+"""Checks that the user of an open file may still read it, and does not edit outdated content."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import MetadataUnavailable, PermissionDenied
+from callfs.errors import Conflict, MetadataUnavailable, PermissionDenied
 from callfs.fs.handles.file import File, SessionState
 from callfs.model import Inode
 from callfs.permissions import Access
@@ -41,6 +41,25 @@ class ReadAccess:
         if not access.level_at(chain[-1].path):
             raise PermissionDenied(f"you are no longer allowed to read {self._file.path}")
         self._checked_at = now
+
+    async def check_current(self) -> None:
+        """
+        Raise :class:`Conflict` if the file has no changes, and another client has replaced its content.
+
+        A conflict at publication is too late: SQLite has then written a journal of old pages, which undoes the
+        other client's commit. The handle cannot follow the file either, because a mount keeps its cached pages if
+        the size and the time in whole seconds are the same.
+        """
+        file = self._file
+        if file.inode is None or file.is_dirty or file.is_removed or self._seconds() < self._suspended_until:
+            return
+        try:
+            current = await self._state.context.metadata.get_by_id(file.inode.id)
+        except MetadataUnavailable:
+            self._suspended_until = self._seconds() + _OUTAGE_SECONDS
+            return
+        if current is not None and current.content_id != file.inode.content_id:
+            raise Conflict(f"another client has changed {file.path} while it was open; open it again")
 
     def note_read(self) -> None:
         """Record that a read has ended."""

@@ -76,9 +76,19 @@ class Handle:
         if not self.is_readable:
             raise PermissionDenied(f"{self.file.path} was not opened for reading")
         await self._access.check()
+        await self._check_current()
         data = await self.file.read(offset, length)
         self._access.note_read()
         return data
+
+    async def stat(self) -> Entry:
+        """Return the file's attributes. A mount asks for them before it serves a read from its cache."""
+        await self._check_current()
+        return self.file.entry()
+
+    async def _check_current(self) -> None:
+        if self.is_readable and self.is_writable:
+            await self._access.check_current()
 
     async def write(self, offset: int, data: bytes) -> None:
         """See :meth:`File.write`."""
@@ -284,11 +294,17 @@ class HandleTable:
         else:
             raise FileNotFound(f"{path} does not exist")
         await file.check_may_open()
+        if is_exclusive:
+            await file.reserve_name()
         if earlier is not None and not seems_to_exist:
             await file.resize(0)  # this creates the file, and only its first write may end the mark
         file.upload.mark = mark
         if earlier is None and (OpenMode.TRUNCATE in mode or inode is None):
-            await file.resize(0)
+            try:
+                await file.resize(0)
+            except Exception:
+                await file.free_name()
+                raise
         file.upload.interrupted, file.upload.shown_size = earlier, shown_size
         await file.pin()
         return file
@@ -472,7 +488,11 @@ class HandleTable:
         file = self._changed_file(path)
         if file is None or file.inode is not None:
             await self._remove_stored(path)
-        self._forget(path)
+        await self._forget(path)
+        await self._interruptions.abandon(path)
+
+    async def abandon_upload(self, path: str) -> None:
+        """Give up the key's unfinished upload to a path, so that the key sees the stored file again."""
         await self._interruptions.abandon(path)
 
     async def _remove_stored(self, path: str) -> None:
@@ -490,9 +510,9 @@ class HandleTable:
 
         await self.state.deliveries.attempt(self.state.principal, path, Step.REMOVE, remove)
 
-    def _forget(self, path: str) -> None:
+    async def _forget(self, path: str) -> None:
         for file in list(self._files_within(path)):
-            file.is_removed = True
+            await file.note_removed()
 
     async def rename(self, source: str, destination: str, overwrite: bool) -> None:
         """
@@ -510,7 +530,7 @@ class HandleTable:
         if (changed := self._changed_file(source)) is not None:
             await changed.publish()
         await self._move(source, destination, overwrite)
-        self._forget(destination)
+        await self._forget(destination)
         self._modes.forget(source)
         await self._interruptions.abandon(source)
         await self._interruptions.abandon(destination)

@@ -6,6 +6,7 @@ Cleanup jobs and the consistency check.
 - ``former_keys``: deletes the labels of ended keys
 - ``lineages``: deletes the records by which the history followed files
 - ``upload_results``: deletes the results of finished shared uploads
+- ``short_lived``: deletes expired reservations of names, and the records of failed replacements
 - ``garbage``: deletes the blobs in the garbage queue
 - ``orphans``: finds and quarantines orphaned blobs
 - ``bucket_sweep``, ``bucket_ranges``: do so for the bucket, with stored state and in ranges of IDs

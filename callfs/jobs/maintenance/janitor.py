@@ -26,6 +26,7 @@ from callfs.jobs.maintenance.former_keys import delete_former_keys
 from callfs.jobs.maintenance.garbage import GarbageQueue, HeldFrom
 from callfs.jobs.maintenance.lineages import delete_unused_lineages
 from callfs.jobs.maintenance.orphans import Sweep
+from callfs.jobs.maintenance.short_lived import delete_short_lived
 from callfs.jobs.maintenance.statistics import SlowReader, Statistics
 from callfs.jobs.maintenance.upload_marks import delete_outdated_marks
 from callfs.jobs.maintenance.upload_results import delete_expired_results
@@ -416,7 +417,8 @@ class Janitor(Service):
         await delete_expired_deliveries(self._metadata, self._earliest())
         await delete_expired_vacancies(self._metadata, self._earliest(), self._lineages.should_stop)
         await delete_expired_results(self._metadata, self._earliest(), self._lineages.should_stop)
-        await delete_outdated_marks(self._metadata, self._now(), self._lineages.should_stop)
+        await delete_short_lived(self._metadata, self._earliest(), self._lineages.should_stop)
+        await delete_outdated_marks(self._metadata, self._earliest(), self._lineages.should_stop)
 
     async def _delete_expired_locks(self) -> None:
         await write_locks.delete_expired(self._metadata, self._earliest())

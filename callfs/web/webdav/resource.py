@@ -24,6 +24,7 @@ from callfs.errors import (
     PermissionDenied,
     UnsupportedMediaType,
 )
+from callfs.fs.failed_replacements import is_rclone
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.types import MoveRequest, Replacement
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
@@ -39,7 +40,7 @@ from callfs.web.webdav import headers, listing, proppatch
 from callfs.web.webdav.headers import PATTERN
 from callfs.web.webdav.properties import proppatch_response
 from callfs.web.webdav.request_xml import MAX_XML_BYTES
-from callfs.web.webdav.resolver import RequestResolver
+from callfs.web.webdav.resolver import Conditions, RequestResolver
 
 
 class WebdavResource:
@@ -104,6 +105,14 @@ class WebdavResource:
     async def put(self, request: Request) -> Response:
         """Create a file in an existing directory, or replace its content."""
         path, conditions = await self._resolver.put_target(request)
+        try:
+            return await self._put(request, path, conditions)
+        except Exception:
+            if _is_from_rclone(request):
+                await self._filesystem.failed_replacements.note(request.principal, path)
+            raise
+
+    async def _put(self, request: Request, path: str, conditions: Conditions) -> Response:
         recheck = partial(self._resolver.recheck, request, conditions) if conditions.others else None
         session = self._filesystem.drive_session(request.principal, recheck)
         spec = await write_options.WEBDAV_FILE.read(request, session, path, conditions.target)
@@ -126,6 +135,8 @@ class WebdavResource:
         inode = await self._resolver.require(request)
         headers.depth(request, headers.INFINITY, *(() if inode.is_directory else ("0",)))
         conditions = await self._resolver.check_conditions(request, inode)
+        if _is_from_rclone(request):
+            await self._filesystem.failed_replacements.check_removal(request.principal, inode.path)
         item = await self._filesystem.session(request.principal).remove(
             inode.path, recursive=True, preconditions=conditions.target, is_save=True
         )
@@ -203,6 +214,10 @@ class WebdavResource:
             check_preconditions(inode, conditions.target)
         url = self._base_path + headers.PREFIX + listing.href(inode)
         return listing.multistatus(proppatch_response(url, outcomes).encode())
+
+
+def _is_from_rclone(request: Request) -> bool:
+    return is_rclone(request.header("user-agent") or "")
 
 
 def _foreign_destination_response() -> Response:
