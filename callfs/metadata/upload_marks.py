@@ -12,11 +12,17 @@ import hashlib
 import msgspec
 
 from callfs import paths
-from callfs.metadata.history.items import is_unfinished
+from callfs.metadata.history.items import is_unfinished, retained_of
+from callfs.metadata.history.policy import SECOND
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
 from callfs.metadata.system_attributes import RESTORED
 from callfs.model import HISTORY_ID, Inode, Principal
+
+MAX_UPLOAD_TIME = 7 * 86_400 * SECOND
+"""After this time, an upload without an item is assumed to have ended in a crash."""
+MIN_GUARD_TIME = 86_400 * SECOND
+"""A replacement stays marked this long without its item, or a client that retries would append to the old file."""
 
 
 class UploadMark(msgspec.Struct, frozen=True, array_like=True):
@@ -46,10 +52,18 @@ class UploadMark(msgspec.Struct, frozen=True, array_like=True):
         """Return whether the upload was to replace this content, or to create a file if there is none."""
         return self.target_id == ("" if file is None else file.id) and self.target_content == content_stamp(file)
 
-    async def item(self, metadata: IMetadataStore) -> Inode | None:
-        """Return the upload's content, unless it has been restored or purged."""
+    async def item(self, metadata: IMetadataStore, now: int) -> Inode | None:
+        """Return the upload's content, unless it has expired, or has been restored or purged."""
         item = await metadata.get_by_id(self.item_id) if self.item_id else None
-        return item if item is not None and item.parent_id == HISTORY_ID and is_unfinished(item) else None
+        if item is None or item.parent_id != HISTORY_ID or not is_unfinished(item):
+            return None
+        return item if now < retained_of(item).expires_at else None
+
+    def has_ended(self, item: Inode | None, now: int) -> bool:
+        """Return whether nothing is left to resume, given the result of :meth:`item`."""
+        if not self.item_id:
+            return self.at + MAX_UPLOAD_TIME < now
+        return item is None and (not self.target_id or self.at + MIN_GUARD_TIME < now)
 
 
 UPLOAD_MARKS = RecordKind("resume", UploadMark)

@@ -189,6 +189,18 @@ class TestResuming(HandlesCase):
         await self.reconnect()
         assert await self.size() == 1000 - OVERLAP_BYTES
 
+    async def test_a_mark_ends_when_nothing_is_left_to_resume(self):
+        paths = ("/restored", "/expired", "/crashed")
+        for path in paths:
+            await self.put(path, OLD)
+            await self.interrupt(path, b"" if path == "/crashed" else b"xx")
+        await self.filesystem.history.restore(ALICE, "/restored.unfinished")
+        for days, ended in ((0, 0), (2, 1), (6, 3)):
+            self.clock.advance(days * 86_400)
+            assert tuple([path for path in paths if await self.size(path) == len(OLD)]) == paths[:ended]
+            await delete_outdated_marks(self.store, self.now(), lambda: False)
+            assert await self.marks() == len(paths) - ended
+
     async def test_renaming_the_file_abandons_the_upload(self):
         await self.interrupt("/file", b"xx")
         await self.table.rename("/file", "/other", False)

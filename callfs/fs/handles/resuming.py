@@ -154,9 +154,9 @@ class Interruptions:
         if mark is None or not mark.value.applies_to(file):
             return None
         context = self._state.context
-        item = await mark.value.item(context.metadata)
-        if item is not None and retained_of(item).expires_at <= context.now():
-            item = None
+        item = await mark.value.item(context.metadata, context.now())
+        if file is not None and mark.value.has_ended(item, context.now()):
+            return None
         if file is None and not await self._is_still_wanted(path, mark.value, item):
             return None
         return Interrupted(path, mark, file, item)

@@ -7,17 +7,14 @@ from contextlib import suppress
 
 from callfs.errors import Conflict
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.history.policy import SECOND
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.upload_marks import UPLOAD_MARKS, UploadMark
 
 _PAGE_SIZE = 100
-_MAX_UPLOAD_TIME = 7 * 86_400 * SECOND
-"""After this time, the upload of a new file is assumed to have ended in a crash."""
 
 
 async def delete_outdated_marks(metadata: IMetadataStore, now: int, stopping: Callable[[], bool]) -> None:
-    """Delete the marks of content that has been replaced, and those of new files whose item is gone."""
+    """Delete the marks of content that has been replaced, and those with nothing left to resume."""
     after = None
     while not stopping() and (page := await UPLOAD_MARKS.read_page(metadata, after=after, limit=_PAGE_SIZE)):
         after = page[-1].name
@@ -27,8 +24,6 @@ async def delete_outdated_marks(metadata: IMetadataStore, now: int, stopping: Ca
 
 
 async def _is_outdated(metadata: IMetadataStore, mark: UploadMark, now: int) -> bool:
-    if mark.target_id:
-        return not mark.applies_to(await metadata.get_by_id(mark.target_id))
-    if not mark.item_id:
-        return mark.at + _MAX_UPLOAD_TIME < now
-    return await mark.item(metadata) is None
+    if mark.target_id and not mark.applies_to(await metadata.get_by_id(mark.target_id)):
+        return True
+    return mark.has_ended(await mark.item(metadata, now), now)
