@@ -196,15 +196,15 @@ def test_above(alice: Client) -> None:
 
 
 def test_normal_forms(alice: Client, home: str) -> None:
-    """A name that differs in its normal form alone is the one that is there; new names are composed."""
+    """A name that differs in its normal form alone is the one that is there; new names stay as sent."""
     composed, decomposed = (unicodedata.normalize(form, f"{home}/ä") for form in ("NFC", "NFD"))
     assert asked(alice, "PUT", decomposed, b"one").status == 201
-    assert alice.names(home) == ["ä"]
-    assert alice.content(composed) == b"one"
-    assert asked(alice, "PUT", decomposed, b"two").status == 204
-    assert asked(alice, "GET", decomposed).body == b"two"
-    alice.stored(decomposed, b"another")
-    assert [asked(alice, "GET", path).body for path in (composed, decomposed)] == [b"two", b"another"]
+    assert alice.names(home) == ["a\u0308"]
+    assert alice.content(decomposed) == b"one"
+    assert asked(alice, "PUT", composed, b"two").status == 204
+    assert asked(alice, "GET", composed).body == b"two"
+    alice.stored(composed, b"another")
+    assert [asked(alice, "GET", path).body for path in (decomposed, composed)] == [b"two", b"another"]
 
 
 def test_missing_parent(alice: Client, home: str) -> None:

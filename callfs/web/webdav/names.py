@@ -87,6 +87,6 @@ async def _stat(stat: _Stat, path: str) -> Inode | None:
         return None
 
 
-def new_name(parent: Inode, path: str) -> str:
-    """Return the path for a new entry in ``parent``, with its name in NFC, the most common form."""
-    return paths.join(parent.path, unicodedata.normalize("NFC", paths.name(path)))
+def new_name(parent: Inode, path: str, scope: str) -> str:
+    """Return the path for a new entry in ``parent``, spelled as the client or its key's path does."""
+    return paths.join(parent.path, paths.name(_spelled_as(scope, path)))

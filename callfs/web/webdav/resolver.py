@@ -72,7 +72,7 @@ class RequestResolver:
         parent = await names.find(self._filesystem.session(request.principal), paths.parent(path))
         if parent is None or not parent.is_directory:
             raise Conflict(f"the parent directory {paths.parent(path)} does not exist")
-        return names.new_name(parent, path)
+        return names.new_name(parent, path, request.principal.scope)
 
     async def put_target(self, request: Request) -> tuple[str, Conditions]:
         """
