@@ -129,6 +129,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "released-puts": released.measure_puts,
     "released-overwrites": released.measure_overwrites,
     "released-sftp": released_sftp.measure,
+    "released-sshfs": released_sftp.measure_sshfs,
     "released": released.measure,
     "released-stores": released.measure_stores,
 }

@@ -9,6 +9,8 @@ from __future__ import annotations
 import os
 import secrets
 import shutil
+import subprocess
+import time
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -21,6 +23,7 @@ from benchmarks.large import make_source
 from benchmarks.released import compare_pairs
 from benchmarks.sftp_servers import Session, callfs
 from benchmarks.subjects import NEW_CONFIGURATION, WITHOUT_SCRUB
+from tests.programs.workstation import SSHFS_OPTIONS
 from tests.support.releases import PREVIOUS_RELEASE, extract_release
 
 _SETTINGS = {**NEW_CONFIGURATION, **WITHOUT_SCRUB}
@@ -57,6 +60,33 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
         yield Figure(f"peak memory, SFTP replacement of {size // MIB} MiB", new / old, detail)
 
 
+def measure_sshfs(directory: Path, scale: Scale) -> Iterator[Figure]:
+    """Time ``cp -r``, which opens each file exclusively, with the caches of sshfs and with the manual's options."""
+    versions = {"new": {}, "old": {"PYTHONPATH": str(extract_release(directory))}}
+    source = _create_small_files(directory)
+    for label, options in (("default caches", "idmap=user"), ("no caches", SSHFS_OPTIONS)):
+        pairs, order = [], list(versions)
+        for _ in range(scale.rounds):
+            order.reverse()
+            with ExitStack() as stack:
+                measures = {}
+                for name in order:
+                    stack.callback(shutil.rmtree, directory / name)
+                    server = stack.enter_context(callfs(directory / name, _SETTINGS, versions[name]))[1]
+                    mount = stack.enter_context(server.mounted(directory / name / "mount", options))
+                    measures[name] = partial(_copy_tree, source, mount)
+                    measures[name]()  # warms up the node
+                pairs.append(interleave(_ROUNDS_PER_PAIR, measures))
+        yield compare_pairs(f"cp -r on sshfs per 1 KiB file, {label}", pairs, "ms")
+
+
+def _copy_tree(source: Path, mount: Path) -> float:
+    started = time.perf_counter()
+    subprocess.run(["cp", "-r", source, mount / secrets.token_hex(4)], check=True)
+    os.statvfs(mount)  # sshfs does not wait for a file to close, but this reply comes after that
+    return 1e3 * (time.perf_counter() - started) / _SMALL_FILES
+
+
 def _measure_cpu(directory: Path, scale: Scale, versions: dict[str, dict[str, str]]) -> Iterator[Figure]:
     loads = _create_loads(directory, scale.large_bytes // 32)
     pairs: dict[_Load, list[dict[str, list[float]]]] = defaultdict(list)
@@ -83,13 +113,18 @@ def _measure_cpu(directory: Path, scale: Scale, versions: dict[str, dict[str, st
         yield figure
 
 
-def _create_loads(directory: Path, size: int) -> list[_Load]:
-    large, small = directory / "large", directory / "small"
-    large.mkdir()
+def _create_small_files(directory: Path) -> Path:
+    small = directory / "small"
     small.mkdir()
-    make_source(large / "large", size)
     for number in range(_SMALL_FILES):
         (small / str(number)).write_bytes(os.urandom(1024))
+    return small
+
+
+def _create_loads(directory: Path, size: int) -> list[_Load]:
+    large, small = directory / "large", _create_small_files(directory)
+    large.mkdir()
+    make_source(large / "large", size)
     return [
         _Load("upload of 1 KiB", small, 1e6 / _SMALL_FILES, "us", 1.1),
         _Load("replacement of 1 KiB", small, 1e6 / _SMALL_FILES, "us", None, replaces=True),

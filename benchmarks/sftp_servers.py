@@ -83,6 +83,19 @@ class SftpServer:
             session.run("pwd")
             yield session
 
+    @contextlib.contextmanager
+    def mounted(self, directory: Path, options: str) -> Iterator[Path]:
+        """Mount the server with ``sshfs`` on a new directory."""
+        if shutil.which("sshfs") is None:
+            raise SystemExit("this benchmark needs sshfs: apt-get install -y sshfs")
+        directory.mkdir()
+        *arguments, login = self.arguments
+        subprocess.run(["sshfs", "-o", options, *arguments, f"{login}:{self.root}/", directory], check=True)
+        try:
+            yield directory
+        finally:
+            subprocess.run(["fusermount3", "-uz", directory], check=True)
+
 
 @contextlib.contextmanager
 def callfs(
