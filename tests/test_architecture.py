@@ -141,6 +141,12 @@ KNOW_THE_UPGRADE_LEVEL = {
         "jobs.usage",
         "storage.shards.labels",
     ),
+    "older nodes would neither keep a record current nor honor it": (
+        "fs.accounts.last_use",
+        "fs.accounts.leftovers",
+        "fs.failed_replacements",
+        "fs.handles.file",
+    ),
     "content is placed before its command exists": ("daemon.metadata", "storage.content.new_content"),
     "an empty file must not be created if older nodes would refuse its lock": ("fs.drive_session",),
     "a backup must be found before the upload, because older nodes record no vacancy": ("fs.write.vacated",),

@@ -22,13 +22,16 @@ _SEARCH_PATH = f"{os.environ['PATH']}:/usr/sbin:/sbin"
 _UPLOAD_SECONDS = 40
 """The limit for a mount's delayed uploads. rclone waits for 5 seconds, and davfs2 for 10 to 20."""
 
+SSHFS_OPTIONS = "idmap=user,reconnect,dir_cache=no,attr_timeout=0,entry_timeout=0"
+RCLONE_OPTIONS = "--vfs-cache-mode writes --dir-cache-time 1s"
+
 
 def server_settings():
     """Return the settings of a daemon for workstations."""
     return {"limits": ROOMY_LIMITS, **sftp_settings()}
 
 
-def _require(needs):
+def require(needs):
     for each in needs.split():
         package, _, program = each.partition(":")
         assert shutil.which(program or package, path=_SEARCH_PATH), (
@@ -76,7 +79,7 @@ class Workstation:
 
     def run(self, program, transport):
         """Run a program, and wait until the server has all of its changes."""
-        _require(program.needs)
+        require(program.needs)
         if transport == "sftp":
             self._environment["URL"] = "sftp://alice@{}:{}{}".format(*sftp_address(self.daemon), self.share)
         else:
@@ -90,7 +93,7 @@ class Workstation:
 
     def _set_up_ssh(self):
         """Make every program's ``ssh`` use a new key and trust the daemon. Return the public key."""
-        _require("openssh-client:ssh")
+        require("openssh-client:ssh")
         self._shell("ssh-keygen -q -t ed25519 -N '' -f id")
         options = openssh_options(self.daemon, self._home, self._home / "id")
         (self._home / "ssh_config").write_text(
@@ -136,8 +139,8 @@ class Workstation:
 
     @contextmanager
     def _sshfs(self):
-        _require("sshfs")
-        with self._fuse("sshfs -f -o idmap=user,reconnect alice@$HOST:$SHARE mnt"):
+        require("sshfs")
+        with self._fuse(f"sshfs -f -o {SSHFS_OPTIONS} alice@$HOST:$SHARE mnt"):
             yield
             eventually(lambda: not self._has_hidden_files(), what="the removal of the hidden files")
             os.statvfs(self._mount_point)  # its reply follows those of the requests for which sshfs does not wait
@@ -148,11 +151,11 @@ class Workstation:
 
     @contextmanager
     def _rclone(self):
-        _require("rclone")
+        require("rclone")
         url = f"{self.daemon.origin}/dav/"
         self._shell(f"rclone config create files webdav url={url} vendor=owncloud user=alice pass=$KEY --obscure")
         delay = "--vfs-write-back 1s" if self._is_hurried else ""
-        with self._fuse(f"rclone mount files:$SHARE mnt --vfs-cache-mode writes {delay}"):
+        with self._fuse(f"rclone mount files:$SHARE mnt {RCLONE_OPTIONS} {delay}"):
             yield
             eventually(self._is_rclone_idle, within_seconds=_UPLOAD_SECONDS, what="the end of rclone's uploads")
 
@@ -164,7 +167,7 @@ class Workstation:
 
     @contextmanager
     def _davfs2(self):
-        _require("davfs2:mount.davfs")
+        require("davfs2:mount.davfs")
         delay = "delay_upload 1\n" if self._is_hurried else ""
         (self._home / "davfs2.conf").write_text(f"cache_dir {self._home}/cache\n{delay}")
         self._shell(f"""

@@ -14,7 +14,9 @@ from tests.model.workday import checks, sharing
 from tests.model.workday.office import ADMIN
 from tests.model.workday.oracle import READ, WRITE
 from tests.support.caller import Caller, register_ssh_key
+from tests.support.http import quoted
 from tests.support.waiting import eventually
+from tests.web.webdav.case import LOCK
 
 BLOCK_BYTES = 64
 STREAMED_BYTES = 300_000
@@ -48,6 +50,28 @@ def create_exclusively(office):
     answer = office.sftp(user, "write_file", file.path, b"x", "wxb", check=False)
     assert answer.status != 200, "rule 10: O_EXCL was ignored"
     checks.check_file(office, file, user)
+
+
+def compete_for_a_lock_file(office):
+    file, user = office.pick_file()
+    rival, path = office.pick(sorted(office.oracle.writers(file))), f"{file.parent.path}/{office.new_name('.lock')}"
+    office.events.append(f"{user} and {rival}: SFTP opens {path} exclusively")
+    session = office.clients[user].sftp
+    with session.opened(path, "wxb"), closing(Caller(office.daemon, rival, office.clients[rival].key)) as other:
+        answer = other.try_sftp(lambda second: second.write_file(path, b"x", "wxb"))
+        assert answer.status != 200, "rule 10: two sessions hold one O_EXCL file"
+        session.remove(path)
+    _check_unchanged(office, file, user)
+
+
+def keep_a_file_open_during_an_overwrite(office):
+    file, user = office.pick_file()
+    client, writer = office.clients[user], office.pick(sorted(office.oracle.writers(file)))
+    office.events.append(f"{user}: SFTP opens {file.path} for editing")
+    with client.sftp.opened(file.path, "r+b") as opened:
+        office.http(writer, "PUT", f"/v1/files{file.path}", office.oracle.write(file, writer).data)
+        assert client.try_sftp(lambda _: opened.read()).status == 409, "rule 5: an editor reads replaced content"
+    _check_unchanged(office, file, user)
 
 
 def _begin_write(office, client, path, data):
@@ -120,11 +144,14 @@ def revoke_a_key_during_a_write(office):
         if office.pick([True, False]):
             client.ssh_key, key_id = register_ssh_key(office.clients[user])
         opened = _begin_write(office, client, _pick_target(office, file), b"x")
+        if key_id == key["id"]:
+            assert client.request("LOCK", f"/dav{quoted(file.path)}", LOCK).status == 200
         office.cli(user, "key", "revoke", key_id)
         with suppress(OSError, EOFError, SSHException):
             client.sftp.close_file(opened)
             raise AssertionError("rule 1: a session outlives its key")
     _check_unchanged(office, file, user)
+    office.http(user, "PUT", f"/v1/files{file.path}", office.oracle.write(file, user).data)
 
 
 def change_a_grant_during_a_write(office):
@@ -169,6 +196,8 @@ STEPS = {
     edit_in_place: 2,
     append: 1.5,
     create_exclusively: 0.3,
+    compete_for_a_lock_file: 0.4,
+    keep_a_file_open_during_an_overwrite: 0.4,
     lose_the_connection: 0.7,
     resume_an_upload: 0.7,
     revoke_a_key_during_a_write: 0.4,
