@@ -47,7 +47,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "83b760637af3969165c82025ad4ddf18e1dd75c0990913cc2c9a523bb7ac623d"
+WIRE_FORMAT = "10012df1767edfd08c3e360e717077249fbd12af4fb2ad6cfa097287762dfd5f"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by
