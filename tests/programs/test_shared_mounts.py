@@ -134,7 +134,7 @@ def test_racing_git_loses_no_update(on_sshfs, admin, share):
     admin.write(f"{share}/config", b"")
 
     def set_options(computer):
-        names = [f"{computer.user}.option{number}" for number in range(10)]
+        names = [f"{computer.user}.option{number}" for number in range(25)]
         command = ("git", "config", "-f", "mnt/config")
         return [name for name in names if not computer.run(*command, name, "1", check=False).returncode]
 
