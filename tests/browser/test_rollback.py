@@ -7,7 +7,6 @@ from playwright.sync_api import expect
 
 from callfs.client import Client
 from tests.browser.test_members import office, page, team  # noqa: F401
-from tests.browser.test_trash import row
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import button, dialog, entry
 from tests.support.waiting import eventually
@@ -74,5 +73,5 @@ def test_the_trash_names_the_device_and_the_keys_show_their_last_use(tablet, pag
     office.dana.create_key(label="spare")
     eventually(lambda: any(key.last_used_at for key in office.dana.keys() if key.label == LABEL))  # noqa: SIM118
     page.goto(f"{office.daemon.origin}/#devices")
-    expect(row(page, "spare").locator("[data-label='Last used']")).to_have_text("Never")
-    expect(row(page, LABEL).locator("[data-label='Last used']")).to_contain_text(":")
+    expect(page.get_by_role("row", name="spare").locator("[data-label='Last used']")).to_have_text("Never")
+    expect(page.get_by_role("row", name=LABEL).locator("[data-label='Last used']")).to_contain_text(":")

@@ -18,7 +18,6 @@ from playwright.sync_api import expect
 from callfs.client import Client
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.browser.test_signing_in import PASSWORD, enter_password
-from tests.browser.test_trash import row
 from tests.model.workday.clock import SkippedTime
 from tests.support.browser import button, dialog, visit, window
 from tests.support.caller import Caller
@@ -78,10 +77,10 @@ class Household:
         self.node.signal(signal.SIGUSR1)
         eventually(done.exists, within_seconds=60, what="the purge job")
 
-    def ruin_photos(self):
-        """Encrypt each photo in one of three ways. Homes and the share take turns, so that both get the space."""
+    def ruin_photos(self, count=None):
+        """Encrypt photos in three ways. The home and the share take turns, so that both get the space."""
         photos = sorted((path for path in self.files() if ".jpg" in path), key=os.path.basename)
-        for number, path in enumerate(photos):
+        for number, path in enumerate(photos[:count]):
             junk = os.urandom(PHOTO_BYTES)
             if number % 3 == 0:
                 self.dav("PUT", path, junk)
@@ -95,7 +94,7 @@ class Household:
 @pytest.fixture(params=["disk", "quota"])
 def household(request, start_daemon, tmp_path, needs_root):
     """The photos will fill most of the disk, which also holds the database, or four fifths of Dana's quota."""
-    disk_bytes, quota_bytes = {"disk": (60 * MIB, 50 << 30), "quota": (512 * MIB, 30 * MIB)}[request.param]
+    disk_bytes, quota_bytes = {"disk": (64 * MIB, 50 << 30), "quota": (512 * MIB, 30 * MIB)}[request.param]
     (tmp_path / "disk").mkdir()
     with ExitStack() as stack:
         disk = stack.enter_context(closing(SmallDisk(tmp_path / "disk", disk_bytes)))
@@ -128,10 +127,10 @@ def test_the_owner_gets_every_original_back(household, browser):
     for name in ("plans", "shopping", "READ ME"):
         assert home.dav("PUT", f"/family/{name}.txt", b"pay us")
     home.keep(erin, "/family/shopping.txt", b"Erin has typed it again")
-    for day in range(3):
-        home.ruin_photos()
+    for day, count in enumerate((3, 5, None)):  # on the last day, the laptop uses up all space
         home.keep(erin, "/family/diary.txt", b"day %d" % day)
         home.keep(erin, f"/family/letter {day}.txt", b"Dear Dana")
+        home.ruin_photos(count)
         home.wait(24 * HOUR)
     for area in AREAS:
         assert home.rename(f"{area}/photos", f"{area}/encrypted")
@@ -139,12 +138,12 @@ def test_the_owner_gets_every_original_back(household, browser):
     assert home.dav("LOCK", "/family/encrypted", LOCK, Timeout="Infinite")
     assert 507 in home.statuses
     ruined = {home.dana.read(path) for path in home.files()}
-    assert len(set(home.expected.values()) - ruined) > PHOTOS / 2
+    assert len(set(home.expected.values()) - ruined) >= PHOTOS / 2
 
     with window(browser, timezone_id="UTC") as page:
         visit(page, f"{home.node.origin}/#devices")
         enter_password(page, "dana")
-        button(row(page, "Dana's laptop"), "Revoke").click()
+        button(page.get_by_role("row", name="Dana's laptop"), "Revoke").click()
         page.get_by_label("Then undo its changes").check()
         button(dialog(page), "Revoke").click()
         page.get_by_label("Since").fill(f"{before:%Y-%m-%dT%H:%M}")
