@@ -2,7 +2,7 @@
 Names the credentials in the history, also after they have ended.
 
 Everybody who sees a change also sees the ID of its key, which is no secret and lets them undo that device. A label
-is shown only to those who could list the key, and to the key itself.
+is shown only to the key's user and to administrators. A key that is limited to a path sees only its own.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from callfs.metadata.accounts import FORMER_KEYS, KEY_ID_PATTERN, KEYS, SESSIONS
 from callfs.metadata.history.authors import CONFIGURED, UNKNOWN, Actor
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Principal
+from callfs.paths import ROOT
 
 DeviceKind = Literal["key", "session", "config", "link", "job", "unknown"]
 _WITHOUT_KEY: dict[str, DeviceKind] = {CONFIGURED: "config", "link": "link", "job": "job", UNKNOWN: "unknown"}
@@ -68,4 +69,7 @@ class Devices:
         principal = self._principal
         if principal.is_admin or principal.key_id == key_id:
             return True
-        return not principal.is_limited and key.user_id == await self._context.users.account_id(principal.user)
+        if key.user != principal.user or principal.scope != ROOT:
+            return False
+        account = await self._context.users.record(principal.user)
+        return account is not None and account.id == key.user_id  # a name can be given out again

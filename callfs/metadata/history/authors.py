@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs.metadata.history.policy import rule_of
-from callfs.metadata.system_attributes import EDITS, LAST_MOVE, with_attribute
+from callfs.metadata.system_attributes import EDITS, LAST_MOVE, SUPPLANTED, with_attribute
 from callfs.model import Inode, Principal
 
 UNKNOWN = ""
@@ -97,6 +97,12 @@ def last_edit(inode: Inode) -> Edit | None:
     return edits[-1] if edits else None
 
 
+def origin_of(file: Inode) -> int:
+    """Return the time that identifies a file across its versions and saves."""
+    edit = last_edit(file)
+    return file.created_at if edit is None else edit.origin
+
+
 def with_edits(inode: Inode, *edits: Edit) -> Inode:
     """Return an inode with its edits replaced."""
     return replace(inode, headers={**(inode.headers or {}), EDITS: _encode(edits).decode()})
@@ -146,3 +152,14 @@ def as_saved(successor: Inode, predecessor: Inode, at: int) -> Inode:
     later = max(0, own.at - edit.at)  # some saves are recognized only after further writes
     edit = Edit(own.actor, edit.at + later, edit.run + later, edit.age + later)
     return with_last_move(with_edits(successor, edit), last_move(predecessor))
+
+
+def as_succeeded(predecessor: Inode, successor: Inode) -> Inode:
+    """Return a file that becomes a version. It is marked if another file was moved over it, instead of an edit."""
+    is_other = last_move(successor) is not None and origin_of(successor) != origin_of(predecessor)
+    return with_attribute(predecessor, SUPPLANTED, "1" if is_other else None)
+
+
+def is_supplanted(file: Inode) -> bool:
+    """Return whether a file has the mark of :func:`as_succeeded`. Undoing that move must bring back both files."""
+    return SUPPLANTED in (file.headers or ())

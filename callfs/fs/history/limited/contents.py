@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 
-from callfs.fs.history.limited.entries import Entries, Entry, origin_of
+from callfs.fs.history.limited.entries import Entries, Entry
 from callfs.fs.history.limited.selection import Selection
-from callfs.metadata.history.authors import Actor, Edit, edits_of, last_edit, last_move
+from callfs.metadata.history.authors import Actor, Edit, edits_of, is_supplanted, last_edit, last_move, origin_of
 from callfs.metadata.history.lineage import known_paths, lineage_of
 from callfs.metadata.history.periods import NEVER, current_since, end_of_period, first_since, was_in_history
 from callfs.metadata.history.traces import Cause
@@ -54,7 +54,9 @@ class Contents:
     def is_own_backup(self, file: Inode) -> bool:
         """Return whether a selected save has left a file behind as its backup. It then counts as a version."""
         backup, move = lineage_of(file).backup, last_move(file)
-        return bool(backup and backup.content_id == file.content_id and move and self._selection.includes(move))
+        if backup is None or backup.content_id != file.content_id or is_supplanted(file):
+            return False
+        return move is not None and self._selection.includes(move)
 
     async def is_new(self, entry: Entry) -> bool:
         """Return whether a file or directory is only the work of the selected changes."""

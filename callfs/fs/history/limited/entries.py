@@ -10,8 +10,9 @@ from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.fs.listing import PAGE_ENTRIES, list_page
-from callfs.metadata.history.authors import LastMove, last_edit, last_move
+from callfs.metadata.history.authors import LastMove, is_supplanted, last_move, origin_of
 from callfs.metadata.history.items import ITEM_DEPTH, Kind
+from callfs.metadata.history.lineage import FATES, document_id, known_paths
 from callfs.metadata.history.traces import TRACES
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode, Principal
@@ -37,21 +38,11 @@ class Entry:
         return self.chain[-1].path
 
 
-def origin_of(file: Inode) -> int:
-    """Return the time that identifies a file across its versions and saves."""
-    edit = last_edit(file)
-    return file.created_at if edit is None else edit.origin
-
-
 def is_earlier_content(item: FoundItem) -> bool:
     """Return whether an item's file has lived on with other content, instead of making way for another file."""
     if item.retained.kind is not Kind.OVERWRITTEN:
         return False
-    if item.inode.id != item.retained.file_id:
-        return True
-    return any(
-        not last_edit(file) or origin_of(file) == origin_of(item.inode) for file in (item.place.file or ())[-1:]
-    )
+    return item.inode.id != item.retained.file_id or not is_supplanted(item.inode)
 
 
 class Entries:
@@ -82,8 +73,23 @@ class Entries:
         entry = await self.get(departure.inode.id)
         if entry is not None and not (entry.item and is_earlier_content(entry.item)):
             return entry
-        newest = await self.reader.newest_file(entry.item if entry and entry.item else departure)
-        return None if newest is None else await self.get(newest.id)
+        file = entry.item if entry and entry.item else departure
+        fate = await FATES.read(self._metadata, document_id(file.inode, file.retained.file_id))
+        newest = None if fate is None else await self.get(fate.value.inode_id)
+        if newest is not None and newest.item and is_earlier_content(newest.item):
+            successor = await self.reader.newest_file(file)
+            newest = None if successor is None else await self.get(successor.id)
+        origin = origin_of(departure.inode)
+        if newest is not None and origin_of(newest.inode) != origin:
+            return await self._supplanted(newest, origin, departure.retained.at) or newest
+        return newest
+
+    async def _supplanted(self, heir: Entry, origin: int, after: int) -> Entry | None:
+        """Return the file with an origin, if another was moved over it and has taken over its versions."""
+        async for item in self.reader.versions_since(heir.path, after, known_paths(heir.chain, heir.path)):
+            if is_supplanted(item.inode) and origin_of(item.inode) == origin:
+                return await self.get(item.inode.id)
+        return None
 
     async def moves(self, inode: Inode, after: int) -> list[tuple[LastMove, FoundItem]]:
         """Return an inode's moves after a time with the entries of their traces, newest first."""

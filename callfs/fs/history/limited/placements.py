@@ -18,11 +18,12 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import Conflict, PermissionDenied
 from callfs.fs.history.limited.contents import Contents
-from callfs.fs.history.limited.entries import Entries, Entry, is_earlier_content, origin_of
+from callfs.fs.history.limited.entries import Entries, Entry, is_earlier_content
 from callfs.fs.history.limited.selection import Selection
 from callfs.fs.history_items import FoundItem
 from callfs.grants import settings_of
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
+from callfs.metadata.history.authors import origin_of
 from callfs.metadata.history.items import is_unfinished
 from callfs.metadata.history.traces import Cause
 from callfs.model import ROOT_INODE, Inode, Level, Principal

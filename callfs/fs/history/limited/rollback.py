@@ -23,14 +23,14 @@ from callfs.fs.context import FileContext
 from callfs.fs.history.cursors import Pass, run_passes
 from callfs.fs.history.limited.actions import Actions
 from callfs.fs.history.limited.contents import known_edits
-from callfs.fs.history.limited.entries import Entry, is_earlier_content, origin_of, walk_live
+from callfs.fs.history.limited.entries import Entry, is_earlier_content, walk_live
 from callfs.fs.history.limited.gaps import is_nameless, loss, policy_gap
 from callfs.fs.history.limited.selection import Selection
 from callfs.fs.history.rollback import HIDDEN, Step
 from callfs.fs.history.timeline import UNKNOWN_CHANGES, may_lack_traces
 from callfs.fs.history_items import FoundItem, Position
 from callfs.fs.listing import PAGE_ENTRIES
-from callfs.metadata.history.authors import last_edit
+from callfs.metadata.history.authors import last_edit, origin_of
 from callfs.metadata.history.items import Kind, is_unfinished
 from callfs.metadata.history.lineage import lineage_of
 from callfs.metadata.history.traces import Cause, Trace

@@ -17,7 +17,7 @@ from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.decisions.effects import ChangeInode, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import retained_at
-from callfs.metadata.history.authors import Actor, LastMove, as_saved, with_last_move
+from callfs.metadata.history.authors import Actor, LastMove, as_saved, as_succeeded, with_last_move
 from callfs.metadata.history.items import BY_PATH, Kind, index_name, version_of
 from callfs.metadata.history.lineage import (
     ARRIVALS,
@@ -184,7 +184,7 @@ def as_backup(predecessor: Inode, successor: Inode, at: int) -> Inode:
     """Return a renamed file as a document of its own, which becomes a version of its successor if it is deleted."""
     backup = Backup(paths.name(successor.path), at, document_id(predecessor), predecessor.content_id)
     separate = replace(lineage_of(predecessor), document_id=f"{predecessor.id}.{at:x}", backup=backup)
-    return with_lineage(predecessor, replace(separate, set_aside_from=None))
+    return with_lineage(as_succeeded(predecessor, successor), replace(separate, set_aside_from=None))
 
 
 def keep_as_backup(predecessor: Inode, successor: Inode, at: int) -> Effect:

@@ -76,7 +76,7 @@ from callfs.metadata.decisions.tree.quotas import charged_after_move, check_move
 from callfs.metadata.decisions.tree.replaced import replaced_retention, replaced_tree_mark
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.history.authors import actor_of, with_last_move
+from callfs.metadata.history.authors import actor_of, as_succeeded, with_last_move
 from callfs.metadata.history.items import Kind
 from callfs.metadata.history.lineage import Lineage, Stay, stay_of, with_lineage
 from callfs.metadata.history.reader_periods import with_reader_periods
@@ -336,7 +336,7 @@ def move_effects(
     moved = with_reader_periods(facts.rules, inode, moved, ancestors, command.at)
     if lookup.inode is not None:
         kind = Kind.OVERWRITTEN if is_save else Kind.REPLACED
-        effects += _replacement_effects(command, lookup, facts, replaced_as or kind)
+        effects += _replacement_effects(command, moved, lookup, facts, replaced_as or kind)
     effects += parents
     effects += changes.record_created(facts, command.at, command.principal.user, parents, lookup.ancestors)
     if inode.is_directory:
@@ -348,10 +348,11 @@ def move_effects(
     return moved, (*effects, *_foreign_count_effects(command, inode, moved, ancestors, lookup, facts))
 
 
-def _replacement_effects(command: Move, lookup: PathLookup, facts: Facts, kind: Kind) -> list[Effect]:
+def _replacement_effects(command: Move, moved: Inode, lookup: PathLookup, facts: Facts, kind: Kind) -> list[Effect]:
     """Return the effects that retain or remove the entry at the destination."""
     replaced, actor = lookup.chain[-1], actor_of(facts.rules, command.principal)
-    item, effects = retain_entry(facts, command.at, actor, lookup.chain, kind, command.min_keep)
+    chain = (*lookup.ancestors, as_succeeded(replaced, moved) if kind is Kind.OVERWRITTEN else replaced)
+    item, effects = retain_entry(facts, command.at, actor, chain, kind, command.min_keep)
     if item is not None:
         return effects
     removal: list[Effect]

@@ -37,7 +37,7 @@ from callfs.metadata.decisions.tree.quotas import check_move_fits
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.access import ItemAccess, access_to_item, is_own_upload, place_by_rules
-from callfs.metadata.history.authors import Actor, actor_of, as_restored, with_last_move
+from callfs.metadata.history.authors import Actor, actor_of, as_restored, is_supplanted, with_last_move
 from callfs.metadata.history.items import (
     HISTORY_KINDS,
     ITEM_DEPTH,
@@ -305,6 +305,9 @@ def _tracked(
     effects = add_trace(Cause.MOVED, command.at, former, replace(retained, kind=Kind.DELETED, file_id=former.id))
     lineage = Lineage(stay, document_id=command.inode_id, overwritten_at=overwrites_of(inode, retained.at))
     if file is None or not is_replacing:
+        if is_supplanted(former):  # it has versions of its own
+            tracked, arrivals = track_move(facts, command.at, place.slot, lookup.path, lookup.ancestors)
+            return with_lineage(inode, replace(lineage, paths=tracked.paths)), (*effects, *arrivals)
         return with_lineage(inode, lineage), effects
     inode = with_lineage(inode, replace(lineage, paths=lineage_of(file).paths, document_id=document_id(file)))
     return inode, (*effects, *record_fate(document_id(file), replace(inode, path=lookup.path), lookup.ancestors))

@@ -15,7 +15,7 @@ from callfs.metadata.decisions.history.retention import deleted_as_version, reta
 from callfs.metadata.decisions.history.tracking import as_backup, join_document, keep_as_backup, track_save
 from callfs.metadata.decisions.namespace.readers import Readers
 from callfs.metadata.decisions.placement.goals import chain_of
-from callfs.metadata.history.authors import Actor
+from callfs.metadata.history.authors import Actor, as_succeeded
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.quotas import charged_to, charged_user
 from callfs.model import Inode, Level, Link, Principal
@@ -86,7 +86,9 @@ def _join_deleted(
     successor, effects = join_document(facts, at, former, successor, ancestors, was_renamed)
     if was_renamed:
         former = as_backup(former, successor, at)
-    return successor, effects + deleted_as_version(facts, at, actor, item, former, ancestors)
+    return successor, effects + deleted_as_version(
+        facts, at, actor, item, as_succeeded(former, successor), ancestors
+    )
 
 
 def succeed_renamed(
