@@ -115,7 +115,12 @@ def build_early_purge(
         return StoreSpace(limit - used, 0, margin, min(margin, MIN_FREE_BYTES)) if limit else None
 
     vacuum = getattr(store, "vacuum", lambda: succeed(None))
-    tools = StoreTools(measure=measure_store, vacuum=vacuum, trim_feed=trim_feed)
+    tools = StoreTools(
+        measure=measure_store,
+        vacuum=vacuum,
+        trim_feed=trim_feed,
+        reserve=store if hasattr(store, "release_reserve") else None,
+    )
     blob_disk = None if disk is None else _BlobDisk(disk.raw_backend.space, disk.raw_backend.blob_path, jobs)
     return EarlyPurge(
         context,

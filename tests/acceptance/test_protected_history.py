@@ -4,8 +4,10 @@ import json
 import os
 import signal
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -28,7 +30,10 @@ from tests.support.advice import follows_advice
 from tests.support.caller import Caller, write_file
 from tests.support.daemon import callfs, child_environment, merged
 from tests.support.forking import run
+from tests.support.mounts import SmallDisk
+from tests.support.postgres import PostgresServer
 from tests.support.raftcluster import RaftCluster
+from tests.support.receivers import HURRIED, HttpReceiver
 from tests.support.sftp import sftp_settings
 from tests.support.waiting import eventually
 
@@ -189,6 +194,45 @@ def test_redis_keeps_the_memory_for_a_rollback(start_daemon, redis):
     assert alice.request("DELETE", "/v1/history/d?recursive=true").json()["purged"] == 1
     assert alice.delete("/d/f", "permanent=true").status == 204
     redis.configure(maxmemory="0")
+
+
+def test_postgres_keeps_the_space_for_deletions_and_a_rollback(start_daemon, request, needs_root, needs_postgres):
+    request.addfinalizer((stack := ExitStack()).close)
+    folder = Path(stack.enter_context(TemporaryDirectory(prefix="callfs-small-")))
+    folder.chmod(0o755)
+    small = stack.enter_context(closing(SmallDisk(folder, 40 * MIB)))
+    server = stack.enter_context(closing(PostgresServer(disk=small)))
+    server.start()
+    server.execute(f"CREATE TABLESPACE small LOCATION '{folder}'")
+    store = {"type": "postgres", "dsn": server.dsn(options="-cdefault_tablespace=small")}
+    node = stack.enter_context(closing(start_daemon(merged(PROTECTED | INLINE, {"metadata_store": store}))))
+    alice = node.client()
+    for number in range(20):
+        discard(alice, f"/old/{number}", SMALL)
+        alice.stored(f"/live/{number}", SMALL)
+    before = datetime.now(UTC)
+    send(alice, "PATCH", "/v1/files/live/0", destination="/live/locked")
+    eventually(
+        lambda: server.execute("SELECT 1 FROM pg_class WHERE relname = 'callfs_reserve_7'"), within_seconds=30
+    )
+    small.fill()
+    check_refusal([alice.put(f"/new/{number}", SMALL) for number in range(10)][-1])
+    assert len(trash(alice)) == 20
+    assert alice.request("DELETE", "/v1/history/old?recursive=true").json()["purged"] == 20
+    small.fill()
+    roll_back(node, alice, "/live", before)
+    small.fill()
+    assert {alice.delete(f"/live/{number}", "permanent=true").status for number in range(20)} == {204}
+
+
+def test_the_administrator_is_notified(start_daemon):
+    with HttpReceiver() as receiver:
+        node = start_daemon(PROTECTED | {"notifications": {"urls": [receiver.url]}}, launcher=HURRIED)
+        dave = add_dave(node, "1000B")
+        for name in "ab":
+            discard(dave, f"/home/dave/{name}", bytes(1000))
+        check_refusal(dave.put("/home/dave/c", b"x"))
+        eventually(lambda: "the quota of dave is full" in str(receiver.messages), within_seconds=30)
 
 
 def test_a_node_without_the_setting_obeys_the_others(tmp_path, disk):

@@ -115,6 +115,8 @@ class EarlyPurge(PeriodicService):
         if context.clock.seconds() > refused_seconds + MAX_WAIT_FRACTION * context.settings.file_op_timeout_seconds:
             return Verdict.LATER  # the write has given up
         self._pacer.check()
+        if request.resource is Resource.RESERVE:
+            return await self._store.release_reserve()
         if request.resource in (Resource.DISK, Resource.METADATA):
             await self._release_caches(True)
         has_history = await self._collector.look_for_history()
@@ -157,6 +159,7 @@ class EarlyPurge(PeriodicService):
             self._delayed_bytes = await self._disk.delayed_bytes()
         if not await self._collector.look_for_history(is_polling=True):
             return
+        await self._store.keep_reserve()
         await self._in_background(self._keep_margins)
         await self._quotas.run()
         if self._disk is not None:

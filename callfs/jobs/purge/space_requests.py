@@ -18,6 +18,7 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -27,7 +28,17 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from callfs.errors import HistoryProtected, InsufficientStorage, ServiceUnavailable
-from callfs.metadata.commands import ClaimLink, Command, ConsumeLink, Move, Purge, RevokeLink, SettleClaim
+from callfs.metadata.commands import (
+    ClaimLink,
+    Command,
+    ConsumeLink,
+    Move,
+    Purge,
+    Remove,
+    RevokeLink,
+    SettleClaim,
+    WriteRecords,
+)
 from callfs.metadata.decisions.history.unfinished import KeepUnfinished
 from callfs.metadata.decisions.tree.write_locks import TOO_MANY_LOCKS
 from callfs.metadata.quotas import Shortfall
@@ -61,6 +72,9 @@ class Resource(enum.Enum):
     INLINE = "inline"
     """Free pages in the database, without which a small file cannot be stored inline on a full disk."""
     HEADROOM = "headroom"
+    """Asked for before a write. Only :attr:`Verdict.PROTECTED` stops that write."""
+    RESERVE = "reserve"
+    """A part of the space that takes the place of the headroom in a store that cannot be measured."""
     ALLOWANCE = "allowance"
     """Room in the history that a user's quota allows."""
 
@@ -179,15 +193,24 @@ class SpaceRequests:
 
         def guarded(command: Command[R]) -> Deferred[R]:
             reclaims = may_reclaim()
-            if self._settings.protected_seconds and self._may_lack_headroom(command):
+            is_protecting = self._settings.protected_seconds > 0
+            if is_protecting and _may_use_reserve(command):
+                attempt = partial(apply, command)
+                return attempt().addErrback(self._use_reserve, attempt).addErrback(failed, command, reclaims)
+            if is_protecting and self._may_lack_headroom(command):
                 checked = self._check_headroom()
                 return checked.addCallback(lambda _: apply(command).addErrback(failed, command, reclaims))
             return apply(command).addErrback(failed, command, reclaims)
 
         return guarded
 
+    def _use_reserve(self, failure: Failure, apply: Callable[[], Awaitable[R]]) -> Deferred[R]:
+        if not isinstance(failure.value, InsufficientStorage):
+            return fail(failure)
+        return self._retry(failure.value, 0, apply, Resource.RESERVE)
+
     def _may_lack_headroom(self, command: Command[Any]) -> bool:
-        if self._clock.seconds() < self._headroom_until_seconds or is_recovering():
+        if self._clock.seconds() < self._headroom_until_seconds:
             return False
         return isinstance(command, Move) or (command.needs_space and hasattr(command, "principal"))
 
@@ -197,13 +220,30 @@ class SpaceRequests:
         self._headroom_until_seconds = self._clock.seconds() + _HEADROOM_SECONDS
 
     @returns_deferred
-    async def _retry(self, error: InsufficientStorage, size: int, apply: Callable[[], Awaitable[R]]) -> R:
-        async for _ in self.attempts(Resource.METADATA, size):
+    async def _retry(
+        self,
+        error: InsufficientStorage,
+        size: int,
+        apply: Callable[[], Awaitable[R]],
+        resource: Resource = Resource.METADATA,
+    ) -> R:
+        async for _ in self.attempts(resource, size):
             try:
                 return await apply()
             except InsufficientStorage as repeated:
                 error = repeated
         raise error
+
+
+def _may_use_reserve(command: Command[Any]) -> bool:
+    """Return whether a command deletes permanently, or is needed to sign in, to revoke a key or to recover."""
+    if isinstance(command, WriteRecords):
+        return command.lock == "accounts"
+    if getattr(command, "principal", None) is None:
+        return False
+    return (
+        isinstance(command, Purge) or (isinstance(command, Remove) and command.permanent is True) or is_recovering()
+    )
 
 
 def _is_upkeep(command: Command[Any]) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from callfs.errors import InsufficientStorage
 from callfs.fs.feed_entries import Cursor
@@ -33,6 +33,7 @@ _BLIND_STEPS = (1 << 20, 4 << 20, 16 << 20)
 """The amounts that successive refusals purge from a store whose space cannot be measured. A pause follows."""
 _BLIND_RESET_SECONDS = 60.0
 _MAX_HEADROOM_BYTES = 512 << 20
+_REFILL_SECONDS = 300.0
 _PERIOD_PER_VACUUM_SECOND = 10
 _RECOVERY_SECONDS = 2.0
 """How long a store may go on refusing commands after space was freed."""
@@ -63,6 +64,16 @@ class StoreSpace(NamedTuple):
         return self.free if self.has_log else max(self.free, self.reusable)
 
 
+class StoreReserve(Protocol):
+    """The space that a store sets aside because its headroom cannot be measured."""
+
+    def refill_reserve(self) -> Awaitable[None]:
+        """Take the space, as far as it is free."""
+
+    def release_reserve(self) -> Awaitable[bool]:
+        """Give up a part of it, and return whether there was one."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class StoreTools:
     """
@@ -76,6 +87,7 @@ class StoreTools:
     measure: Callable[[], Awaitable[StoreSpace | None]]
     vacuum: Callable[[], Awaitable[None]]
     trim_feed: Callable[[int, int | None], Awaitable[None]]
+    reserve: StoreReserve | None = None
 
 
 def _metadata_weight(inode: Inode) -> int:
@@ -111,7 +123,7 @@ class StorePurge:
         self._inline = Candidates(context, "metadata", _inline_weight)
         self._any = Candidates(context, "metadata", _metadata_weight)
         self.pause = PurgePause(context, "metadata")
-        self._freed_seconds = self._next_vacuum_seconds = -math.inf
+        self._freed_seconds = self._next_vacuum_seconds = self._next_refill_seconds = -math.inf
         self._unmergeable_seconds = -math.inf
         """When a store that cannot be measured last had only traces that no merge shortens."""
         self._blind_steps = iter(_BLIND_STEPS)
@@ -162,6 +174,20 @@ class StorePurge:
         self._any.refresh(MAX_REFUSAL_AGE_SECONDS)
         await self._reach(self._any, self._headroom(space), space)
         return Verdict.GRANTED if await missing() <= 0 else await self._refusal()
+
+    async def keep_reserve(self) -> None:
+        """Refill the reserve at times, if this node protects history. This needs no lock."""
+        reserve, seconds = self._tools.reserve, self._context.clock.seconds()
+        if reserve is not None and self._context.quotas.protected_seconds and seconds >= self._next_refill_seconds:
+            self._next_refill_seconds = seconds + _REFILL_SECONDS
+            await reserve.refill_reserve()
+
+    async def release_reserve(self) -> Verdict:
+        """Give up a part of the reserve."""
+        if self._tools.reserve is None or not await self._tools.reserve.release_reserve():
+            return Verdict.REFUSED
+        self._next_refill_seconds = self._context.clock.seconds() + _REFILL_SECONDS
+        return Verdict.GRANTED
 
     def _headroom(self, space: StoreSpace) -> int:
         if space.is_shared and self._disk is not None:

@@ -11,6 +11,7 @@ The PostgreSQL metadata store (``metadata_store.type: postgres``).
 - ``locks``: the advisory locks that order commands across nodes
 - ``feed``: assigns feed positions, and reads the record table
 - ``queries``, ``lookup``, ``tree``, ``search``, ``export``: reads
+- ``reserve``: keeps disk space for deletions and recoveries
 - ``retry``: timeouts and retries
 - ``pool``, ``dsn``, ``hosts``: the connection pool, the connection string, and the choice among its hosts
 - ``connection``: the connection type, and the adaptation of shared SQL to PostgreSQL

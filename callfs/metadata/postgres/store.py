@@ -19,7 +19,7 @@ from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command
 from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import IMetadataStore, ReplicationBacklog, StoreUnusable, UnfinishedImport
-from callfs.metadata.postgres import queries
+from callfs.metadata.postgres import queries, reserve
 from callfs.metadata.postgres.apply import CommandExecutor
 from callfs.metadata.postgres.commit import prune_applied
 from callfs.metadata.postgres.connection import Connection
@@ -279,6 +279,14 @@ class PostgresStore(ServerStore):
     def vacuum(self) -> Deferred[None]:
         """Make the space of deleted rows reusable now, instead of waiting for autovacuum."""
         return self._threaded(_vacuum, limited=False)
+
+    def refill_reserve(self) -> Deferred[None]:
+        """See :func:`callfs.metadata.postgres.reserve.refill`."""
+        return self._threaded(reserve.refill)
+
+    def release_reserve(self) -> Deferred[bool]:
+        """See :func:`callfs.metadata.postgres.reserve.release`."""
+        return self._threaded(reserve.release)
 
     def with_children(self, directory_ids: Sequence[str]) -> Deferred[frozenset[str]]:
         """Return the IDs of those directories that are not empty, in one round trip."""
