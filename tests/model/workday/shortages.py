@@ -9,8 +9,8 @@ from tests.model.workday.office import ADMIN, ESTABLISHED_SECONDS, KEEP_ALL
 from tests.support.caller import write_file
 from tests.support.waiting import eventually
 
-DISK_BYTES = 256 << 20
-_MIN_FREE_BYTES = 64 << 20
+DISK_BYTES = 96 << 20
+_MIN_FREE_BYTES = 4 << 20
 _SIZE = 300_000
 _MAX_ROUNDS = 40
 
@@ -18,7 +18,6 @@ _MAX_ROUNDS = 40
 def settings(disk):
     return {
         "backend": {"localfs_root_path": str(disk.folder / "root")},
-        "metadata_store": {"sqlite_path": str(disk.folder / "callfs.sqlite3")},
         "server": {"min_free_bytes": _MIN_FREE_BYTES},
     }
 
