@@ -19,7 +19,14 @@ import msgspec
 from twisted.internet.defer import succeed
 from twisted.logger import Logger
 
-from callfs.errors import CallFSError, Conflict, InsufficientStorage, MetadataUnavailable, OutcomeUnknown
+from callfs.errors import (
+    CallFSError,
+    Conflict,
+    InsufficientStorage,
+    MetadataUnavailable,
+    OutcomeUnknown,
+    ServiceUnavailable,
+)
 from callfs.fs.history_protection import announce_period, protected_period
 from callfs.fs.users import Users
 from callfs.jobs.health.refusals import report_refusal, store_pending_refusals
@@ -30,7 +37,6 @@ from callfs.jobs.purge.quota_purge import QuotaPurge
 from callfs.jobs.purge.space_requests import MAX_WAIT_FRACTION, Resource, SpaceRequest, Verdict
 from callfs.jobs.purge.store_purge import StorePurge, StoreTools
 from callfs.jobs.purge.trace_purge import TracePurge
-from callfs.metadata.features import Feature
 from callfs.metadata.quotas import Shortfall
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
@@ -143,9 +149,9 @@ class EarlyPurge(PeriodicService):
     async def _announce_period(self) -> None:
         context, seconds = self._context, self._context.quotas.protected_seconds
         # A node with a period keeps checking, because a restore or a failover can lose its record.
-        if (seconds or self._may_have_record) and context.metadata.supports(Feature.FORMAT_3):
+        if seconds or self._may_have_record:
             self._may_have_record = True
-            with suppress(Conflict, InsufficientStorage):
+            with suppress(Conflict, InsufficientStorage, ServiceUnavailable):  # the next run tries again
                 await announce_period(context)
                 self._may_have_record = bool(seconds)
 
