@@ -40,6 +40,7 @@ def main():
             finished.addCallback(lambda _: config.with_name("purged").touch())
 
         signal.signal(signal.SIGUSR1, lambda *_: reactor.callFromThread(purge))
+        service.job.trigger = lambda: None
         start(service)
 
     EarlyPurge.startService = start_on_demand
