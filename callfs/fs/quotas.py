@@ -161,10 +161,16 @@ async def _with_usage(context: FileContext, command: _Limited, reading: Reading)
     """Return the command with the totals, after the check that its decision cannot make."""
     if isinstance(command, PutPart):
         await _check_history(
-            context, command.principal, reading, command.object_path, command.blob.size, is_part=True
+            context,
+            command.principal,
+            reading,
+            command.object_path,
+            command.blob.size,
+            is_part=True,
+            has_content=True,
         )
     elif isinstance(command, CreateFile | PutFile) and not isinstance(command, CompleteUpload):
-        await _check_history(context, command.principal, reading, command.path, command.blob.size)
+        await _check_history(context, command.principal, reading, command.path, command.blob.size, has_content=True)
     return replace(command, usage=_usage(reading))
 
 
@@ -178,12 +184,14 @@ async def _check_history(
     limit: int | None = None,
     reserved: Totals = NOTHING,
     is_part: bool = False,
+    has_content: bool = False,
 ) -> int | None:
     """
     Check a size against the protected history, before a write and at its publication.
 
     :param limit: the largest size that the quotas allow. The result is lower if the history allows less.
     :param reserved: the other files that the user is about to write.
+    :param has_content: whether this is the publication, for which bursts are thinned.
     """
     account = user_account(principal.user)
     while (totals := reading.users.get(account)) is not None and reading.accuracy is Accuracy.CURRENT:
@@ -194,8 +202,11 @@ async def _check_history(
             return None if limit is None else result
         if not may_reclaim():
             raise AdmissionRequired("the history has no room for this write")
+        result = replace(result, has_content=has_content)
         if context.free_allowance is None or not await context.free_allowance(result):
             raise await allowance_exceeded(context, result)
+        if not has_content:
+            return None if limit is None else size
         reading = await _read(context, principal, [account], size)
     return limit
 

@@ -45,12 +45,17 @@ Usage = dict[str, Totals | None]
 
 
 class Shortfall(msgspec.Struct, frozen=True, array_like=True):
-    """The amount, in ``bytes`` or ``files``, by which a write would exceed the allowance of a user's history."""
+    """
+    The amount, in ``bytes`` or ``files``, by which a write would exceed the allowance of a user's history.
+
+    :param has_content: whether the write is being published. Until then, nothing may be purged for it.
+    """
 
     user: str
     is_shared: bool
     unit: str
     amount: int
+    has_content: bool = False
 
 
 def user_account(user: str) -> str:

@@ -1,4 +1,4 @@
-"""Marks the work of a restore or a rollback, which may use the space that the metadata store keeps for it."""
+"""Marks restores, rollbacks and changes to accounts, which may use the space that the store keeps for them."""
 
 from __future__ import annotations
 

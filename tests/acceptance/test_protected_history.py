@@ -26,6 +26,7 @@ from tests.acceptance.test_history_space import (
     start,
     trash,
 )
+from tests.support import tus
 from tests.support.advice import follows_advice
 from tests.support.caller import Caller, write_file
 from tests.support.daemon import callfs, child_environment, merged
@@ -184,6 +185,8 @@ def test_redis_keeps_the_memory_for_a_rollback(start_daemon, redis):
     before = datetime.now(UTC)
     assert alice.put("/d/f", b"damaged").status == 200
     send(alice, "PATCH", "/v1/files/d/f", destination="/d/locked")
+    for number in range(250):
+        discard(alice, f"/old/{number}", SMALL)
     redis.command("SETRANGE", "ballast", str(100 * MIB), "x")
     used = int(redis.command("INFO", "memory").split("used_memory:")[1].split()[0])
     redis.configure(maxmemory=str(used + 3 * MIB))
@@ -278,3 +281,6 @@ def test_an_editors_saves_are_thinned_instead_of_refused(start_daemon, steps):
         assert answer.status < 300, answer.body
     assert dave.request("GET", "/v1/history/home/dave/f").json()["items"][-1]["size"] == 999
     assert metric(node, "callfs_history_thinned_bytes_total", reason="quota") > 10_000
+    kept = trash(dave)
+    assert tus.create(dave, 2500, path="/home/dave/only-declared").status == 201
+    assert trash(dave) == kept

@@ -37,6 +37,7 @@ from callfs.metadata.quotas import writer_of
 from callfs.metadata.redis.store import RedisStore
 from callfs.metadata.storage.policy import StoragePolicy, policy_of
 from callfs.model import FIRM_ID, HISTORY_ID, ROOT_INODE_ID, Level, Principal
+from callfs.storage.context import QuotaSettings
 from tests.contract.history_model import OTHER, SECOND, Run, all_inodes, check_indexes, purge, restore, set_history
 from tests.contract.metadata_base import StoreTests
 from tests.contract.metadata_keys import filesystem_over
@@ -94,7 +95,14 @@ class HistoryContract(StoreTests):
         assert len(await TRACES.read_page(self.store)) == 7
         self.patch(trace_purge, "_PAGE_SIZE", 3)
         self.patch(trace_purge, "MAX_USER_BYTES", 0)
-        context = SimpleNamespace(metadata=self.store, clock=reactor, now=self.make.tick, token_bytes=token_bytes)
+        context = SimpleNamespace(
+            quotas=QuotaSettings(),
+            settings=SimpleNamespace(instance_id="node"),
+            metadata=self.store,
+            clock=reactor,
+            now=self.make.tick,
+            token_bytes=token_bytes,
+        )
         await trace_purge.TracePurge(context, Pacer(reactor, lambda: False)).keep_limit()
         (summary,) = await TRACES.read_page(self.store, "/d/")
         assert summary.value.cause is Cause.MERGED

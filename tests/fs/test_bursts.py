@@ -5,10 +5,12 @@ from random import Random
 from msgspec.structs import replace
 
 from callfs.jobs.health.early_purges import check_early_purges
+from callfs.jobs.purge import bursts as burst_module
 from callfs.jobs.purge.candidates import Candidates
 from callfs.jobs.purge.space_requests import Resource
 from callfs.jobs.purge.store_purge import StoreSpace
 from callfs.metadata.commands import AttributeChanges
+from callfs.metadata.history.traces import TRACES
 from callfs.model import FIRM_ID, HISTORY_ID
 from tests.fs.test_early_purge import FILE, MIB, ROW, PurgeCase
 from tests.fs.test_history_allowance import DAY, AllowanceCase
@@ -108,6 +110,8 @@ class TestKeepers(BurstCase):
         queries, read = [], self.store.records
         self.patch(self.store, "records", lambda *args, **options: queries.append(args) or read(*args, **options))
         assert not await self.candidates.thin_if_enough(100)
+        self.patch(burst_module, "_SHORT_SCAN", 10)
+        self.candidates._restart()
         assert 0 < (first := len(queries)) < 3 * 60
         assert not await self.candidates.thin_if_enough(100)
         assert (len(queries), len(await self.sizes())) == (first, 59)
@@ -134,7 +138,8 @@ class TestSpace(PurgeCase):
             await self.write("/often", FILE, replace(ALICE, key_id="key"))
 
     async def measure_store(self):
-        return self.space._replace(reusable=self.space.reusable + ROW * (16 - await self.items()))
+        traces = ROW // 2 * len(await TRACES.read_page(self.store))
+        return self.space._replace(reusable=self.space.reusable + ROW * (16 - await self.items()) - traces)
 
     async def check_only_the_surplus_went(self):
         losses, _ = await self.filesystem.history.losses(ADMIN, "/", recursive=True)
@@ -146,7 +151,7 @@ class TestSpace(PurgeCase):
         await self.check_only_the_surplus_went()
 
     async def test_a_full_store(self):
-        self.space = StoreSpace(0, MIB - 5 * ROW, MIB, MIB)
+        self.space = StoreSpace(0, MIB - 5 * ROW // 2, MIB, MIB)
         assert await self.ask(Resource.METADATA)
         await self.check_only_the_surplus_went()
 

@@ -1,17 +1,22 @@
 """No early purge takes the history within ``limits.protect_history_for``."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from twisted.internet import reactor
+from twisted.internet.defer import fail, succeed
 
-from callfs.errors import HistoryProtected, InsufficientStorage, QuotaExceeded
+from callfs.errors import HistoryProtected, InsufficientStorage, QuotaExceeded, ServiceUnavailable
 from callfs.fs.history_protection import announce_period, protected_period
 from callfs.jobs.health.acknowledgments import acknowledge
 from callfs.jobs.health.refusals import check_refusals
 from callfs.jobs.purge import candidates, trace_purge
 from callfs.jobs.purge.space_requests import Resource, SpaceRequests
 from callfs.jobs.purge.store_purge import StoreSpace
+from callfs.metadata.commands import WriteRecords
+from callfs.runtime.recovering import recovering
+from callfs.runtime.unadmitted import AdmissionRequired, Unadmitted
 from callfs.storage.context import QuotaSettings
 from tests.fs import test_early_purge
 from tests.fs.test_early_purge import FILE, GIB, MIB, PurgeCase
@@ -54,16 +59,44 @@ class TestSpace(PurgeCase):
         for _ in range(2):
             before = self.store.steps.passed["list_children"]
             await self.refused(HistoryProtected, self.ask(Resource.DISK, 15 * FILE))
-        assert self.store.steps.passed["list_children"] - before <= 2
+        assert self.store.steps.passed["list_children"] - before == 3, "each count looks only for new items"
 
     async def test_a_full_store_keeps_it_and_records_the_alarm_later(self):
-        self.space = StoreSpace(0, 0, MIB, MIB)
+        self.space = StoreSpace(0, MIB - 1, MIB, MIB)
         assert await self.ask(Resource.METADATA)
         self.store.steps.fail("WriteRecords", InsufficientStorage("full"))
         await self.refused(HistoryProtected, self.ask(Resource.METADATA))
         assert (await self.items(), list(self.context.alarms.active)) == (5, ["metadata_refusal"])
         await acknowledge(self.context, "metadata_refusal")
         assert (self.context.alarms.active, await check_refusals(self.context)) == ({}, [])
+
+    async def test_history_that_is_too_small_to_help_is_not_blamed(self):
+        self.space = StoreSpace(0, 0, GIB, MIB)
+        assert not await self.ask(Resource.HEADROOM)
+        assert (await self.items(), await check_refusals(self.context)) == (15, [])
+
+    async def test_no_rows_are_purged_for_the_headroom_during_a_backup(self):
+        self.space, self.disk.has_backup = StoreSpace(MIB // 2 - 1, 0, MIB, MIB, is_shared=True), True
+        await self.disk.leave(self.space.free)
+        await self.refused(ServiceUnavailable, self.ask(Resource.HEADROOM))
+        assert await self.items() == 15
+
+    async def test_nothing_is_purged_for_the_headroom_of_an_unadmitted_write(self):
+        self.space = StoreSpace(MIB // 2 - 1, 0, MIB, MIB)
+        apply = SpaceRequests(self.purge.handle, reactor, 60, self.context.quotas).retrying(succeed)
+        with Unadmitted():
+            await self.refused(AdmissionRequired, apply(SimpleNamespace(needs_space=True, principal=DAVE)))
+        assert await self.items() == 15
+
+    async def test_the_last_use_of_a_key_does_not_take_the_reserve(self):
+        asked = []
+        requests = SpaceRequests(
+            lambda data: asked.append(data) or succeed(b"refused"), reactor, 60, self.context.quotas
+        )
+        apply = requests.retrying(lambda _: fail(InsufficientStorage("full")))
+        for count, attempt in enumerate((apply, recovering(apply))):
+            await self.refused(InsufficientStorage, attempt(WriteRecords(at=0, lock="accounts", writes=())))
+            assert len(asked) == count
 
     async def measure_store(self):
         return self.space

@@ -40,6 +40,7 @@ from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature, require
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored, key_range
 from callfs.model import INTERNAL_USER, Principal
+from callfs.runtime.recovering import recovering
 
 R = TypeVar("R")
 Write = SetRecord | DropRecords
@@ -187,6 +188,7 @@ def no_such_user(name: str) -> NotFound:
     return NotFound(f"there is no user {name[:64]}; 'callfs user list' shows all users")
 
 
+@recovering  # a recovery begins with a sign-in and the revocation of a key
 async def commit(context: FileContext, plan: Callable[[], Awaitable[Change[R]]], settle: bool = True) -> R:
     """
     Plan a change and commit it, planning again after a write conflict.

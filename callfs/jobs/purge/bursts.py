@@ -41,6 +41,8 @@ _NEIGHBORS = 8
 _SETTLED = 2 * SECOND
 """Commands can commit out of order, so the items younger than this are listed again."""
 _PAGE_SIZE = 200
+_SHORT_SCAN = 10_000
+_LONG_SCAN_SECONDS = 6 * 3600.0
 _MAX_FOUND = 100_000
 _MAX_UNDECIDED = 100
 
@@ -147,15 +149,44 @@ class SurplusVersions:
     def __init__(self, context: StorageContext, weigh: Callable[[Inode], Awaitable[int]]) -> None:
         self._context = context
         self._weigh = weigh
+        self.start_over()
+
+    def start_over(self) -> None:
+        """Begin a new scan, which finds what has changed behind the last one."""
+        self._started_seconds = self._context.clock.seconds()
+        self._visited = 0
         self._after = ""
         self._unsettled: set[str] = set()
         """The visited versions that follow ``_after``."""
         self._found = deque[_Found]()
         self._undecided = deque[Inode](maxlen=_MAX_UNDECIDED)
 
+    def start_over_if_cheap(self) -> None:
+        """Begin a new scan, but rarely after a long one, because writes wait for it."""
+        age_seconds = self._context.clock.seconds() - self._started_seconds
+        if self._visited <= _SHORT_SCAN or age_seconds >= _LONG_SCAN_SECONDS:
+            self.start_over()
+
+    async def _drop_missing(self, at: int, wanted: int) -> None:
+        """Forget the items that are gone, among the first that make up ``wanted``."""
+        checked = list[_Found]()
+        while self._found and wanted > 0:
+            found = self._found.popleft()
+            if found.retained_at <= at:
+                checked.append(found)
+            elif await self._context.metadata.get(found.path) is not None:
+                checked.append(found)
+                wanted -= found.weight
+        self._found.extendleft(reversed(checked))
+
+    def _known_weight(self, at: int) -> int:
+        return sum(each.weight for each in self._found if each.retained_at > at)
+
     async def weight_after(self, at: int, wanted: int) -> int:
         """Return the weight of the surplus that was retained after a time. The count may end at ``wanted``."""
-        weight = sum(each.weight for each in self._found if each.retained_at > at)
+        if self._known_weight(at) >= wanted:
+            await self._drop_missing(at, wanted)
+        weight = self._known_weight(at)
         if weight < wanted and len(self._found) < _MAX_FOUND:
             async for found in self._search():
                 if found is not None and found.retained_at > at:
@@ -202,6 +233,7 @@ class SurplusVersions:
                 else:
                     self._unsettled.add(after)
                 if is_new:
+                    self._visited += 1
                     yield await self._visit(item)
 
     async def _visit(self, item: Inode) -> _Found | None:

@@ -48,6 +48,8 @@ _SETTLED = microseconds(2)
 Commands can commit out of order, so every call reads the items younger than this again. A longer time would make a
 busy node read each item many times. An item that commits later still is found when the scans start over.
 """
+_TRACE_BYTES = 1024
+"""An estimate of the named trace that a thinned version leaves in the metadata store."""
 _PAGE_SIZE = 200
 _ENTRIES_PER_CALL = 1000
 _FINISHED = "\U0010ffff"
@@ -144,12 +146,13 @@ class Candidates:
         self._reason = reason
         self._weigh = weigh
         self._unreported_files = self._unreported_bytes = 0
+        self._surplus = SurplusVersions(context, self._weigh_item)
         self._restart()
 
     def _restart(self) -> None:
         self._counted, self._purged, self._offered = _Scan(), _Scan(), _Scan()
         self._with_protected = _Scan()
-        self._surplus = SurplusVersions(self._context, self._weigh_item)
+        self._surplus.start_over_if_cheap()
         self._spared: set[str] = set()
         """The holders whose files the scan of the purge passes over."""
         self._weightless_uploads: set[str] = set()
@@ -204,9 +207,11 @@ class Candidates:
         return recent > 0 and await self._older_suffice(wanted - recent)
 
     async def is_held_back(self, wanted: int) -> bool:
-        """Return whether history is protected, and the weight would otherwise be at least ``wanted``."""
+        """Return whether the weight reaches ``wanted`` only together with the protected history."""
         await self._read_protection()
-        return self._until_at != NEVER and await self._reaches(self._with_protected, wanted, NEVER)
+        if self._until_at == NEVER or await self._older_suffice(wanted):
+            return False
+        return await self._reaches(self._with_protected, wanted, NEVER)
 
     async def _older_suffice(self, wanted: int) -> bool:
         if await self._reaches(self._counted, wanted, self._until_at):
@@ -242,10 +247,13 @@ class Candidates:
             return thinned
         return await self._purge_oldest(wanted, until_at)
 
+    async def has_surplus(self, wanted: int) -> bool:
+        """Return whether the weight of the surplus of bursts reaches ``wanted``."""
+        return await self._timed(partial(self._surplus.weight_after, 0, wanted)) >= wanted
+
     async def thin_if_enough(self, wanted: int) -> bool:
         """Purge some surplus of bursts if its weight reaches ``wanted``, and return whether it did."""
-        is_enough = await self._timed(partial(self._surplus.weight_after, 0, wanted)) >= wanted
-        return is_enough and await self._thin(wanted) is not None
+        return await self.has_surplus(wanted) and await self._thin(wanted) is not None
 
     async def _thin(self, wanted: int) -> int | None:
         """Like :meth:`purge`, for the surplus of bursts."""
@@ -257,13 +265,16 @@ class Candidates:
                 destroyed = await self._apply([item.path for item, _ in items], BURST)
                 self._context.metrics.history_thinned(self._reason, destroyed.bytes)
         except Exception:
-            self._restart()  # the scan has passed items that may still exist
+            self._surplus.start_over()  # the scan has passed items that may still exist
+            self._restart()
             raise
         return sum(weight for _, weight in items)
 
     async def _weigh_item(self, item: Inode) -> int:
         if not (size := self._weigh(item)) or (self._select is not None and not await self._select(item)):
             return 0
+        if self._reason == "metadata":
+            return max(0, size - _TRACE_BYTES)
         return size - (await self._find_shared([item]))[0]
 
     async def _has_purgeable(self, until_at: int) -> bool:

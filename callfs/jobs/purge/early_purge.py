@@ -84,6 +84,7 @@ class EarlyPurge(PeriodicService):
         self._may_have_record = True
         self._release_caches = release_caches
         self._pacer = Pacer(context.clock, self.job.should_stop)
+        self._allowance_pacer = Pacer(context.clock, self.job.should_stop)
         self._collector = Collector(context, self._pacer)
         self._disk = None if disk is None else DiskPurge(context, disk, self._pacer, self._collector)
         self._traces = TracePurge(context, self._pacer)
@@ -101,8 +102,8 @@ class EarlyPurge(PeriodicService):
         """Handle an encoded :class:`SpaceRequest`, and return the value of a :class:`Verdict`."""
         request = msgspec.msgpack.decode(data, type=SpaceRequest)
         try:
-            if request.resource is Resource.HEADROOM and await self._store.has_headroom():
-                return Verdict.GRANTED.value
+            if (verdict := await self._grant_without_lock(request)) is not None:
+                return verdict.value
             verdict = await self._locked(partial(self._grant, request, self._context.clock.seconds()))
             if verdict is Verdict.PROTECTED:
                 await report_refusal(self._context, "disk" if request.resource.is_disk else "metadata")
@@ -112,24 +113,30 @@ class EarlyPurge(PeriodicService):
             if isinstance(error, CallFSError):
                 self._failed(error)
             return Verdict.LATER.value if self._collector.has_history else Verdict.REFUSED.value
-        if verdict is Verdict.GRANTED and request.resource not in (Resource.DECLARED, Resource.ALLOWANCE):
+        if verdict is Verdict.GRANTED and request.resource is not Resource.DECLARED:
             self.job.trigger()  # the margin is used up
         return verdict.value
+
+    async def _grant_without_lock(self, request: SpaceRequest) -> Verdict | None:
+        """Handle a request that need not take turns with the purges for the disk and the store."""
+        if request.shortfall is not None:
+            return await self._allowance_pacer.run(partial(self._free_allowance, request.shortfall))
+        if request.resource is Resource.RESERVE:
+            return await self._store.release_reserve()
+        if request.resource is Resource.HEADROOM_CHECK:
+            return Verdict.GRANTED if await self._store.has_headroom() else Verdict.REFUSED
+        return None
 
     async def _grant(self, request: SpaceRequest, refused_seconds: float) -> Verdict:
         context = self._context
         if context.clock.seconds() > refused_seconds + MAX_WAIT_FRACTION * context.settings.file_op_timeout_seconds:
             return Verdict.LATER  # the write has given up
         self._pacer.check()
-        if request.resource is Resource.RESERVE:
-            return await self._store.release_reserve()
         if request.resource in (Resource.DISK, Resource.METADATA):
             await self._release_caches(True)
         has_history = await self._collector.look_for_history()
         if request.resource is Resource.METADATA:
             return await self._store.free(request, refused_seconds) if has_history else Verdict.REFUSED
-        if request.shortfall is not None:
-            return await self._free_allowance(request.shortfall)
         if request.resource is Resource.HEADROOM:
             return await self._store.free_headroom() if has_history else Verdict.REFUSED
         if request.resource is Resource.INLINE:

@@ -85,14 +85,15 @@ class QuotaPurge:
         """The candidates of :meth:`thin`, which can be called during a run."""
 
     async def thin(self, shortfall: Shortfall) -> bool:
-        """Thin a user's bursts if that makes room for a write, and return whether it did. Any node may do that."""
+        """Return whether thinning makes room for a write, and do it if that has its content. Any node may."""
         target = _Target(shortfall.user, shortfall.unit, Pool.SHARED if shortfall.is_shared else Pool.PRIVATE)
         if target not in self._for_writes:
             self._for_writes[target] = self._new_candidates(target)
         candidates = self._for_writes[target]
         candidates.refresh(MAX_REFUSAL_AGE_SECONDS)
         self._pools.forget_directories()
-        return not await self._context.is_rewound() and await candidates.thin_if_enough(shortfall.amount)
+        attempt = candidates.thin_if_enough if shortfall.has_content else candidates.has_surplus
+        return not await self._context.is_rewound() and await attempt(shortfall.amount)
 
     async def run(self) -> None:
         """Bring every user's history within their quota, as far as it may be purged."""

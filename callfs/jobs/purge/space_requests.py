@@ -71,6 +71,8 @@ class Resource(enum.Enum):
     METADATA = "metadata"
     INLINE = "inline"
     """Free pages in the database, without which a small file cannot be stored inline on a full disk."""
+    HEADROOM_CHECK = "headroom_check"
+    """Granted if the store has its headroom. Nothing is purged."""
     HEADROOM = "headroom"
     """Asked for before a write. Only :attr:`Verdict.PROTECTED` stops that write."""
     RESERVE = "reserve"
@@ -167,12 +169,14 @@ class SpaceRequests:
         return await self._ask(Resource.DECLARED, declared_bytes, if_late=True)
 
     async def free_allowance(self, shortfall: Shortfall) -> bool:
-        """Make room in a user's history, and return whether the write should be checked again."""
-        return await self._ask(Resource.ALLOWANCE, 0, if_late=False, shortfall=shortfall)
+        """Return whether thinning makes room in a user's history. Raises the errors of :meth:`attempts`."""
+        async for _ in self.attempts(Resource.ALLOWANCE, shortfall=shortfall):
+            return True
+        return False
 
-    async def _ask(self, resource: Resource, size: int, if_late: bool, shortfall: Shortfall | None = None) -> bool:
+    async def _ask(self, resource: Resource, size: int, if_late: bool) -> bool:
         try:
-            async for _ in self.attempts(resource, size, shortfall):
+            async for _ in self.attempts(resource, size):
                 return True
         except ServiceUnavailable:
             return if_late
@@ -198,7 +202,7 @@ class SpaceRequests:
                 attempt = partial(apply, command)
                 return attempt().addErrback(self._use_reserve, attempt).addErrback(failed, command, reclaims)
             if is_protecting and self._may_lack_headroom(command):
-                checked = self._check_headroom()
+                checked = self._check_headroom(reclaims)
                 return checked.addCallback(lambda _: apply(command).addErrback(failed, command, reclaims))
             return apply(command).addErrback(failed, command, reclaims)
 
@@ -215,8 +219,11 @@ class SpaceRequests:
         return isinstance(command, Move) or (command.needs_space and hasattr(command, "principal"))
 
     @returns_deferred
-    async def _check_headroom(self) -> None:
-        await self._ask(Resource.HEADROOM, 0, if_late=True)
+    async def _check_headroom(self, reclaims: bool) -> None:
+        if not await self._ask(Resource.HEADROOM_CHECK, 0, if_late=True):
+            if not reclaims:
+                raise AdmissionRequired("the metadata store is nearly full")
+            await self._ask(Resource.HEADROOM, 0, if_late=True)
         self._headroom_until_seconds = self._clock.seconds() + _HEADROOM_SECONDS
 
     @returns_deferred
@@ -238,7 +245,7 @@ class SpaceRequests:
 def _may_use_reserve(command: Command[Any]) -> bool:
     """Return whether a command deletes permanently, or is needed to sign in, to revoke a key or to recover."""
     if isinstance(command, WriteRecords):
-        return command.lock == "accounts"
+        return command.lock == "accounts" and is_recovering()
     if getattr(command, "principal", None) is None:
         return False
     return (

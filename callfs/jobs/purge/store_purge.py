@@ -153,7 +153,7 @@ class StorePurge:
                 await self._trim_feed(_MIN_FEED_ENTRIES)
         # Even less than the target may be enough for this command.
         if await missing() > 0 and self._freed_seconds == freed_before:
-            return await self._refusal()
+            return await self._refusal(await missing(), space)
         self._freed_seconds = self._context.clock.seconds()
         return Verdict.GRANTED
 
@@ -170,10 +170,13 @@ class StorePurge:
         if (space := await self._tools.measure()) is None:
             return Verdict.GRANTED
         if space.is_shared and self._disk is not None:
-            await self._disk.free(space.free + self._missing_headroom(space))
+            verdict = await self._disk.free(space.free + self._missing_headroom(space))
+            # Files must not be purged for their rows while a few blobs would do after a pause.
+            if verdict is Verdict.LATER or await self._disk.is_backup_running():
+                return Verdict.LATER
         self._any.refresh(MAX_REFUSAL_AGE_SECONDS)
         await self._reach(self._any, self._headroom(space), space)
-        return Verdict.GRANTED if await missing() <= 0 else await self._refusal()
+        return Verdict.GRANTED if (lacking := await missing()) <= 0 else await self._refusal(lacking, space)
 
     async def keep_reserve(self) -> None:
         """Refill the reserve at times, if this node protects history. This needs no lock."""
@@ -183,7 +186,7 @@ class StorePurge:
             await reserve.refill_reserve()
 
     async def release_reserve(self) -> Verdict:
-        """Give up a part of the reserve."""
+        """Give up a part of the reserve. This needs no lock."""
         if self._tools.reserve is None or not await self._tools.reserve.release_reserve():
             return Verdict.REFUSED
         self._next_refill_seconds = self._context.clock.seconds() + _REFILL_SECONDS
@@ -197,13 +200,16 @@ class StorePurge:
     def _missing_headroom(self, space: StoreSpace) -> int:
         return self._headroom(space) - space.free - space.reusable
 
-    async def _refusal(self) -> Verdict:
-        is_protected = await self._any.is_held_back(1) or self._traces.has_protected
+    async def _refusal(self, lacking: int, space: StoreSpace | None) -> Verdict:
+        """Blame the protection only if the history that it keeps would cover the missing bytes."""
+        is_protected = 0 < lacking <= self._traces.protected_bytes or await self._any.is_held_back(lacking)
+        if not is_protected and space is not None and space.is_shared and self._disk is not None:
+            is_protected = await self._disk.candidates.is_held_back(lacking)
         return Verdict.PROTECTED if is_protected else Verdict.REFUSED
 
     async def _free_without_purge(self, request: SpaceRequest) -> Verdict:
         """Give a command one more attempt with the space of deleted rows, if all history is protected."""
-        if (verdict := await self._refusal()) is Verdict.REFUSED or request.is_repeated:
+        if (verdict := await self._refusal(1, None)) is Verdict.REFUSED or request.is_repeated:
             return verdict
         if self._context.clock.seconds() >= self._next_vacuum_seconds:
             began_seconds = self._context.clock.seconds()

@@ -51,13 +51,13 @@ class TracePurge:
     """
     The purge for traces. Its methods must run under the pacer's lock.
 
-    :ivar has_protected: whether the protection has left less to merge in the last count.
+    :ivar protected_bytes: how much more could be merged without the protection, as of the last count.
     """
 
     def __init__(self, context: StorageContext, pacer: Pacer) -> None:
         self._context = context
         self._pacer = pacer
-        self.has_protected = False
+        self.protected_bytes = 0
         self._weights = defaultdict[str, Counter[int]](Counter)
         """The bytes of each user's traces by the second in which they were added, as of the last finished count."""
         self._counting = defaultdict[str, Counter[int]](Counter)
@@ -127,7 +127,7 @@ class TracePurge:
             last = await purgeable_until(self._context) // SECOND
             for user, weights in self._weights.items():
                 self._weights[user] = Counter({at: size for at, size in weights.items() if at <= last})
-        self.has_protected = self._spare() < spare
+        self.protected_bytes = spare - self._spare()
 
     async def _count_page(self) -> bool:
         began_seconds = self._seconds()
