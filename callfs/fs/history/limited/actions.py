@@ -81,6 +81,8 @@ class Actions:
                     if ancestor.id and (await self.placements.of_directory(ancestor.id)).returns:
                         await self._return(ancestor.id)
                 await self._return(entry.inode.id)
+            elif placement.spot and (kept := await self.placements.overruling(entry, placement.spot)):
+                self.steps.append(step(path, kept=kept))
         except REFUSALS as error:
             self.steps.append(step(path, problem=error.message))
 

@@ -95,9 +95,10 @@ class Contents:
         if selection.may_include(write):
             return Content(problem=UNKNOWN_KEY)
         if edit == write and not edit.is_sole and edit.at - edit.run > selection.after:
-            async for version, _ in self._versions(file, file.path, selection.after):
-                if any(map(selection.includes, edits_of(version))):
-                    return Content(kept=f"{edit.actor.user} changed it later", since=edit.at)
+            async for path in self._paths_of(file):
+                async for version, _ in self._versions(file, path, selection.after):
+                    if any(map(selection.includes, edits_of(version))):
+                        return Content(kept=f"{edit.actor.user} changed it later", since=edit.at)
         return Content(since=edit.at)
 
     async def _content_at(self, file: Entry, at: int) -> tuple[Edit, Inode] | None:
@@ -144,5 +145,7 @@ class Contents:
 
 
 def _was_current(version: Inode, ended_at: int, at: int) -> bool:
-    """The first period is rounded to milliseconds, so it can begin just after its edit."""
-    return bool(end_of_period(version, ended_at, max(at, first_since(version)))) or was_in_history(version, at)
+    if ended_at == at + 1 or was_in_history(version, at):
+        return True
+    # The first period is rounded to milliseconds, so it can begin just after its edit.
+    return end_of_period(version, ended_at, max(at, first_since(version))) is not None

@@ -213,7 +213,7 @@ class Placements:
             if spot is None:
                 return await self._without_directory(entry, moves.origin)
             if spot.stored_at == entry.inode.path:
-                return Placement(spot, spot, claimed=spot.path, kept=await self._overruling(moves, spot))
+                return Placement(spot, spot, claimed=spot.path)
             claimed = spot.path
             await self._check_return(entry, departure, spot)
             is_move = moves.origin is not None or (await self._staying(entry)).spot is not None
@@ -247,8 +247,9 @@ class Placements:
         claimed = await self.path_of(origin.place.slot if origin else entry.chain)
         return dataclasses.replace(staying, claimed=claimed, kept=f"its directory stays deleted; {_where(staying)}")
 
-    async def _overruling(self, moves: Moves, spot: Spot) -> str | None:
+    async def overruling(self, entry: Entry, spot: Spot) -> str | None:
         """Name the later move that stays, unless that has itself undone a selected one."""
+        moves = await self.moves_of(entry)
         if moves.overruled_by is None:
             return None
         for departure in moves.departures:
@@ -316,10 +317,19 @@ class Placements:
                 return await self._lose(entry, occupant, spot)
         if returning.departure is not None:
             async for rival in self._later_claims(entry, returning.departure, spot):
-                verdict = await self._judge(rival)
+                verdict = await self._judge_competitor(rival)
                 if verdict.returns and verdict.spot and verdict.spot.stored_at == spot.stored_at:
                     return await self._lose(entry, rival, spot)
         return returning
+
+    async def _judge_competitor(self, other: Entry) -> Placement:
+        """Judge an entry that has or claims a name. It may belong in a directory that waits for this contest."""
+        pending = self._pending
+        self._pending = {inode_id: assumed for inode_id, assumed in pending.items() if assumed is not None}
+        try:
+            return await self._judge(other)
+        finally:
+            self._pending = pending
 
     async def _gives_way(self, occupant: Entry, spot: Spot) -> bool:
         """Return whether an entry leaves a name. Refuse the claim if only a selected change keeps it there."""
@@ -328,7 +338,7 @@ class Placements:
         if occupant.inode.id in self._pending or len(self._pending) >= _MAX_NESTING:
             self._assumptions += 1
             return True
-        verdict = await self._judge(occupant)
+        verdict = await self._judge_competitor(occupant)
         if verdict.kept or verdict.problem:
             raise _in_the_way(spot.path)
         return verdict.returns
