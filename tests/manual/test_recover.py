@@ -69,6 +69,19 @@ def test_recover_from_a_mistake(node):
     assert node.run("callfs cat /projects/report/summary.txt /projects/plan.txt") == "Summary\nThe real plan\n"
 
 
+def test_undo_one_device(node):
+    key = node.run("callfs key create --label laptop").strip()
+    node.run("BEFORE=$(date -u +%Y-%m-%dT%H:%M:%S.%6NZ)")
+    for name in ("plan.txt", "RANSOM.txt"):
+        node.run(f"curl -fsS -H 'Authorization: Bearer {key}' -X PUT -d junk $BASE/v1/files/projects/{name}")
+    node.run("echo Edited | callfs put - /projects/report/summary.txt")
+    listing, undoing = blocks("history", section="Undo one device")
+    (row,) = (line for line in node.run(listing).splitlines() if line.endswith("laptop"))
+    output = node.run(f"KEY_ID={row.split()[0]}\n{undoing}")
+    assert output == "1 file restored, 1 new file moved to the trash, 0 newer files left in place.\n"
+    assert node.run("callfs cat /projects/report/summary.txt /projects/plan.txt") == "Edited\nThe real plan\n"
+
+
 @pytest.mark.full
 def test_history(node):
     assert re.search(r"keep +7d +/\n", node.run("callfs policy show /projects"))
