@@ -267,6 +267,8 @@ PROBES = {
     "restore": http("POST", HISTORY, b""),
     "revoke in the trash": http("DELETE", "/v1/trash-access{path}?subject=user:carol"),
     "rollback": http("POST", "/v1/rollback{path}?to=2001-01-01", b""),
+    "limited rollback": http("POST", "/v1/rollback{path}?to=2001-01-01&user=alice&trash_new=true", b""),
+    "device activity": http("GET", "/v1/rollback{path}"),
     "manifest": http("GET", FILES + "?manifest=true"),
     "shard": http("GET", "/v1/shards{path}/0"),
     "shard HEAD": http("HEAD", "/v1/shards{path}/0"),

@@ -47,6 +47,8 @@ CALLS = {
     "restore": lambda client: client.restore("/d"),
     "purge": lambda client: client.purge("/d", recursive=True),
     "rollback": lambda client: client.rollback("/d", TIME, dry_run=True),
+    "limited rollback": lambda client: client.rollback("/d", TIME, user="bob", key_id="1", trash_new=True),
+    "device_activity": lambda client: client.device_activity("/d", TIME),
     "policy": lambda client: client.policy("/d"),
     "set_policy": lambda client: client.set_policy("/d", storage={"survive": 1}, history={"keep": None}),
     "preview_policy": lambda client: client.preview_policy("/d", quota={"files": 1}),

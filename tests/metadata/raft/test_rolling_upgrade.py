@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import Conflict, PreconditionFailed, ServiceUnavailable
 from callfs.metadata.buckets.directories import CreateBucket
 from callfs.metadata.buckets.multipart import UploadState
-from callfs.metadata.commands import MarkDamaged, RepairInline, WriteRecords
+from callfs.metadata.commands import MarkDamaged, RepairInline, SetDirectory, WriteRecords
 from callfs.metadata.features import Feature
+from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.rolling_upgrade import LocalNode, lower
 from callfs.metadata.storage.stored import Goal
 from callfs.metadata.system_attributes import RENAMED_FROM
@@ -160,3 +162,17 @@ class TestFormat3(SingleLogBinding, StoreTests, TestCase):
     async def test_only_format_4_is_refused(self):
         assert (await self.apply(self.make.put("/f", mtime=7))).inode.mtime == 7
         await self.refused(RepairInline(at=1, inode_id="1", blob_id="1", content=None), ServiceUnavailable)
+
+
+class TestCredentialsInFormat5(SingleLogBinding, StoreTests, TestCase):
+    version = Feature.FORMAT_5
+
+    async def test_none_is_recorded_and_none_can_be_rolled_back(self):
+        await self.apply(SetDirectory(at=self.make.tick(), principal=ADMIN, path="/", history=HistoryPolicy(3600)))
+        for command in (self.make.put("/f"), self.make.put("/f"), self.make.move("/f", "/g")):
+            await self.apply(command)
+        item = (await self.apply(self.make.remove("/g"))).item
+        assert item.headers.keys() == {":lineage", ":retained"}
+        assert item.headers[":retained"].endswith(',false,""]')
+        with pytest.raises(ServiceUnavailable):
+            await filesystem_over(self).history.limited_rollback(ADMIN, "/", 0, user="alice")

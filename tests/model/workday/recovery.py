@@ -211,6 +211,52 @@ def roll_back_to(office, user, directory, moment, renames):
     }
 
 
+def undo_a_device(office):
+    """A new device ruins some files, and others then edit a few. Only the device is rolled back."""
+    oracle = office.oracle
+    first, user = office.pick_file()
+    area = first.area
+    files = [each for each in oracle.below(area) if each.content and user in oracle.writers(each)]
+    if oracle.keeps[area] != KEEP_ALL or not all(map(oracle.is_tracked, files)):
+        raise NotPossible
+    key, began = office.http(user, "POST", "/v1/keys", {"label": "laptop"}).json(), office.now()
+    laptop = {"Authorization": f"Bearer {key['key']}"}
+    note = oracle.add(first.parent, office.new_name(".txt"))
+    office.http(None, "PUT", f"/v1/files{note.path}", oracle.write(note, user).data, laptop)
+    expected, edited = {}, []
+    for file in office.random.sample(files, min(len(files), 3)):
+        name, content = file.name, file.content
+        office.http(
+            None, "PUT", f"{office.pick(['/dav', '/v1/files'])}{file.path}", oracle.write(file, user).data, laptop
+        )
+        if office.pick([True, False]):
+            locked = office.new_name(".locked")
+            office.http(None, "PATCH", f"/v1/files{file.path}", {"name": locked}, laptop)
+            oracle.move(file, file.parent, locked)
+        if office.pick([True, False, False]):
+            work.upload(office, office.pick(oracle.writers(file)), file)
+            content = file.content
+            edited.append(f"{file.parent.path}/{name}")
+        expected[file] = name, content
+    checks.check_tree(office)
+    oracle.learn_names()
+    command = ["rollback", area.path, "--key", key["id"], "--to", began, "--trash-new", "--verbose"]
+    plan = office.cli(user, *command, "--dry-run", check=False).stdout.splitlines()[:-1]
+    checks.check_tree(office, everywhere=True)
+    result = office.cli(user, *command, check=False)
+    assert _has_recovered(office, result), "rule 4: the history must have everything that the device has changed"
+    assert sorted(result.stdout.splitlines()[:-1]) == sorted(plan), "rule 10: the dry run differs"
+    kept = [line.split()[1] for line in plan if line.startswith("keep")]
+    assert sorted(kept) == sorted(edited), "rule 5: the rollback must name the edits that stay"
+    oracle.delete(note)
+    for file, (name, content) in expected.items():
+        oracle.move(file, file.parent, name)
+        if content is not file.content:
+            oracle.replace(file, content)
+            content.payers.add(user)
+    office.listed.clear()
+
+
 def _purge_and_lift_quota(office, user):
     office.run_purge()
     office.cli(ADMIN, "user", "set", user, "--quota", "none")
@@ -313,6 +359,7 @@ STEPS = {
     empty_the_trash: 0.5,
     change_the_policy: 0.7,
     roll_back: 4,
+    undo_a_device: 1.5,
     set_a_tiny_quota: 0.4,
     suffer_ransomware: 0.3,
     restore_beyond_the_quota: 0.1,

@@ -1,0 +1,171 @@
+"""Every front end records its credential, and a rollback can undo one of them."""
+
+import asyncio
+import json
+from contextlib import closing
+from datetime import UTC, datetime
+
+import pytest
+from click.testing import CliRunner
+
+from callfs.cli import main
+from callfs.client import AsyncClient, BadRequest, Client, Device, NotFound
+from tests.acceptance.test_permission_matrix import CHANGE_FILE, EVERYTHING, link, own_directory, succeeded
+from tests.support.caller import Caller
+from tests.support.daemon import Daemon
+from tests.support.releases import extract_release
+from tests.support.s3_api import s3_client, s3_settings
+from tests.support.sftp import sftp_settings
+from tests.support.tokens import key_id, sign, signing_key
+
+KEEP = {"keep": 86_400, "overwrites": True}
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with closing(Daemon(tmp_path_factory.mktemp("undo"), s3_settings(sftp_settings()))) as daemon:
+        with Client(daemon.start().origin, daemon.keys["carol"]) as admin:
+            admin.set_policy("/", history=KEEP)
+        yield daemon
+
+
+@pytest.fixture
+def files(node):
+    with Client(node.origin, node.keys["alice"]) as client:
+        yield client
+
+
+def now():
+    return datetime.now(UTC)
+
+
+def contents(client, path):
+    return {
+        each.path: client.read(each.path) for each in client.list(path, recursive=True) if not each.is_directory
+    }
+
+
+def test_rest_webdav_sftp_tus_and_websocket(node, files):
+    key = files.create_key(label="laptop")
+    operations = CHANGE_FILE | {name: EVERYTHING[name] for name in ("DELETE", "WebDAV DELETE", "SFTP remove")}
+    for number in range(len(operations)):
+        files.write(f"/all/{number}", b"original")
+    before, to = contents(files, "/all"), now()
+    device = Device(user="alice", kind="key", key_id=key.id, label="laptop")
+    with closing(Caller(node, "alice", key.key)) as laptop:
+        for number, (name, operation) in enumerate(operations.items()):
+            assert succeeded(operation(laptop, f"/all/{number}", own_directory(laptop, f"/all/own{number}"))), name
+            [item] = files.history(f"/all/{number}")
+            assert (item.device, item.written_by) == (device, Device(user="alice", kind="config")), name
+        assert succeeded(link("upload", "PUT", "/guest")(laptop, "/all", ""))
+    assert [each.device for each in files.device_activity("/all", to)] == [
+        device,
+        Device(user="alice", kind="link"),
+    ]
+    assert files.rollback("/all", to, key_id=key.id, trash_new=True).is_complete
+    assert contents(files, "/all") == before | {"/all/guest": b"x"}
+
+
+def test_s3_and_tokens(node, files):
+    for name in ("put", "copy", "parts", "pruned/deleted", "token"):
+        files.write(f"/bucket/{name}", name.encode())
+    before, to, key = contents(files, "/bucket"), now(), files.create_key(s3=True)
+    with closing(s3_client(node, (key.access_key_id, key.key))) as s3:
+        s3.put_object(Bucket="bucket", Key="put", Body=b"junk")
+        s3.copy_object(Bucket="bucket", Key="copy", CopySource="bucket/put")
+        s3.delete_object(Bucket="bucket", Key="pruned/deleted")
+        upload = {"Bucket": "bucket", "Key": "parts"}
+        upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+        part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"junk")["ETag"]}
+        s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+    with closing(node.client("alice")) as alice, closing(node.client(None)) as guest:
+        signer = signing_key(alice)
+        assert succeeded(guest.request("PUT", f"/t/{sign(signer, '/bucket/')}/v1/files/bucket/token", b"junk"))
+
+    async def undo():
+        async with AsyncClient(node.origin, node.keys["alice"]) as client:
+            found = await client.device_activity("/bucket", to)
+            assert [(each.device.key_id, each.changes) for each in found] == [(key.id, 4), (key_id(signer), 1)]
+            return [len((await client.rollback("/bucket", to, key_id=each.device.key_id)).steps) for each in found]
+
+    assert asyncio.run(undo()) == [4, 1]
+    assert contents(files, "/bucket") == before
+
+
+def test_the_command_line_in_a_full_directory(node, files, tmp_path):
+    def run(*arguments, status=0):
+        environment = {
+            "CALLFS_CLIENT_URL": node.origin,
+            "CALLFS_CLIENT_KEY": node.keys["alice"],
+            "XDG_CONFIG_HOME": str(tmp_path),
+        }
+        ran = CliRunner().invoke(main, arguments, env=environment, catch_exceptions=False)
+        assert ran.exit_code == status, ran.output
+        return ran.stdout.splitlines()
+
+    for name in "ab":
+        files.write(f"/cli/{name}", bytes(100))
+    with Client(node.origin, node.keys["carol"]) as admin:
+        admin.set_policy("/cli", quota={"bytes": 150})
+    key, undo = files.create_key(label="<old> laptop"), ["rollback", "/cli", "--to", now().isoformat()]
+    with Client(node.origin, key.key) as laptop:
+        laptop.remove("/cli/a")
+        laptop.write("/cli/b", b"junk")
+        laptop.write("/cli/a.locked", bytes(100))
+    files.write("/cli/b", b"edit")
+    files.revoke_key(key.id)
+    assert run("trash", "ls", "/cli")[0].split() == ["VERSION", "KIND", "WHEN", "BY", "EXPIRES", "SIZE", "PATH"]
+    assert run("trash", "ls", "/cli", "--devices")[1].endswith(f"{key.id}  <old> laptop (ended)  /cli/a")
+    assert json.loads(run("versions", "/cli/b", "--json")[0])["written_by"]["label"] == "<old> laptop"
+    assert run(*undo, "--list-devices")[1].split()[:3] == [key.id, "alice", "3"]
+    for wrong in (undo[:2], [*undo, "--trash-new"], [*undo, "--list-devices", "--user", "alice"]):
+        run(*wrong, status=2)
+    plan = [json.loads(line) for line in run(*undo, "--key", key.id, "--trash-new", "--dry-run", "--json")]
+    assert [each["action"] for each in plan] == ["restore", "trash", "keep", "summary"]
+    assert run(*undo, "--key", key.id, "--trash-new") == [
+        "keep     /cli/b (alice changed it later)",
+        "1 file restored, 1 new file moved to the trash, 1 later change kept, 0 newer files left in place.",
+    ]
+
+
+def test_a_wrong_limit_never_means_everybody(node, files):
+    files.write("/wrong/f", b"old")
+    to = now()
+    files.write("/wrong/f", b"new")
+    for limit in ({"user": ""}, {"key_id": ""}, {"user": "nobody"}, {"key_id": "0" * 16}):
+        with pytest.raises(NotFound):
+            files.rollback("/wrong", to, **limit)
+    with pytest.raises(TypeError):
+        files.rollback("/wrong", to, key_id=7)
+    with closing(node.client("alice")) as alice:
+        for query in ("trash_new=true", "user=alice&renames=false"):
+            assert alice.request("POST", f"/v1/rollback/wrong?to=2001-01-01&{query}", b"").status == 400
+    assert files.read("/wrong/f") == b"new"
+
+
+@pytest.mark.tools
+def test_the_previous_release_refuses_and_its_changes_are_unknown(tmp_path):
+    environment = {"PYTHONPATH": str(extract_release(tmp_path, "0.5.0"))}
+    with closing(Daemon(tmp_path, fresh=True, environment=environment)) as node:
+        with Client(node.start().origin, node.keys["carol"]) as files:
+            files.set_policy("/", history=KEEP)
+            for name in ("written", "deleted", "moved", "superseded", "later"):
+                files.write(f"/d/{name}", b"original")
+            key, to = files.create_key(), now()
+            for name in ("written", "superseded"):
+                files.write(f"/d/{name}", b"unknown")
+            files.remove("/d/deleted")
+            files.move("/d/moved", "/d/moved.locked")
+            for limit in ({"user": "bob"}, {"key_id": key.id}):
+                with pytest.raises(BadRequest):
+                    files.rollback("/d", to, **limit)
+            assert [item.device for item in files.history("/d/written")] == [None]
+        node.terminate()
+        node.environment.clear()
+        with Client(node.start().origin, node.keys["carol"]) as files, Client(node.origin, key.key) as laptop:
+            files.write("/d/superseded", b"edit")
+            laptop.write("/d/later", b"junk")
+            steps = files.rollback("/d", to, key_id=key.id, trash_new=True).steps
+            found = {step.path[3:]: "not recorded" in (step.problem or "") for step in steps}
+            assert found == {"written": True, "deleted": True, "moved": True, "later": False}
+            assert (files.read("/d/later"), files.read("/d/written")) == (b"original", b"unknown")

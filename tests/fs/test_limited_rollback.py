@@ -1,0 +1,276 @@
+"""Rolling back one user or key: conflicts with others' work, gaps in the history, and permissions."""
+
+from msgspec.structs import replace
+
+from callfs.errors import BadRequest, FileNotFound, NotFound, PermissionDenied
+from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason
+from callfs.model import Level
+from tests.fs.limited_rollback import LAPTOP, MEMBER, OWNER, PHONE, LimitedRollbackCase
+from tests.fs.test_history import DAY
+from tests.support.engine import ADMIN, SECOND
+
+
+class Case(LimitedRollbackCase):
+    async def originals(self, *names, principal=OWNER):
+        """Write files that contain their names, and return a time at which they are no longer young."""
+        for name in names:
+            await self.put(f"/s/{name}", name.encode(), principal)
+        await self.advance(3600)
+        return self.now()
+
+    async def files(self):
+        return {path[3:]: data.decode() for path, data in (await self.state("/s")).items()}
+
+    async def destroy(self, *contents, shortage="disk"):
+        doomed = [item.hidden_path for item in await self.listed() if await self.old_content(item) in contents]
+        at = await self.moment()
+        purge = Purge(
+            at=at, paths=tuple(doomed), garbage_not_before_at=at, reason=PurgeReason.EARLY, shortage=shortage
+        )
+        assert len((await self.store.apply(purge)).paths) >= len(contents)
+
+
+class TestOthersWork(Case):
+    async def test_later_changes_stay_and_are_named(self):
+        to = await self.originals("before", "after", "deleted", "renamed")
+        await self.put("/s/before", b"edit", MEMBER)
+        await self.put("/s/new", b"new", MEMBER)
+        for name in ("before", "after", "deleted", "renamed", "new"):
+            await self.put(f"/s/{name}", b"junk", LAPTOP)
+            await self.rename(f"/s/{name}", f"/s/{name}.locked")
+        await self.put("/s/after.locked", b"edit", MEMBER)
+        await self.remove("/s/deleted.locked", MEMBER)
+        await self.rename("/s/renamed.locked", "/s/other", MEMBER)
+        await self.undo(to)
+        assert await self.files() == {"before": "edit", "after": "edit", "other": "renamed", "new": "new"}
+        assert self.reasons == {
+            "/s/after": "ben changed it later",
+            "/s/deleted": "ben deleted it later",
+            "/s/other": "ben moved it later",
+        }
+
+    async def test_the_time_can_lie_within_the_work_of_the_device(self):
+        await self.put("/s/a", b"draft", LAPTOP)
+        await self.save("/s/a", b"good")
+        await self.rename("/s/a", "/s/b")
+        to = await self.moment()
+        await self.save("/s/b", b"junk")
+        await self.rename("/s/b", "/s/c")
+        await self.undo(to)
+        assert await self.files() == {"b": "good"}
+
+    async def test_only_files_that_nobody_else_has_touched_are_trashed(self):
+        to = await self.moment()
+        for name in ("note", "edited", "moved", "both"):
+            await self.put(f"/s/{name}", b"junk", LAPTOP)
+        await self.put("/s/edited", b"edit", MEMBER)
+        await self.put("/s/edited", b"junk", LAPTOP)
+        await self.rename("/s/moved", "/s/wanted", MEMBER)
+        await self.put("/s/both", b"phone", PHONE)
+        await self.put("/s/guest", b"guest", replace(LAPTOP, via="link"))
+        assert await self.undo(to) == ["keep /s/both", "restore /s/edited", "trash /s/note"]
+        assert await self.undo(to, user="ann") == ["trash /s/both"]
+        assert await self.files() == {"edited": "edit", "wanted": "junk", "guest": "guest"}
+
+    async def test_a_new_file_gives_way_without_being_trashed(self):
+        to = await self.originals("a")
+        await self.remove("/s/a", LAPTOP)
+        await self.put("/s/a", b"junk", LAPTOP)
+        assert await self.undo(to, trash_new=False) == ["restore /s/a"]
+        assert (await self.files(), self.newer) == ({"a": "a", "a.displaced-1": "junk"}, 1)
+        assert await self.undo(to) == ["trash /s/a.displaced-1"]
+
+    async def test_the_latest_file_of_a_name_gets_it(self):
+        to = await self.originals("a", "b")
+        await self.remove("/s/a", LAPTOP)
+        await self.rename("/s/b", "/s/b.1")
+        for name in "ab":
+            await self.put(f"/s/{name}", b"later", MEMBER)
+        await self.rename("/s/a", "/s/a.2")
+        await self.remove("/s/b", LAPTOP)
+        assert await self.undo(to) == ["keep /s/a", "keep /s/b", "move /s/a", "restore /s/b"]
+        assert await self.files() == {"a": "later", "b": "later", "b.1": "b"}
+
+    async def test_a_recreated_directory_gets_the_originals(self):
+        to = await self.originals("d/a", "d/sub/b", "e/a", "e/sub/b")
+        await self.put("/s/d/a", b"junk", LAPTOP)
+        await self.rename("/s/d/a", "/s/d/a.locked")
+        await self.rename("/s/d", "/s/d.locked")
+        await self.put("/s/e/a", b"junk", LAPTOP)
+        await self.remove("/s/e", LAPTOP)
+        for name in ("d/sub/new", "e/new"):
+            await self.put(f"/s/{name}", name.encode(), MEMBER)
+        await self.undo(to)
+        assert await self.files() == {
+            name: name for name in ("d/a", "d/sub/b", "d/sub/new", "e/a", "e/sub/b", "e/new")
+        }
+
+    async def test_saves_that_keep_a_backup(self):
+        to = await self.originals("once", "twice")
+        for name in ("once", "twice", "twice"):
+            await self.put("/s/new.tmp", b"junk", LAPTOP)
+            await self.rename(f"/s/{name}", f"/s/{name}~", is_save=True, overwrite=True)
+            await self.rename("/s/new.tmp", f"/s/{name}", is_save=True)
+        await self.undo(to)
+        assert (await self.files(), self.reasons) == ({"once": "once", "twice": "twice"}, {})
+
+    async def test_a_long_rotation_of_names(self):
+        to = await self.originals(*map(str, range(45)))
+        before = await self.files()
+        for number in reversed(range(45)):
+            await self.rename(f"/s/{number}", f"/s/{number + 1}")
+        await self.rename("/s/45", "/s/0")
+        await self.steps(to)
+        assert await self.files() == before
+
+    async def test_the_rollback_can_be_undone(self):
+        to = await self.originals("a", "b")
+        await self.save("/s/a", b"junk")
+        await self.put("/s/b", b"junk", LAPTOP)
+        await self.rename("/s/b", "/s/b.locked")
+        await self.put("/s/note", b"note", LAPTOP)
+        ruined, before = await self.files(), await self.moment()
+        await self.undo(to, principal=PHONE)
+        repaired = await self.moment()
+        assert (await self.roll_back("/s", before, MEMBER, renames=True))[1] == {}
+        assert await self.files() == ruined
+        await self.undo(repaired, user="ben")
+        assert await self.files() == {"a": "a", "b": "b", "note": "note"}
+
+
+class TestGaps(Case):
+    async def test_only_the_purged_versions_that_are_needed_are_reported(self):
+        to = await self.originals("thinned", "lost", "between", "deleted", "edited")
+        for name in ("thinned", "lost", "between", "edited", "temporary"):
+            await self.put(f"/s/{name}", b"burst", LAPTOP)
+        await self.put("/s/between", b"edit", MEMBER)
+        for name in ("thinned", "between", "edited"):
+            await self.save(f"/s/{name}", b"burst")
+            await self.save(f"/s/{name}", b"junk")
+        await self.put("/s/edited", b"later", MEMBER)
+        for name in ("deleted", "temporary"):
+            await self.remove(f"/s/{name}", LAPTOP)
+        await self.destroy(b"burst", b"lost", b"edit", b"deleted", b"edited")
+        problems = [f"problem /s/{name}" for name in ("between", "deleted", "lost")]
+        assert await self.undo(to) == ["keep /s/edited", *problems, "restore /s/thinned"]
+        for name in ("between", "deleted", "lost"):
+            assert "purged" in self.reasons[f"/s/{name}"]
+            await self.put(f"/s/{name}", b"from a backup", OWNER)
+        assert not any(step.problem for step in await self.steps(to))
+
+    async def test_nameless_losses_count_only_for_the_device(self):
+        to = await self.originals("a", "b", "c")
+        for data in (b"burst", b"junk"):
+            await self.put("/s/a", data, LAPTOP)
+        await self.remove("/s/b", MEMBER)
+        await self.destroy(b"burst", b"b", shortage="metadata")
+        assert await self.undo(to) == ["restore /s/a"]
+        await self.grant("/s", "user:ann", Level.MANAGE)
+        await self.filesystem.session(LAPTOP).remove("/s/c", permanent=True)
+        assert await self.undo(to) == ["problem /s"]
+
+    async def test_without_versions_another_user_s_new_file_is_not_trashed(self):
+        await self.keep("/s", overwrites=False)
+        to = await self.moment()
+        await self.put("/s/a", b"edit", MEMBER)
+        await self.put("/s/a", b"junk", LAPTOP)
+        assert await self.undo(to) == ["problem /s/a"]
+
+    async def test_nothing_is_trashed_without_a_trash(self):
+        to = await self.originals("cache/a")
+        await self.put("/s/cache/note", b"note", LAPTOP)
+        await self.keep("/s/cache", keep=0)
+        assert await self.undo(to) == ["problem /s/cache", "problem /s/cache/note"]
+        assert "cache/note" in await self.files()
+
+    async def test_a_time_beyond_the_history(self):
+        to = await self.originals("d/a")
+        await self.remove("/s/d/a", LAPTOP)
+        await self.advance(8 * DAY)
+        assert await self.undo(to, "/") == ["problem /s"]
+
+    async def test_the_path_itself_was_renamed_and_recreated(self):
+        to = await self.originals("d/a")
+        await self.rename("/s/d", "/s/e")
+        await self.refused(FileNotFound, self.steps(to, "/s/d"))
+        await self.put("/s/d/new", b"new", MEMBER)
+        for path in ("/s/d", "/s/e"):
+            await self.undo(to, path)
+            assert "roll back a directory above it" in self.warnings[0]
+
+
+class TestPermissions(Case):
+    async def test_refused_requests(self):
+        to = await self.originals("a")
+        for limit in ({"user": "nobody"}, {"key_id": "c" * 16}, {"user": "ben", "key_id": LAPTOP.key_id}):
+            await self.refused(NotFound, self.steps(to, **limit))
+        await self.refused(BadRequest, self.steps(to + 60 * SECOND))
+        await self.refused(PermissionDenied, self.steps(to, principal=replace(OWNER, level=Level.APPEND)))
+
+    async def test_a_reader_learns_and_changes_nothing(self):
+        to = await self.originals("a", "b")
+        for name in ("a", "note"):
+            await self.put(f"/s/{name}", b"junk", LAPTOP)
+        await self.rename("/s/b", "/s/c")
+        await self.grant("/s", "user:ben", Level.READ)
+        await self.refused(PermissionDenied, self.steps(to, principal=MEMBER))
+        await self.refused(PermissionDenied, self.history.activity(MEMBER, "/s", to))
+        assert await self.undo(to, "/", MEMBER) == []
+        assert await self.history.activity(MEMBER, "/", to) == ({}, None)
+
+    async def test_a_limited_key_stays_within_its_path(self):
+        to = await self.originals("d/a", "b")
+        for name in ("d/a", "b"):
+            await self.put(f"/s/{name}", b"junk", LAPTOP)
+        assert await self.undo(to, "/", replace(PHONE, scope="/s/d")) == ["restore /s/d/a"]
+
+    async def test_private_names_stay_hidden(self):
+        await self.mkdir("/s/p", OWNER, mode=0o700)
+        to = await self.originals("p/secret1", "p/secret2", "p/secret3", "open")
+        await self.put("/s/p/secret1", b"junk", LAPTOP)
+        await self.remove("/s/p/secret2", LAPTOP)
+        await self.rename("/s/p/secret3", "/s/out")
+        await self.rename("/s/open", "/s/p/secret4")
+        assert await self.undo(to, principal=MEMBER) == ["problem /s", "problem /s/open", "problem /s/out"]
+        assert "secret" not in str(self.reasons)
+        await self.undo(to)
+        assert await self.files() == {name: name for name in ("p/secret1", "p/secret2", "p/secret3", "open")}
+
+    async def test_content_from_a_home_does_not_reach_the_share(self):
+        await self.share("/h", OWNER)
+        for name in ("redacted", "d/dropped"):
+            await self.put(f"/h/{name}", b"secret", OWNER)
+        to = await self.originals("a", "b")
+        for name in "ab":
+            await self.rename(f"/s/{name}", f"/h/{name}")
+        await self.put("/h/a", b"junk", LAPTOP)
+        await self.put("/h/b", b"secret", OWNER)
+        await self.put("/h/redacted", b"harmless", LAPTOP)
+        await self.remove("/h/d/dropped", LAPTOP)
+        for name in ("redacted", "d"):
+            await self.rename(f"/h/{name}", f"/s/{name}", OWNER)
+        assert "problem /s/a" in await self.undo(to)
+        await self.undo(to, "/")
+        assert await self.files() == {"a": "a", "redacted": "harmless"}
+        assert sorted(self.reasons) == ["/s/b", "/s/d/dropped", "/s/redacted"]
+
+    async def test_a_private_directory_is_not_merged(self):
+        await self.mkdir("/s/p", OWNER, mode=0o700)
+        to = await self.originals("p/secret")
+        await self.rename("/s/p", "/s/q")
+        await self.mkdir("/s/p", MEMBER)
+        assert await self.undo(to) == ["problem /s/p"]
+        await self.rename("/s/p", "/s/newer", OWNER)
+        assert await self.undo(to) == ["move /s/p"]
+
+    async def test_a_private_version_needs_its_owner(self):
+        await self.put("/s/a", b"secret", OWNER, mode=0o600)
+        to = await self.moment()
+        await self.put("/s/a", b"junk", LAPTOP)
+        await self.filesystem.session(ADMIN).set_attributes("/s/a", AttributeChanges(mode=0o644))
+        assert await self.undo(to, principal=MEMBER) == ["problem /s", "problem /s/a"]
+
+    async def test_a_member_cannot_rename_the_share_back(self):
+        to = await self.originals("a")
+        await self.rename("/s", "/t", replace(LAPTOP, is_admin=True))
+        assert await self.undo(to, "/", MEMBER) == ["problem /s"]
