@@ -303,6 +303,7 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     :param token: the further limits of a token that the key has signed. Decisions do not check them, and no
         key can sign before format 6.
     :param via: set if a link's visitor or the server acts with the user's permissions. Only the history uses it.
+    :param is_undoing: whether a limited rollback acts. A later one looks through its changes.
     """
 
     user: str
@@ -316,6 +317,7 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     scope: str = "/"
     token: TokenLimits | None = None
     via: Literal["link", "job"] | None = None
+    is_undoing: bool = False
 
     @property
     def is_limited(self) -> bool:

@@ -148,7 +148,12 @@ async def _end_orphaned_uploads(context: FileContext) -> None:
 
 
 async def restore(
-    context: FileContext, principal: Principal, item: Item, destination: str | None, overwrite: bool
+    context: FileContext,
+    principal: Principal,
+    item: Item,
+    destination: str | None,
+    overwrite: bool,
+    if_match: tuple[str, ...] | None = None,
 ) -> Restored:
     """Restore an item of the history. Raises the errors of :class:`callfs.metadata.commands.Restore`."""
     ids, guard = context.new_ids(destination or item.path), None
@@ -165,6 +170,7 @@ async def restore(
             parent_ids=ids[1:],
             destination=destination,
             overwrite=overwrite,
+            if_match=if_match,
         )
 
     restored = await context.background.shield(apply_locked(context, destination or item.path, command, guard))

@@ -195,7 +195,7 @@ class FormerKey(msgspec.Struct, frozen=True):
     """
     What the history needs to name a key or session after its record is gone. It needs format 6.
 
-    :param ended_at: when the key was deleted, or when the session expires.
+    :param ended_at: when that record was deleted.
     """
 
     user: str

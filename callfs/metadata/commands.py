@@ -1001,6 +1001,7 @@ class Restore(Command[Restored], omit_defaults=True, frozen=True, kw_only=True, 
     :param overwrite: whether to replace an existing file or empty directory, which is then always retained. A
         file that gets one of its own versions keeps its ID, links and locks.
     :param inode_id: a new ID for the replaced content.
+    :param if_match: the entity tags, one of which the replaced file must have.
     :raises callfs.errors.FileNotFound: there is no such entry, it has expired, or the principal may not see it.
     :raises callfs.errors.Conflict: firm content would leave its directory, or a private ancestor is missing and
         ``destination`` is not set.
@@ -1014,8 +1015,12 @@ class Restore(Command[Restored], omit_defaults=True, frozen=True, kw_only=True, 
     destination: str | None = None
     overwrite: bool = False
     usage: Usage | None = None
+    if_match: tuple[str, ...] | None = None
 
     since = Feature.FORMAT_3
+
+    def required_feature(self) -> Feature:
+        return self.since if self.if_match is None else Feature.FORMAT_6
 
     def locks(self) -> tuple[str, ...]:
         return (self.item, self.path, self.destination or self.path)

@@ -13,7 +13,7 @@ Key                              Exported  Value
 ``bucket/<setting>/<ID>``        yes       A bucket's CORS rules, lifecycle rules or tags
 ``change/<position>``            no        An entry of the change feed
 ``copy/<inode ID>``              yes       The lease of a directory copy in progress
-``former-key/<ID>``              yes       The user and label of a deleted key or of a session
+``former-key/<ID>``              yes       The user and label of a deleted key or session
 ``history/<path>``, ``expiry/``  rebuilt   The indexes of the history
 ``hook/<ID>``                    yes       A webhook
 ``host-key/ssh``                 yes       The private host keys of the SFTP server

@@ -16,7 +16,7 @@ class TestLabels(AccountCase):
         return (await self.done(self.accounts.keys.create("alice", label="laptop", **options))).id
 
     async def device(self, key_id, principal=ALICE):
-        return await self.filesystem.history.devices(principal).of(Actor("alice", key_id))
+        return await self.filesystem.history.devices(principal)(Actor("alice", key_id))
 
     async def test_only_the_user_and_administrators_see_a_label(self):
         key_id, limited = await self.new_key(), replace(ALICE, scope="/d")

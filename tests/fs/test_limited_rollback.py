@@ -1,8 +1,11 @@
 """Rolling back one user or key: conflicts with others' work, gaps in the history, and permissions."""
 
+from unittest import mock
+
 from msgspec.structs import replace
 
 from callfs.errors import BadRequest, FileNotFound, NotFound, PermissionDenied
+from callfs.fs.history.access_report import AccessReport
 from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason
 from callfs.model import Level
 from tests.fs.limited_rollback import LAPTOP, MEMBER, OWNER, PHONE, LimitedRollbackCase
@@ -138,7 +141,72 @@ class TestOthersWork(Case):
         assert await self.files() == {"a": "a", "b": "b", "note": "note"}
 
 
+class TestRepeatedAndConcurrent(Case):
+    async def test_a_second_rollback_reaches_further_back(self):
+        times = [await self.originals("0")]
+        for number, device in enumerate((LAPTOP, LAPTOP, PHONE)):
+            await self.put(f"/s/{number}", b"%d" % (number + 1), device)
+            await self.rename(f"/s/{number}", f"/s/{number + 1}", device)
+            times.append(await self.moment())
+        for to, device, name in ((times[0], PHONE, "2"), (times[1], LAPTOP, "1"), (times[0], LAPTOP, "0")):
+            await self.undo(to, key_id=device.key_id)
+            assert await self.files() == {name: name}
+
+    async def test_a_version_that_a_member_has_chosen_stays(self):
+        to = await self.originals("a")
+        for data in (b"good", b"junk"):
+            await self.put("/s/a", data, LAPTOP)
+        await self.advance(1)
+        await self.history.restore(MEMBER, "/s/a", overwrite=True)
+        assert await self.undo(to) == ["keep /s/a"]
+
+    async def test_a_file_that_was_overwritten_and_deleted_counts_once(self):
+        to = await self.originals("a")
+        await self.put("/s/a", b"junk", LAPTOP)
+        await self.remove("/s/a", LAPTOP)
+        assert (await self.undo(to), await self.files()) == (["restore /s/a"], {"a": "a"})
+
+    async def test_a_write_between_the_verdict_and_its_action_stays(self):
+        to, collect = await self.originals("a", "b"), AccessReport.collect
+        await self.put("/s/a", b"junk", LAPTOP)
+        await self.remove("/s/b", LAPTOP)
+
+        async def write_first(report, item):
+            await self.put(item.path, b"edit", MEMBER)
+            return await collect(report, item)
+
+        self.patch(AccessReport, "collect", write_first)
+        assert ["during the rollback" in step.problem for step in await self.steps(to)] == [True, True]
+        assert await self.files() == {"a": "edit", "b": "edit"}
+
+    async def test_the_reads_grow_only_linearly_with_the_saves_of_a_file(self):
+        to, reads = await self.originals("a"), []
+        for _ in range(2):
+            for device in (LAPTOP, PHONE) * 10:
+                await self.save("/s/a", b"junk", device, "aside")
+            with mock.patch.object(self.store, "records", wraps=self.store.records) as records:
+                await self.steps(to, user="ann", dry_run=True)
+            reads.append(records.call_count)
+        assert reads[1] < 2.2 * reads[0]
+
+
 class TestGaps(Case):
+    async def test_a_new_directory_cannot_take_others_files_away_unnoticed(self):
+        await self.share("/h", OWNER)
+        await self.grant("/s", "user:ann", Level.MANAGE)
+        to = await self.moment()
+        for name in ("moved", "closed", "own"):
+            await self.mkdir(f"/s/{name}", LAPTOP)
+            await self.put(f"/s/{name}/photo", b"photo", LAPTOP if name == "own" else MEMBER)
+        for name in ("moved", "own"):
+            await self.rename(f"/s/{name}", f"/h/{name}")
+        await self.filesystem.session(LAPTOP).set_attributes("/s/closed", AttributeChanges(mode=0o700))
+        await self.remove("/s/closed", LAPTOP)
+        assert await self.undo(to, principal=MEMBER) == ["problem /s", "problem /s/moved"]
+        assert await self.undo(to, "/") == ["problem /s/closed/photo", "problem /s/moved", "trash /h/own/photo"]
+        await self.rename("/h/moved", "/s/moved", ADMIN)
+        assert "problem /s/moved" not in await self.undo(to)
+
     async def test_only_the_purged_versions_that_are_needed_are_reported(self):
         to = await self.originals("thinned", "lost", "between", "deleted", "edited")
         for name in ("thinned", "lost", "between", "edited", "temporary"):
@@ -153,6 +221,7 @@ class TestGaps(Case):
         await self.destroy(b"burst", b"lost", b"edit", b"deleted", b"edited")
         problems = [f"problem /s/{name}" for name in ("between", "deleted", "lost")]
         assert await self.undo(to) == ["keep /s/edited", *problems, "restore /s/thinned"]
+        assert "may be its only copy" in self.reasons["/s/deleted"]
         for name in ("between", "deleted", "lost"):
             assert "purged" in self.reasons[f"/s/{name}"]
             await self.put(f"/s/{name}", b"from a backup", OWNER)

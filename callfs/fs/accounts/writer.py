@@ -31,14 +31,13 @@ from callfs.metadata.accounts import (
     SESSIONS,
     USERS,
     FormerKey,
-    Key,
     User,
     is_name,
     is_session,
 )
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature, require
-from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored, key_range
+from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range
 from callfs.model import INTERNAL_USER, Principal
 from callfs.runtime.recovering import recovering
 
@@ -163,24 +162,15 @@ async def _guard_caller(context: FileContext, writes: Sequence[Write]) -> Sequen
 
 
 async def _keep_labels(context: FileContext, writes: Sequence[Write]) -> Sequence[Write]:
-    """
-    Return the writes that let the history name the keys that a change deletes.
-
-    Sessions end without being read, and are not exported, so theirs is written when they begin.
-    """
+    """Return the writes that let the history name the keys and sessions that a change deletes."""
     kept: list[Write] = []
     for write in writes if context.metadata.supports(Feature.FORMAT_6) else ():
-        if isinstance(write, DropRecords) and write.start.startswith(KEYS.prefix):
-            for each in KEYS.decode(await context.metadata.records(write.start, write.end)):
-                kept += _as_former(each, context.now())
-        elif isinstance(write, SetRecord) and write.key.startswith(SESSIONS.prefix) and write.new and not write.old:
-            (session,) = SESSIONS.decode([(write.key, write.new)])
-            kept += _as_former(session, session.value.expires_at or context.now())
+        for kind in (KEYS, SESSIONS):
+            if isinstance(write, DropRecords) and write.start.startswith(kind.prefix):
+                for each in kind.decode(await context.metadata.records(write.start, write.end)):
+                    key = each.value
+                    kept += FORMER_KEYS.put(each.name, FormerKey(key.user, key.user_id, key.label, context.now()))
     return kept
-
-
-def _as_former(key: Stored[Key], ended_at: int) -> Sequence[Write]:
-    return FORMER_KEYS.put(key.name, FormerKey(key.value.user, key.value.user_id, key.value.label, ended_at))
 
 
 def no_such_user(name: str) -> NotFound:

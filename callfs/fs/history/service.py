@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence, Sized
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence, Sized
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
@@ -13,7 +13,7 @@ from twisted.internet.task import deferLater
 from callfs import paths
 from callfs.errors import BadRequest, Conflict, FileNotFound, NotADirectory, PermissionDenied
 from callfs.fs.context import FileContext
-from callfs.fs.devices import Devices
+from callfs.fs.devices import Device, Devices
 from callfs.fs.history.access_report import AccessReport
 from callfs.fs.history.copying import copy_stranded
 from callfs.fs.history.cursors import Cursors
@@ -420,9 +420,9 @@ class History:
         )
         return activity.tallies, cursor
 
-    def devices(self, principal: Principal) -> Devices:
-        """Return the names of the credentials in the history, for one request."""
-        return Devices(self._context, principal)
+    def devices(self, principal: Principal) -> Callable[[Actor], Awaitable[Device]]:
+        """Return a function that names the credentials in the history, for one request."""
+        return Devices(self._context, principal).of
 
     async def _run_page(
         self, request: str, positions: AsyncGenerator[Position, None], results: Sized

@@ -38,19 +38,21 @@ class Actor(NamedTuple):
     credential: str = UNKNOWN
 
 
-class Edit(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Edit(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """
     The creation of an entry, or a change of a file's content. Durations are stored because they are shorter.
 
     :param at: the time by the server's clock. It increases with each edit of a file.
     :param run: the time since the first of this actor's consecutive edits.
     :param age: the time since the first edit of the file, or of the files that it has succeeded in saves.
+    :param is_undo: whether a limited rollback made it.
     """
 
     actor: Actor
     at: int
     run: int = 0
     age: int = 0
+    is_undo: bool = False
 
     @property
     def origin(self) -> int:
@@ -68,11 +70,13 @@ class LastMove(msgspec.Struct, frozen=True, array_like=True):
     The move or restore that brought an entry to its name.
 
     :param trace: the name of its record in :data:`callfs.metadata.history.traces.TRACES`.
+    :param is_undo: whether a limited rollback made it.
     """
 
     actor: Actor
     at: int
     trace: str
+    is_undo: bool = False
 
 
 _encode = msgspec.json.Encoder().encode
@@ -134,10 +138,10 @@ def next_edit(old: Inode, actor: Actor, at: int) -> Edit:
     return Edit(actor, last.at + elapsed, last.run + elapsed if last.actor == actor else 0, last.age + elapsed)
 
 
-def as_restored(version: Inode, written_at: int, file: Inode, actor: Actor, at: int) -> Inode:
+def as_restored(version: Inode, written_at: int, file: Inode, actor: Actor, at: int, is_undo: bool) -> Inode:
     """Return a version as it replaces the content of its file."""
     write, *restores = edits_of(version) or (Edit(Actor(""), written_at),)
-    edit = next_edit(file, actor, at)
+    edit = replace(next_edit(file, actor, at), is_undo=is_undo)
     if write.actor != actor and edit.is_sole:
         edit = replace(edit, run=0)
     return with_last_move(with_edits(version, write, *restores[-_MAX_RESTORES:], edit), last_move(file))

@@ -6,7 +6,7 @@ The routes are separate from ``/v1/files``, because an older node would ignore a
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Annotated, Any, Literal
 
 from klein import Klein
@@ -15,9 +15,10 @@ from msgspec.structs import asdict, replace
 
 from callfs import paths
 from callfs.errors import BadRequest
-from callfs.fs.devices import DeviceKind, Devices
+from callfs.fs.devices import Device as FoundDevice
+from callfs.fs.devices import DeviceKind
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.history import service
+from callfs.fs.history.service import RollbackPage as FoundSteps
 from callfs.fs.history.stranded import StrandedFile
 from callfs.fs.history.ways_in import WayIn as FoundWay
 from callfs.fs.history.ways_in import WayKind
@@ -69,6 +70,7 @@ _SUBJECT = Parameter("subject", "Required. user:NAME, group:NAME or anyone.", is
 _READ_PARAMETERS = (_VERSION, _DOWNLOAD, _RECURSIVE, _KIND, _ORDER, LIMIT, CURSOR, _PURGED_CURSOR)
 _PURGE_PARAMETERS = (_VERSION, _RECURSIVE, CURSOR)
 _ROLLBACK_PARAMETERS = (_TO, _DRY_RUN, _RENAMES, _ONLY_USER, _ONLY_KEY, _TRASH_NEW, CURSOR)
+_Devices = Callable[[Actor], Awaitable[FoundDevice]]
 _NextCursor = Annotated[Cursor, Meta(description="Present if more follows, even after an empty page.")]
 
 
@@ -439,7 +441,7 @@ class HistoryResource:
         reopened, lost = _ways(page.reopened), _ways(page.lost)
         return RollbackPage(steps, page.newer, warnings, reopened or UNSET, lost or UNSET, page.cursor or UNSET)
 
-    async def _roll_back(self, request: Request) -> service.RollbackPage:
+    async def _roll_back(self, request: Request) -> FoundSteps:
         principal, path, cursor = request.principal, request.path, _cursor(request)
         to, dry_run, renames = parse_time("to", _TO.of(request) or ""), _DRY_RUN.of(request), _RENAMES.of(request)
         # An empty value must not mean everybody.
@@ -493,7 +495,7 @@ class HistoryResource:
         await _check_query_only(request, (_SUBJECT,))
         await self._trash_access.revoke(request.principal, request.path, _SUBJECT.of(request) or "")
 
-    async def _item(self, item: Item, devices: Devices) -> HistoryItem:
+    async def _item(self, item: Item, devices: _Devices) -> HistoryItem:
         edits, actor = edits_of(item.inode), item.retained.actor
         if isinstance(item, StrandedFile):  # its owner must learn nothing else about the directory
             edits, actor = (), Actor(actor.user)
@@ -512,8 +514,8 @@ class HistoryResource:
         )
 
 
-async def _device(devices: Devices, actor: Actor) -> Device:
-    found = await devices.of(actor)
+async def _device(devices: _Devices, actor: Actor) -> Device:
+    found = await devices(actor)
     return Device(
         user=found.user,
         kind=found.kind,

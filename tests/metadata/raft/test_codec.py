@@ -47,7 +47,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "10012df1767edfd08c3e360e717077249fbd12af4fb2ad6cfa097287762dfd5f"
+WIRE_FORMAT = "2a78f8fa6293b84515eccd4796e08a40ef9ac39afbc1497e9c2a07a89886bf02"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

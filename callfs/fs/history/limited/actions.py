@@ -8,14 +8,13 @@ from functools import partial
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import CallFSError, Conflict, PermissionDenied
+from callfs.errors import CallFSError, Conflict, PermissionDenied, PreconditionFailed
 from callfs.fs import namespace
 from callfs.fs.context import FileContext
 from callfs.fs.history.access_report import AccessReport
 from callfs.fs.history.limited.contents import Contents
 from callfs.fs.history.limited.entries import Entries, Entry
 from callfs.fs.history.limited.placements import (
-    DISPLACED,
     WAS_PRIVATE,
     Placement,
     Placements,
@@ -57,7 +56,7 @@ class Actions:
         trash_new: bool,
     ) -> None:
         self._context = context
-        self._principal = principal
+        self._principal = replace(principal, is_undoing=True)
         self._report = report
         self._selection = selection
         self.trash_new = trash_new
@@ -84,7 +83,7 @@ class Actions:
             elif placement.spot and (kept := await self.placements.overruling(entry, placement.spot)):
                 self.steps.append(step(path, kept=kept))
         except REFUSALS as error:
-            self.steps.append(step(path, problem=error.message))
+            self.steps.append(step(path, problem=_problem(error)))
 
     async def _return(self, inode_id: str) -> None:
         """Move or restore an entry whose directory is in place."""
@@ -92,15 +91,23 @@ class Actions:
         placement = await self.placements.judge(entry)
         if not placement.returns or (spot := placement.spot) is None:
             raise Conflict(placement.problem or _CHANGED)
+        is_plain_file = not (placement.is_move or entry.inode.is_directory)
+        gets_content = is_plain_file and (await self.contents.judge(entry)).source_id is not None
         ways = [] if placement.departure is None else await self._report.collect(placement.departure)
         displaced_to = await self._plan_for_occupant(placement, spot)
         if self.dry_run:
             await self._report.predict(ways, spot.chain)
         else:
-            await self._take_name(inode_id, spot)
+            await self._take_name(inode_id, spot, placement.occupant or placement.leaver)
             await self._report.verify(ways, spot.path)
+        if gets_content and displaced_to is None:
+            return  # the step for its content stands for both, so that the file counts once
         version = entry.item.version if entry.item and not placement.is_move else None
-        self.steps.append(Step(spot.path, entry.inode.is_directory, version, None, placement.is_move, displaced_to))
+        self.steps.append(
+            Step(
+                spot.path, entry.inode.is_directory, version, None, placement.is_move or gets_content, displaced_to
+            )
+        )
 
     async def _plan_for_occupant(self, placement: Placement, spot: Spot) -> str | None:
         """Trash the new file that has a claimed name, or else return the path that it will get."""
@@ -115,12 +122,14 @@ class Actions:
             await self._trash(occupant, own_spot)
         return None
 
-    async def _take_name(self, inode_id: str, spot: Spot) -> None:
+    async def _take_name(self, inode_id: str, spot: Spot, judged: Entry | None) -> None:
         """Put an entry at a spot. The one that gives way moves aside, and returns to its own name in its turn."""
         if spot.stored_at != spot.path:
             raise Conflict(_CHANGED)
         occupant = await self.entries.at(spot.path)
         if occupant is not None:
+            if judged is None or (occupant.inode.id, _tags(occupant)) != (judged.inode.id, _tags(judged)):
+                raise Conflict(_CHANGED)
             await self._put(occupant, await displaced_path(self._context.metadata, spot.path))
         try:
             await self._put(await self._current(inode_id), spot.path)
@@ -136,9 +145,10 @@ class Actions:
         if entry.item is not None:
             await namespace.restore(self._context, self._principal, entry.item, path, overwrite=False)
         else:
-            request = MoveRequest(source=entry.path, destination=path, create_parents=True)
+            unchanged = Preconditions(if_match=_tags(entry))
+            request = MoveRequest(source=entry.path, destination=path, create_parents=True, preconditions=unchanged)
             await namespace.move(self._context, self._principal, request)
-        self.entries.reader.forget(trees=entry.inode.is_directory)
+        self.entries.forget(trees=entry.inode.is_directory)
         if entry.inode.is_directory:
             self.placements.forget()
 
@@ -165,7 +175,7 @@ class Actions:
             elif content.is_new:
                 self.newer += 1
         except REFUSALS as error:
-            self.steps.append(Step(spot.path, False, problem=error.message))
+            self.steps.append(Step(spot.path, False, problem=_problem(error)))
         if content.kept or content.problem:
             self.steps.append(Step(spot.path, False, problem=content.problem, kept=content.kept))
 
@@ -196,18 +206,26 @@ class Actions:
             if self.dry_run:
                 await self._report.predict(ways, spot.chain)
             else:
-                await namespace.restore(context, self._principal, version, spot.path, overwrite=True)
+                await namespace.restore(
+                    context, self._principal, version, spot.path, overwrite=True, if_match=_tags(file)
+                )
                 await self._report.verify(ways, spot.path)
         elif leaves_private(source.chain[:-1], spot.chain):
             raise Conflict(WAS_PRIVATE)
         elif not self.dry_run:
             keep = 1 + (context.now() - self._selection.after) // SECOND
             request = MoveRequest(
-                source=source.path, destination=spot.path, overwrite=True, is_save=True, min_keep=keep
+                source=source.path,
+                destination=spot.path,
+                overwrite=True,
+                is_save=True,
+                min_keep=keep,
+                preconditions=Preconditions(if_match=_tags(source)),
+                destination_if_match=_tags(file),
             )
             await namespace.move(context, self._principal, request)
         if not self.dry_run:
-            self.entries.reader.forget(trees=False)
+            self.entries.forget(trees=False)
         self.steps.append(Step(spot.path, False, None if version is None else version.version))
 
     async def _check_reveals_nothing(self, version: FoundItem, file: Entry, spot: Spot) -> None:
@@ -222,14 +240,8 @@ class Actions:
 
     async def _goes_to_trash(self, file: Entry) -> bool:
         """Return whether a new file is to be trashed. It stays if somebody else has renamed or restored it."""
-        path = file.path
-        for move, departure in await self.entries.moves(file.inode, self._selection.after):
-            source = departure.place.slot_path
-            is_displacement = source != path and (DISPLACED.search(path) or DISPLACED.search(source))
-            if not self._selection.includes(move) and not is_displacement:
-                return False
-            path = source
-        return self.trash_new
+        moves = await self.entries.moves(file.inode, self._selection.after)
+        return self.trash_new and all(move.is_undo or self._selection.includes(move) for move, _ in moves)
 
     def _check_trash(self, spot: Spot) -> None:
         if not rule_of(spot.chain, self._context.now()).keep:
@@ -240,7 +252,16 @@ class Actions:
     async def _trash(self, file: Entry, spot: Spot) -> None:
         if not self.dry_run:
             self._check_trash(Spot(file.path, file.chain))  # its directory may not have returned yet
-            unchanged = Preconditions(if_match=(str(file.inode.etag),))
+            unchanged = Preconditions(if_match=_tags(file))
             await namespace.remove(self._context, self._principal, file.path, False, False, unchanged)
-            self.entries.reader.forget(trees=False)
+            self.entries.forget(trees=False)
         self.steps.append(Step(spot.path, False, is_trashed=True))
+
+
+def _tags(entry: Entry) -> tuple[str, ...] | None:
+    """Return the condition that a file still has the content on which a verdict is based."""
+    return None if entry.inode.etag is None else (entry.inode.etag,)
+
+
+def _problem(error: CallFSError) -> str:
+    return _CHANGED if isinstance(error, PreconditionFailed) else error.message

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 
@@ -16,6 +17,9 @@ from callfs.model import Inode
 UNKNOWN_KEY = "it was changed after that time with a key that was not recorded; check it with 'callfs versions'"
 PURGED = "its content from before these changes was purged before it expired; restore it from a backup"
 _NO_VERSION = "the history has no version from before these changes that you may restore"
+
+_Timeline = list[tuple[Edit, Inode, int]]
+"""The edits of a file in their order, each with its content and the time at which that last ended."""
 
 
 @dataclass(frozen=True)
@@ -68,24 +72,35 @@ class Contents:
     async def judge(self, file: Entry) -> Content:
         """Return the verdict on a file."""
         selection, content = self._selection, file.inode
-        edit = known_edits(content)[-1]
+        edit = self._behind_rollbacks(content, known_edits(content)[-1])
         if self.is_own_backup(content):
             return Content(is_new=all(map(selection.includes, known_edits(content))))
         if not selection.may_include(edit):
             return await self._judge_foreign(file, edit)
+        timelines: dict[str, _Timeline] = {}
         while selection.includes(edit):
             began_at = edit.at - edit.run
             if edit.is_sole and began_at > selection.after:
                 return Content(is_new=selection.includes(known_edits(file.inode)[0]))
             at = max(began_at - 1, selection.after)
-            if (earlier := await self._content_at(file, at)) is None:
+            if (earlier := await self._content_at(file, at, timelines)) is None:
                 return Content(problem=await self._why_missing(file, at))
             edit, content = earlier
+            edit = self._behind_rollbacks(content, edit)
         return Content(
             source_id=None if content.id == file.inode.id else content.id,
             problem=UNKNOWN_KEY if selection.may_include(edit) else None,
             since=edit.at,
         )
+
+    def _behind_rollbacks(self, content: Inode, edit: Edit) -> Edit:
+        """Return the selected edit that an earlier rollback has only reinstated, or else the edit itself."""
+        for each in reversed(known_edits(content)):
+            if each.at <= edit.at and self._selection.includes(each):
+                return each
+            if each.at <= edit.at and not each.is_undo:
+                break
+        return edit
 
     async def _judge_foreign(self, file: Entry, edit: Edit) -> Content:
         """Judge a file whose last edit stays."""
@@ -101,17 +116,17 @@ class Contents:
                         return Content(kept=f"{edit.actor.user} changed it later", since=edit.at)
         return Content(since=edit.at)
 
-    async def _content_at(self, file: Entry, at: int) -> tuple[Edit, Inode] | None:
+    async def _content_at(self, file: Entry, at: int, timelines: dict[str, _Timeline]) -> tuple[Edit, Inode] | None:
         """Return the content that a file had at a time, with the edit that had put it there."""
         async for path in self._paths_of(file):
-            found = [
-                (edit, version)
-                async for version, ended_at in self._versions(file, path, at)
-                for edit in known_edits(version)
-                if edit.at <= at and _was_current(version, ended_at, at)
-            ]
-            if found:
-                return max(found, key=lambda each: each[0].at)
+            if path not in timelines:
+                versions = self._versions(file, path, self._selection.after)
+                edits = [(edit, *each) async for each in versions for edit in known_edits(each[0])]
+                timelines[path] = sorted(edits, key=lambda each: each[0].at)
+            for index in reversed(range(bisect_right(timelines[path], at, key=lambda each: each[0].at))):
+                edit, version, ended_at = timelines[path][index]
+                if _was_current(version, ended_at, at):
+                    return edit, version
         return None
 
     async def _paths_of(self, file: Entry) -> AsyncIterator[str]:

@@ -51,6 +51,12 @@ class Entries:
     def __init__(self, metadata: IMetadataStore, reader: ItemReader) -> None:
         self._metadata = metadata
         self.reader = reader
+        self._moves: dict[tuple[LastMove | None, int], list[tuple[LastMove, FoundItem]]] = {}
+
+    def forget(self, trees: bool) -> None:
+        """Empty the caches after a change; see :meth:`callfs.fs.history_items.ItemReader.forget`."""
+        self.reader.forget(trees)
+        self._moves.clear()
 
     async def get(self, inode_id: str) -> Entry | None:
         """Return an entry, unless it has been destroyed or has expired."""
@@ -93,6 +99,12 @@ class Entries:
 
     async def moves(self, inode: Inode, after: int) -> list[tuple[LastMove, FoundItem]]:
         """Return an inode's moves after a time with the entries of their traces, newest first."""
+        key = last_move(inode), after
+        if key not in self._moves:
+            self._moves[key] = await self._read_moves(inode, after)
+        return self._moves[key]
+
+    async def _read_moves(self, inode: Inode, after: int) -> list[tuple[LastMove, FoundItem]]:
         found: dict[str, tuple[LastMove, FoundItem]] = {}
         while (move := last_move(inode)) and move.at > after and move.trace not in found:
             trace = await TRACES.read(self._metadata, move.trace)

@@ -23,14 +23,14 @@ from callfs.fs.history.limited.selection import Selection
 from callfs.fs.history_items import FoundItem
 from callfs.grants import settings_of
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
-from callfs.metadata.history.authors import origin_of
+from callfs.metadata.history.authors import LastMove, origin_of
 from callfs.metadata.history.items import is_unfinished
 from callfs.metadata.history.traces import Cause
 from callfs.model import ROOT_INODE, Inode, Level, Principal
 from callfs.permissions import Access
 from callfs.sharing import is_private
 
-DISPLACED = re.compile(r"\.displaced-\d+$")
+_DISPLACED = re.compile(r"\.displaced-\d+$")
 """The suffix of an entry that a rollback has moved out of the way. That move is nobody's later change."""
 WAS_PRIVATE = "it was in a private directory that no longer contains this path; restore it by hand"
 
@@ -72,6 +72,7 @@ class Placement:
     :param returns: whether it must be moved or restored to get to ``spot``.
     :param departure: the trace of the oldest move that is undone, or else the item that is restored.
     :param occupant: the new file of the selected changes that has to give way.
+    :param leaver: the entry that gives way because it returns elsewhere.
     :param claimed: the path to which ``kept`` or ``problem`` refers.
     """
 
@@ -84,6 +85,7 @@ class Placement:
     claimed: str = ""
     kept: str | None = None
     problem: str | None = None
+    leaver: Entry | None = None
 
 
 @dataclass(frozen=True)
@@ -162,16 +164,21 @@ class Placements:
         if not moves or await self._is_byproduct(entry):
             return Moves()
         departures, origin, other, overruled_by = list[FoundItem](), None, None, None
-        for move, departure in moves:
+        last_void = -1  # an earlier rollback and the moves that it undid cancel each other
+        for index, (move, departure) in enumerate(moves):
             arrival, slot = slot, departure.place.slot
             if (arrival[-2].id, arrival[-1].path) == (slot[-2].id, slot[-1].path):
                 continue
-            if not (selection.includes(move) and selection.includes(departure.retained)):
-                other = other if DISPLACED.search(arrival[-1].path) else move.actor.user
-            elif self.contains(slot[-1].path):
-                overruled_by = overruled_by if departures else other
-                origin = departure if other is None else origin
-                departures.append(departure)
+            if selection.includes(move) and selection.includes(departure.retained):
+                if self.contains(slot[-1].path):
+                    overruled_by = overruled_by if departures else other
+                    origin = departure if other is None and index > last_void else origin
+                    departures.append(departure)
+            elif index > last_void and not _DISPLACED.search(arrival[-1].path):
+                if move.is_undo and (count := _undone_by(arrival[-1].path, moves[index + 1 :])):
+                    last_void = index + count
+                else:
+                    other = move.actor.user
         return Moves(departures, origin, overruled_by)
 
     async def _is_byproduct(self, entry: Entry) -> bool:
@@ -313,7 +320,9 @@ class Placements:
         if (occupant := await self._entries.at(spot.stored_at)) is not None:
             if not occupant.inode.is_directory and await self._contents.is_new(occupant):
                 returning = dataclasses.replace(returning, occupant=occupant)
-            elif not await self._gives_way(occupant, spot):
+            elif await self._gives_way(occupant, spot):
+                returning = dataclasses.replace(returning, leaver=occupant)
+            else:
                 return await self._lose(entry, occupant, spot)
         if returning.departure is not None:
             async for rival in self._later_claims(entry, returning.departure, spot):
@@ -377,6 +386,14 @@ class Placements:
         if origin_of(entry.inode) == origin_of(winner.inode):
             return staying  # it is one of the winner's versions
         return dataclasses.replace(staying, kept=f"somebody's later file has this name; {_where(staying)}")
+
+
+def _undone_by(arrival: str, earlier: Sequence[tuple[LastMove, FoundItem]]) -> int:
+    """Return how many of the earlier moves a rollback undid by a move to a path, perhaps into a newer directory."""
+    sources = [departure.place.slot_path for _, departure in earlier]
+    if arrival in sources:
+        return sources.index(arrival) + 1
+    return next((count for count, each in enumerate(sources, 1) if paths.name(each) == paths.name(arrival)), 0)
 
 
 def _is_plain_directory(inode: Inode) -> bool:

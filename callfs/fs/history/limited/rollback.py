@@ -25,6 +25,7 @@ from callfs.fs.history.limited.actions import Actions
 from callfs.fs.history.limited.contents import known_edits
 from callfs.fs.history.limited.entries import Entry, is_earlier_content, walk_live
 from callfs.fs.history.limited.gaps import is_nameless, loss, policy_gap
+from callfs.fs.history.limited.placements import leaves_private
 from callfs.fs.history.limited.selection import Selection
 from callfs.fs.history.rollback import HIDDEN, Step
 from callfs.fs.history.timeline import UNKNOWN_CHANGES, may_lack_traces
@@ -37,6 +38,8 @@ from callfs.metadata.history.traces import Cause, Trace
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access
 
+_UNTRACKED = "it was moved, and then destroyed or moved where no history is kept"
+_MAY_HAVE_COPY = "; a new file that goes to the trash may be its only copy, so check those before they expire"
 _UNKNOWN_KEY = "it was moved or deleted with a key that was not recorded; if that was this one, put it back by hand"
 
 
@@ -128,8 +131,11 @@ class LimitedRollback:
         if not self._selection.may_include(departure.retained) or departure.place.slot_path == self._path:
             return
         entry = await self._entries.after_move(departure)
+        if departure.inode.is_directory and self._selection.has_made(departure.inode):
+            await self._check_new_directory(departure, entry)
+            return
         moves = await self._entries.moves(entry.inode, self._selection.after) if entry else ()
-        if entry is None or all(each.version != departure.version for _, each in moves):
+        if entry is None or all(each.hidden_path != departure.hidden_path for _, each in moves):
             await self._check_untracked(trace, departure, entry)
             return
         own = await self._placements.moves_of(entry)
@@ -148,6 +154,28 @@ class LimitedRollback:
             )
             await self._report(own.origin, f"it was moved to {where}")
 
+    async def _check_new_directory(self, departure: FoundItem, entry: Entry | None) -> None:
+        """Report a directory that the selected changes created, if its move has taken others' entries away."""
+        if entry is None:
+            await self._report(departure, _UNTRACKED)
+            return
+        former = departure.place.slot[:-1]
+        has_left = leaves_private(former, entry.chain) or leaves_private(entry.chain[:-1], former)
+        if (has_left or not self._placements.contains(entry.path)) and await self._holds_others_work(entry.inode):
+            where = entry.path if self._is_visible(entry) else "where you have no access"
+            await self._report(
+                departure, f"it was moved with the entries of others to {where}; move it back by hand"
+            )
+
+    async def _holds_others_work(self, top: Inode) -> bool:
+        """Return whether a file or tree has anything that the selected changes did not create."""
+        page: Sequence[Inode] = (top,)
+        last = ""
+        while page and all(map(self._selection.has_made, page)):
+            page = await self._context.metadata.walk_below(top.id, last, PAGE_ENTRIES) if top.is_directory else ()
+            last = page[-1].path if page else ""
+        return bool(page)
+
     async def _check_untracked(self, trace: Trace, departure: FoundItem, entry: Entry | None) -> None:
         """Report a move that no entry remembers, unless it was a restore or a part of a save."""
         inode, edit = departure.inode, last_edit(departure.inode)
@@ -160,11 +188,13 @@ class LimitedRollback:
         if not departure.retained.credential:
             await self._report(departure, _UNKNOWN_KEY)
         elif not await self._is_superseded(departure):
-            await self._report(departure, "it was moved, and then destroyed or moved where no history is kept")
+            await self._report(departure, _UNTRACKED)
 
     async def _visit_loss(self, trace: Trace, lost: FoundItem) -> None:
         if (problem := loss(self._selection, trace, lost)) is None:
             return
+        if self._actions.trash_new:  # some clients rename a file by copying and deleting it
+            problem += _MAY_HAVE_COPY
         if lost.access is not None and is_nameless(trace, lost):
             self._add(Step(paths.parent(await self._path_of(lost.place.slot)), True, problem=problem))
         elif not await self._is_superseded(lost):
@@ -202,7 +232,7 @@ class LimitedRollback:
         if not self._placements.contains(item.place.slot_path):
             return False
         if item.access is None or (not item.is_readable and is_earlier_content(item)):
-            if selection.may_include(retained) and not selection.has_made(item.inode):
+            if selection.may_include(retained) and await self._holds_others_work(item.inode):
                 await self._report_hidden(item.place.chain)
         elif selection.includes(retained) and not is_earlier_content(item):
             await self._settle_deleted(item.inode.id)

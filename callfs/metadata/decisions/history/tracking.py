@@ -56,11 +56,11 @@ def trace_departure(facts: Facts, at: int, actor: Actor, chain: Sequence[Inode])
     return add_trace(Cause.MOVED, at, with_inherited_gaps(chain[-1], chain[:-1]), retained, keeps_acl=keeps_acl)
 
 
-def as_moved(inode: Inode, actor: Actor, at: int, path: str, left_at: int) -> Inode:
+def as_moved(inode: Inode, actor: Actor, at: int, path: str, left_at: int, is_undo: bool) -> Inode:
     """Return an inode that names the trace of its departure from a path."""
     if not actor.credential:
         return inode
-    return with_last_move(inode, LastMove(actor, at, index_name(path, version_of(inode.id, left_at))))
+    return with_last_move(inode, LastMove(actor, at, index_name(path, version_of(inode.id, left_at)), is_undo))
 
 
 def track_move(

@@ -136,7 +136,10 @@ def move(command: Move, facts: Facts) -> Decision:
         lineage = _set_aside(inode, lineage, command.at)
     actor, moved = actor_of(facts.rules, command.principal), with_lineage(inode, lineage)
     departure = trace_departure(facts, command.at, actor, access.chain)
-    moved = as_moved(moved, actor, command.at, inode.path, command.at) if departure else with_last_move(moved, None)
+    if departure:
+        moved = as_moved(moved, actor, command.at, inode.path, command.at, command.principal.is_undoing)
+    else:
+        moved = with_last_move(moved, None)
     moved, effects = move_effects(command, moved, ancestors, lookup, facts, None, succession)
     privacy = track_privacy(facts, inode, moved, lookup.ancestors)
     result = _result(command, moved, lookup.inode, succession, facts)

@@ -33,11 +33,12 @@ from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.charges import charge_mover
 from callfs.metadata.decisions.tree.lookup import PathLookup, check_may_delete, resolve_path
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.quotas import check_move_fits
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.access import ItemAccess, access_to_item, is_own_upload, place_by_rules
-from callfs.metadata.history.authors import Actor, actor_of, as_restored, is_supplanted, with_last_move
+from callfs.metadata.history.authors import actor_of, as_restored, is_supplanted, with_last_move
 from callfs.metadata.history.items import (
     HISTORY_KINDS,
     ITEM_DEPTH,
@@ -62,7 +63,7 @@ from callfs.metadata.system_attributes import (
     names_with,
     with_attribute,
 )
-from callfs.model import FIRM_ID, NO_PRECONDITIONS, Inode, Level, Principal
+from callfs.model import FIRM_ID, NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access, owns
 from callfs.sharing import is_explicit, is_private
 
@@ -87,6 +88,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
     lookup, is_in_place = resolve_path(facts, destination, command.principal), destination in place.all_paths
     if not hidden[-1].is_directory or facts.rules < 4 or not is_in_place:
         _check_free(command, hidden[-1], lookup)
+    check_preconditions(lookup.inode, Preconditions(if_match=command.if_match))
     inode = hidden[-1]
     for name in names_with(Trait.REMOVED_BY_RESTORE):
         inode = with_attribute(inode, name, None)
@@ -124,7 +126,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
         file, retained = lookup.inode, replace(retained, file_id=lookup.inode.id)
         inode = with_new_period(replace(inode, mode=file.mode), retained.at, command.at)
     if facts.rules >= 6:
-        inode = _attributed(inode, hidden, file, actor_of(facts.rules, command.principal), command.at)
+        inode = _attributed(command, facts, inode, hidden, file)
     if file is not None and facts.rules >= 4 and file.id != retained.file_id:
         # One inode must not get the content of another that existed at the same time. A rollback needs both.
         move = replace(move, succeeds=file.id)
@@ -271,14 +273,15 @@ def _check_stays_kept(command: Restore, facts: Facts, access: ItemAccess, inode:
         raise needs_copy
 
 
-def _attributed(inode: Inode, hidden: Sequence[Inode], file: Inode | None, actor: Actor, at: int) -> Inode:
+def _attributed(command: Restore, facts: Facts, inode: Inode, hidden: Sequence[Inode], file: Inode | None) -> Inode:
     """Return an inode with the record of its restore, which is an edit if it replaces the content of a file."""
+    actor, at, is_undo = actor_of(facts.rules, command.principal), command.at, command.principal.is_undoing
     if file is not None:
-        return as_restored(inode, first_since(inode), file, actor, at)
+        return as_restored(inode, first_since(inode), file, actor, at, is_undo)
     retained = retained_inside(hidden[ITEM_DEPTH:])
     if retained.file_id != inode.id or is_unfinished(hidden[-1]):
         return with_last_move(inode, None)  # it becomes a file of its own, which has had no other name
-    return as_moved(inode, actor, at, retained.path, retained.at)
+    return as_moved(inode, actor, at, retained.path, retained.at, is_undo)
 
 
 def _tracked(
