@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+from datetime import UTC, datetime
 
 import pytest
 
@@ -120,3 +121,25 @@ def test_a_cluster(tmp_path):
             client.restore("/coded")
             client.restore("/plain/0", overwrite=True)
         site.check(CODED | PLAIN)
+
+
+def test_a_revoked_device_can_be_undone_after_a_restore_and_an_import(node, tmp_path):
+    with client_of(node) as client:
+        client.write("/d/photo", b"original")
+        key, to = client.create_key(label="laptop"), datetime.now(UTC)
+        with Client(node.origin, key.key) as laptop:
+            laptop.write("/d/photo", b"junk")
+            laptop.move("/d/photo", "/d/photo.locked")
+        client.revoke_key(key.id)
+    backups, export = str(tmp_path / "backups"), str(tmp_path / "export")
+    succeeds(node, "backup", backups)
+    node.terminate()
+    erase_metadata(node)
+    succeeds(node, "restore", backups)
+    succeeds(node, "metadata", "export", export)
+    erase_metadata(node)
+    succeeds(node, "metadata", "import", export)
+    with client_of(node.start()) as client:
+        assert [each.device.label for each in client.device_activity("/d", to)] == ["laptop"]
+        assert client.rollback("/d", to, key_id=key.id).is_complete
+        assert client.read("/d/photo") == b"original"

@@ -230,7 +230,7 @@ def undo_a_device(office):
             None, "PUT", f"{office.pick(['/dav', '/v1/files'])}{file.path}", oracle.write(file, user).data, laptop
         )
         if office.pick([True, False]):
-            locked = office.new_name(".locked")
+            locked = office.new_name(".txt")
             office.http(None, "PATCH", f"/v1/files{file.path}", {"name": locked}, laptop)
             oracle.move(file, file.parent, locked)
         if office.pick([True, False, False]):
