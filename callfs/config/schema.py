@@ -173,6 +173,10 @@ class AuthConfig:
         legacy = {f"api-user-{n}": (key,) for n, key in enumerate(self.api_keys)}
         return {**self.named_keys(), **legacy}
 
+    def single_key_users(self) -> frozenset[str]:
+        """Return the users who have exactly one API key."""
+        return frozenset(user for user, keys in self.keys_by_user().items() if len(keys) == 1)
+
     def named_keys(self) -> dict[str, Keys]:
         """Return the keys of the named users. The root password replaces any other keys of the root user."""
         if self.root_user is None or self.root_password is None:

@@ -362,7 +362,9 @@ def build(
         cluster=ResilientThreadPool(_CLUSTER_THREADS, "callfs-cluster"),
     )
     keyring = Keyring(path=config.encryption.key_file)  # NodeKeys fills it
-    quotas = QuotaSettings(config.limits.protect_fresh_history, config.limits.protect_history_for or 0)
+    quotas = QuotaSettings(
+        config.limits.protect_fresh_history, config.limits.protect_history_for or 0, config.auth.single_key_users()
+    )
     space_requests, reclaimer = build_space_guards(config, reactor, processes, quotas, lambda: early_purge)
     disk = build_local_disk(
         config, reactor, pools.disk, pools.queries, metrics, wall_clock, failpoint, keyring, reclaimer

@@ -31,6 +31,7 @@ def apply_config(node: Node, config: Config) -> None:
     node.filesystem.policies.max_keep = int(limits.max_retention)
     node.filesystem.context.quotas.protects_fresh_history = limits.protect_fresh_history
     node.filesystem.context.quotas.protected_seconds = limits.protect_history_for or 0
+    node.filesystem.context.quotas.single_key_users = config.auth.single_key_users()
     node.limits.generate.replace(limits.link_generate_rate, limits.link_generate_burst)
     node.limits.download.replace(limits.download_rate, limits.download_burst)
     node.limits.embedded.replace(*embedded_limit(limits.download_rate, limits.download_burst))

@@ -78,6 +78,11 @@ class TestKeepers(BurstCase):
         await self.save(1, 2, 3, 4, device=replace(ALICE, key_id="key"), path="/firm/f")
         assert (len(await self.thin()), await self.sizes(FIRM_ID)) == (7, [1, 2, 3])
 
+    async def test_the_only_configured_key_of_a_user_is_one_credential(self):
+        self.context.quotas.single_key_users = frozenset({"dave"})
+        await self.save(1, 2, 3, 4, device=replace(LAPTOP, key_id=None))
+        assert await self.thin() == [1]
+
     async def test_a_burst_continues_across_renames(self):
         await self.save(1, 2)
         await self.move(PATH, "/dave/d/g", LAPTOP)

@@ -34,7 +34,7 @@ from callfs.paths import name
 from callfs.storage.context import StorageContext
 
 _GAP = 600 * SECOND
-_AMBIGUOUS = (UNKNOWN, CONFIGURED, "link", "job")
+_AMBIGUOUS = (UNKNOWN, "link", "job")
 """The recorded credentials that can stand for several."""
 _NEIGHBORS = 8
 """The number of items and of traces that are read on each side of a version."""
@@ -59,13 +59,15 @@ class _Version(NamedTuple):
     size: int
 
 
-def _brief_edit(item: Inode) -> Edit | None:
+def _brief_edit(item: Inode, single_key_users: frozenset[str]) -> Edit | None:
     """Return the write of an item, if the same key replaced its content within ten minutes."""
     edits, retained = edits_of(item), retained_of(item)
     if retained.kind is not Kind.OVERWRITTEN or len(edits) != 1:
         return None
     edit, written_at = edits[0], first_since(item)
     if edit.actor.credential in _AMBIGUOUS or edit.actor != retained.actor:
+        return None
+    if edit.actor.credential == CONFIGURED and edit.actor.user not in single_key_users:
         return None
     # Older content that was restored, or moved into the document, may be an original.
     if current_since(item) != written_at or abs(edit.at - written_at) >= _GAP:
@@ -237,7 +239,8 @@ class SurplusVersions:
                     yield await self._visit(item)
 
     async def _visit(self, item: Inode) -> _Found | None:
-        if (edit := _brief_edit(item)) is None or not (weight := await self._weigh(item)):
+        edit = _brief_edit(item, self._context.quotas.single_key_users)
+        if edit is None or not (weight := await self._weigh(item)):
             return None
         verdict, retained_at = await _judge(self._context.metadata, item, edit), retained_of(item).at
         if verdict is _Verdict.UNDECIDED and self._context.now() < retained_at + _GAP:
