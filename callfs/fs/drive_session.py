@@ -15,6 +15,7 @@ from callfs.fs import write_locks
 from callfs.fs.deliveries import FILE_SECONDS, Deliveries, Step
 from callfs.fs.session import Session
 from callfs.fs.write.spec import Source, WriteSpec
+from callfs.fs.write.vacated import inherited_spelling
 from callfs.metadata.commands import AttributeChanges, Locked, Written
 from callfs.metadata.features import Feature
 from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions
@@ -34,6 +35,10 @@ class DriveSession(Session, frozen=True):
         if written.created or conditions.delivery is not None:
             await Deliveries(self._context).note(self.principal, written.inode)
         return written
+
+    async def spelling_of_new(self, path: str, parent: Inode) -> str:
+        """Return the path for a new entry, so that a save in another Unicode form does not rename its file."""
+        return await inherited_spelling(self._context, self.principal, path, parent.id)
 
     async def create_placeholder(self, path: str, spec: WriteSpec) -> Inode:
         """Create an empty file in order to lock it."""

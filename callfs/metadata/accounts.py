@@ -164,6 +164,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param is_signing: whether the key also signs tokens; see :mod:`callfs.fs.accounts.signing_keys`. It needs
         format 6.
     :param last_used_at: the time of a use, less than an hour before the latest one. Sessions have none.
+    :param replaced_at: when a session ended through its own change, such as a new password. Its uploads go on.
     :param is_unused: whether the key is known never to have been used. It is false for one from before format 6.
     """
 
@@ -185,6 +186,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_signing: bool = False
     last_used_at: int | None = None
     is_unused: bool = False
+    replaced_at: int | None = None
 
     def is_expired(self, now: int) -> bool:
         """Return whether the key has expired."""

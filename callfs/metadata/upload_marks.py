@@ -22,7 +22,7 @@ from callfs.model import HISTORY_ID, Inode, Principal
 MAX_UPLOAD_TIME = 7 * 86_400 * SECOND
 """After this time, an upload without an item is assumed to have ended in a crash."""
 MIN_GUARD_TIME = 86_400 * SECOND
-"""A replacement stays marked this long without its item, or a client that retries would append to the old file."""
+"""A replacement shows its progress this long without its item, so that a client that retries starts over."""
 
 
 class UploadMark(msgspec.Struct, frozen=True, array_like=True):
@@ -60,7 +60,7 @@ class UploadMark(msgspec.Struct, frozen=True, array_like=True):
         return item if now < retained_of(item).expires_at else None
 
     def has_ended(self, item: Inode | None, now: int) -> bool:
-        """Return whether nothing is left to resume, given the result of :meth:`item`."""
+        """Return whether nothing is left to resume, given :meth:`item`. The mark then only refuses appends."""
         if not self.item_id:
             return self.at + MAX_UPLOAD_TIME < now
         return item is None and (not self.target_id or self.at + MIN_GUARD_TIME < now)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import unicodedata
+from typing import Literal
 
 import msgspec
 
@@ -45,13 +46,33 @@ class Vacancy(msgspec.Struct, frozen=True, array_like=True):
     is_withheld: bool = False
 
 
+class SpelledVacancy(Vacancy, frozen=True):
+    """
+    A vacancy as rules version 6 writes it for a name that is not composed. Older rules must keep their bytes.
+
+    :param form: the name's Unicode normalization form, or ``None`` if it has neither.
+    """
+
+    form: Literal["NFC", "NFD"] | None = "NFC"
+
+
+def spelled(vacancy: Vacancy, name: str) -> Vacancy:
+    """Return a vacancy that records the form of its name."""
+    normalize = unicodedata.ucd_3_2_0.normalize
+    if normalize("NFC", name) == name:
+        return vacancy
+    return SpelledVacancy(**msgspec.structs.asdict(vacancy), form="NFD" if normalize("NFD", name) == name else None)
+
+
 VACANCIES = RecordKind("vacancy", Vacancy)
 """The vacancies, named by :func:`vacancy_name`."""
+SPELLED_VACANCIES = RecordKind("vacancy", SpelledVacancy)
+"""The same records, read with their forms."""
 
 
 def vacancy_name(directory_id: str, name: str, user: str) -> str:
     """Return the name of a record. It is a hash, because the name of a purged file may be confidential."""
-    # WebDAV composes new names. All nodes must agree on the result, whatever their version of Unicode.
+    # WebDAV accepts either form. All nodes must agree on the result, whatever their version of Unicode.
     composed = unicodedata.ucd_3_2_0.normalize("NFC", name)
     digest = hashlib.sha256(f"{user}/{composed}".encode()).hexdigest()
     return f"{directory_id}/{digest[:32]}"

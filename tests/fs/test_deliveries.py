@@ -205,7 +205,7 @@ class TestLimitedByKey(HandlesCase):
 
     async def test_two_connections_cannot_both_fill_a_file(self):
         await self.send("/box/a", b"")
-        late = await self.table.open("/box/a", EDIT)
+        late = await self.table.open("/box/a", OpenMode.WRITE)
         await self.send("/box/a", b"first", self.begin(self.key))
         await self.table.set_attributes("/box/a", None, 5)
         await self.denied(self.overwrite(late))

@@ -5,6 +5,7 @@ import sys
 from callfs.errors import MetadataUnavailable, ResourceLocked
 from callfs.fs.accounts.keys import SESSION_SECONDS
 from callfs.fs.accounts.leftovers import RESUME_SECONDS, release_leftovers
+from callfs.fs.accounts.writer import CALLER
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.jobs.leftovers import INTERVAL_SECONDS, LeftoversJob
 from callfs.metadata.buckets.multipart import UploadState
@@ -107,6 +108,19 @@ class TestLeftovers(AccountCase):
             assert await self.held() == ALL - {"lock"}
             await self.advance(RESUME_SECONDS)
             await self.check_released()
+
+    async def test_a_session_that_changes_the_password_keeps_its_uploads_for_a_day(self):
+        caller = await self.node.users.resolve("dora", await self.session())
+
+        async def change():
+            CALLER.set(caller)
+            await self.accounts.change("dora", lambda user: user.without_sessions())
+
+        await self.done(change())
+        await self.advance(INTERVAL_SECONDS)
+        assert await self.held() == ALL - {"lock"}
+        await self.advance(RESUME_SECONDS)
+        await self.check_released()
 
     async def test_the_job_finishes_a_failed_release(self):
         key_id = await self.key()

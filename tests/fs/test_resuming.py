@@ -199,7 +199,12 @@ class TestResuming(HandlesCase):
             self.clock.advance(days * 86_400)
             assert tuple([path for path in paths if await self.size(path) == len(OLD)]) == paths[:ended]
             await delete_outdated_marks(self.store, self.now(), lambda: False)
-            assert await self.marks() == len(paths) - ended
+        for path in paths:
+            await self.refused(Conflict, self.table.open(path, APPEND))
+            await self.refused(Conflict, self.send(path, b"rest", OVERWRITE, len(OLD)))
+            await self.send(path, b"new", EDIT)
+            assert await self.content(path) == b"new" + OLD[3:]
+        assert await self.marks() == 0
 
     async def test_renaming_the_file_abandons_the_upload(self):
         await self.interrupt("/file", b"xx")

@@ -12,7 +12,7 @@ from callfs.fs.handles.reservations import LIFETIME_SECONDS, RENEWAL_SECONDS
 from callfs.fs.handles.table import OpenMode
 from callfs.fs.types import MoveRequest
 from callfs.jobs.maintenance.short_lived import delete_short_lived
-from callfs.metadata.commands import AttributeChanges
+from callfs.metadata.commands import AttributeChanges, WriteRecords
 from callfs.metadata.short_lived import RESERVED_NAMES
 from callfs.model import Level
 from tests.support.engine import ALICE, outcome, started
@@ -89,6 +89,25 @@ class TestExclusiveOpens(HandlesCase):
         await self.refused(Conflict, self.table.close(handle))
         assert (await self.trash(), await self.reserved()) == ([("/lock.unfinished", b"late")], 1)
 
+    async def test_a_record_that_the_store_has_lost_is_taken_again(self):
+        handle = await self.sending("/lock", b"mine", EXCLUSIVE)
+        (stored,) = await RESERVED_NAMES.read_page(self.store)
+        await self.store.apply(WriteRecords(at=self.now(), lock=stored.key, writes=(stored.delete(),)))
+        await self.advance(RENEWAL_SECONDS)
+        await self.refused(FileAlreadyExists, self.rival())
+        await self.table.close(handle)
+        assert await self.content("/lock") == b"mine"
+
+    async def test_names_do_not_wait_for_the_trash(self):
+        for path in ("/a", "/b"):
+            await self.sending(path, b"x", EXCLUSIVE)
+        self.store.steps.hold("KeepUnfinished")
+        ending = started(self.reconnect())
+        await self.idle()
+        assert not await self.reserved()
+        self.store.steps.release("KeepUnfinished")
+        await ending
+
     async def test_the_janitor_deletes_only_old_records(self):
         await self.rival()
         for hours, count in ((0, 1), (2, 0)):
@@ -117,6 +136,7 @@ class TestUnchangedHandles(HandlesCase):
         await self.put("/file", b"new")
         await self.refused(Conflict, editor.read(0, 9))
         await self.refused(Conflict, editor.stat())
+        await self.refused(Conflict, editor.resize(0))
         assert await download.read(0, 9) == b"old"
         assert await (await self.table.open("/file", EDIT)).read(0, 9) == b"new"
         await self.table.close(editor)

@@ -19,6 +19,7 @@ commit. Upload marks and deliveries affect only their own key. Retention and leg
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import suppress
 
 from callfs.errors import Conflict, NotFound
@@ -46,7 +47,7 @@ class Endings:
         Return whether a key or session has ended for all nodes.
 
         :param key_id: ``None`` for a key in the configuration, which cannot be told from its user's other ones.
-        :param grace_seconds: the time for which one that has only expired does not count.
+        :param grace_seconds: the time for which one that has only expired or been replaced does not count.
         """
         if key_id is None:
             return False
@@ -73,22 +74,33 @@ class Endings:
         key, user = stored.value, await USERS.read(context.metadata, stored.value.user)
         if user is None or user.value.id != key.user_id or user.value.is_disabled:
             return True
+        if key.replaced_at is not None and grace:
+            return key.replaced_at + grace <= context.earliest()
         return key.session_epoch not in (None, user.value.session_epoch) or key.is_expired(
             context.earliest() - grace
         )
 
 
-async def release_leftovers(context: FileContext) -> None:
-    """Delete the locks and the stored uploads of ended credentials. All nodes may do so concurrently."""
+async def release_leftovers(context: FileContext, only: Collection[str] | None = None) -> None:
+    """
+    Delete the locks and the stored uploads of ended credentials. All nodes may do so concurrently.
+
+    :param only: the record keys of the users, keys and sessions to check, or ``None`` for all.
+    """
+
+    def is_selected(user: str, key_id: str | None) -> bool:
+        kind = SESSIONS if is_session(key_id) else KEYS
+        return only is None or USERS.prefix + user in only or f"{kind.prefix}{key_id}" in only
+
     metadata, endings = context.metadata, Endings(context)
     if not metadata.supports(Feature.FORMAT_6):
         return
     async for lock in lock_records.LOCKS_BY_PATH.read_all(metadata):
-        if await endings.has_ended(lock.value.key_id):
+        if is_selected(lock.value.user, lock.value.key_id) and await endings.has_ended(lock.value.key_id):
             writes = tuple(lock_records.delete([lock]))
             with suppress(Conflict):  # it was released, or another key has refreshed it
                 await metadata.apply(WriteRecords(at=context.now(), lock="expired locks", writes=writes))
     for upload in await context.usage.uploads.all(metadata):
-        if await endings.is_abandoned(upload.last_key_id):
+        if is_selected(upload.uploader.user, upload.last_key_id) and await endings.is_abandoned(upload.last_key_id):
             with suppress(NotFound):
                 await UnfinishedMultipart(context).abort(upload.id)

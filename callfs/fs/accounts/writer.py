@@ -158,7 +158,24 @@ async def _guard_caller(context: FileContext, writes: Sequence[Write]) -> Sequen
     if caller.is_admin and not (context.users.configured(caller.user) or user).is_admin:
         raise PermissionDenied("you are no longer an administrator")
     is_written = any(isinstance(each, SetRecord) and each.key == stored.key for each in writes)
-    return () if is_written else (stored.replace(stored.value),)
+    key = stored.value
+    if is_session(caller.key_id) and USERS.prefix + caller.user in _ended_records(writes):
+        key = msgspec.structs.replace(key, replaced_at=context.now())
+    return () if is_written else (stored.replace(key),)
+
+
+def _ended_records(writes: Sequence[Write]) -> set[str]:
+    """Return the record keys of the deleted keys and sessions, and of the users who are signed out or disabled."""
+    ended = set()
+    for write in writes:
+        if isinstance(write, DropRecords):
+            if write.key is not None and write.key.startswith((KEYS.prefix, SESSIONS.prefix)):
+                ended.add(write.key)
+        elif write.key.startswith(USERS.prefix) and write.old is not None and write.new is not None:
+            old, new = (msgspec.msgpack.decode(each, type=User) for each in (write.old, write.new))
+            if new.is_disabled or new.session_epoch != old.session_epoch:
+                ended.add(write.key)
+    return ended
 
 
 async def _keep_labels(context: FileContext, writes: Sequence[Write]) -> Sequence[Write]:
@@ -201,7 +218,8 @@ async def commit(context: FileContext, plan: Callable[[], Awaitable[Change[R]]],
             continue
         if change.invalidates and settle:
             await deferLater(context.clock, SETTLE_SECONDS)
-            with suppress(CallFSError):  # the change holds, and a job repeats this
-                await release_leftovers(context)
+            if ended := _ended_records(writes):
+                with suppress(CallFSError):  # the change holds, and a job repeats this
+                    await release_leftovers(context, ended)
         return change.result
     raise ServiceUnavailable("too many concurrent changes to this account; try again")

@@ -307,6 +307,8 @@ class File:
                 raise cannot_continue(self.path)
             upload.is_whole = not appends
         elif self.inode.size and not self.is_dirty and (offset or appends):
+            if (appends or offset >= self.size) and upload.mark and upload.mark.value.applies_to(self.inode):
+                raise cannot_continue(self.path)  # a late resume takes the old size for its progress
             check = partial(check_not_resuming, state.context, state.principal.user, self.inode)
             await despite_outage(state.context, check)
             if offset > self.size:

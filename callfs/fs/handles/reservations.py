@@ -92,9 +92,14 @@ class NameReservation:
 
     async def _renew(self) -> bool:
         async with self._mutex:
-            if (own := await self._read_own()) is None:
+            own = await self._read_own()
+            # Before its expiry, a record can be missing only because the store has lost it in a failover.
+            if own is None and (self._timer is None or not self._is_within(LIFETIME_SECONDS, self._renewed_at)):
                 return False
-            await self._write(own)
+            try:
+                await self._write(own)
+            except Conflict:
+                return False
             return True
 
     async def _read_own(self) -> bytes | None:

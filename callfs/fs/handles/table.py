@@ -56,6 +56,11 @@ class OpenMode(enum.Flag):
     EXCLUSIVE = enum.auto()
 
 
+def _check_not_appending(path: str, mode: OpenMode) -> None:
+    if OpenMode.APPEND in mode and OpenMode.TRUNCATE not in mode:
+        raise cannot_continue(path)
+
+
 class Handle:
     """
     One use of an open file.
@@ -97,6 +102,7 @@ class Handle:
 
     async def resize(self, size: int) -> None:
         """See :meth:`File.resize`."""
+        await self._check_current()
         self._begin_change()
         await self.file.resize(size)
 
@@ -132,8 +138,12 @@ class Handles:
     async def end(self, table: HandleTable) -> None:
         """Put the unpublished changes of a session into the trash."""
         state = table.state
+        # Keeping one file can take seconds, for which the other names must not stay reserved.
+        freeing = [self._context.background.run(file.free_name()) for file in state.files]
         while state.files:
             await state.files.pop().close()
+        for each in freeing:
+            await each
         await state.deliveries.end()
         sessions = self._by_user[state.principal.user]
         sessions[:] = [each for each in sessions if each is not state]
@@ -275,8 +285,16 @@ class HandleTable:
         if earlier is not None and interruptions.is_mounted(path):
             if not earlier.old_bytes:
                 earlier = None
-            elif OpenMode.APPEND in mode and OpenMode.TRUNCATE not in mode:
-                raise cannot_continue(path)
+            else:
+                _check_not_appending(path, mode)
+        if (
+            earlier is None
+            and mark is not None
+            and inode is not None
+            and inode.size
+            and mark.value.applies_to(inode)
+        ):
+            _check_not_appending(path, mode)  # a mount might never learn that the write has failed
         seems_to_exist = inode is not None or (earlier is not None and earlier.is_shown)
         if OpenMode.TRUNCATE in mode or is_exclusive:
             earlier = None

@@ -14,7 +14,7 @@ _PAGE_SIZE = 100
 
 
 async def delete_outdated_marks(metadata: IMetadataStore, now: int, stopping: Callable[[], bool]) -> None:
-    """Delete the marks of content that has been replaced, and those with nothing left to resume."""
+    """Delete the marks of content that has been replaced, and those of new files with nothing left to resume."""
     after = None
     while not stopping() and (page := await UPLOAD_MARKS.read_page(metadata, after=after, limit=_PAGE_SIZE)):
         after = page[-1].name
@@ -24,6 +24,6 @@ async def delete_outdated_marks(metadata: IMetadataStore, now: int, stopping: Ca
 
 
 async def _is_outdated(metadata: IMetadataStore, mark: UploadMark, now: int) -> bool:
-    if mark.target_id and not mark.applies_to(await metadata.get_by_id(mark.target_id)):
-        return True
+    if mark.target_id:
+        return not mark.applies_to(await metadata.get_by_id(mark.target_id))
     return mark.has_ended(await mark.item(metadata, now), now)

@@ -72,6 +72,7 @@ class RequestResolver:
         parent = await names.find(self._filesystem.session(request.principal), paths.parent(path))
         if parent is None or not parent.is_directory:
             raise Conflict(f"the parent directory {paths.parent(path)} does not exist")
+        path = await self._filesystem.drive_session(request.principal).spelling_of_new(path, parent)
         return names.new_name(parent, path, request.principal.scope)
 
     async def put_target(self, request: Request) -> tuple[str, Conditions]:

@@ -49,6 +49,20 @@ class TestRequests(WebdavCase):
             assert (await self.dav("GET", path)).body == form.encode()
         assert await self.status("MOVE", "/\u00e4/other", to="/\u00e4/other") == 403
 
+    async def test_a_save_keeps_the_spelling(self) -> None:
+        """Only a later file at the name is stored as sent."""
+        for stored, sent in (("/\u00e4", "/a\u0308"), ("/o\u0308", "/\u00f6")):
+            await self.put(stored)
+            await self.put("/temporary", b"saved")
+            await self.dav("MOVE", sent, to=f"{sent}.old")
+            await self.dav("MOVE", "/temporary", to=sent)
+            assert await self.content(stored) == b"saved"
+            for seconds, path in ((0, stored), (61, sent)):
+                await self.dav("DELETE", sent)
+                await self.advance(seconds)
+                await self.dav("PUT", sent, b"new")
+                assert await self.content(path) == b"new"
+
     async def test_proxy_host(self) -> None:
         """A destination may name the host that a proxy reports, with or without a port."""
         await self.put("/f")

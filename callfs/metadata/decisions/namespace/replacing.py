@@ -70,7 +70,7 @@ def leave_name(
 ) -> tuple[bool, Sequence[Effect]]:
     """Return whether a move may be setting a file aside for a save, and the effects that record its vacancy."""
     file, old_name, new_name = access.inode, paths.name(command.source), paths.name(command.destination)
-    if command.save_began is None or not (vacancy := vacate(command.at, access, is_deleted=False)):
+    if command.save_began is None or not (vacancy := vacate(facts, command.at, access, is_deleted=False)):
         return False, ()
     is_backup = becomes_backup(command.source, command.destination)
     is_temporary = succession.predecessor_id is not None and succession.is_young and old_name not in new_name

@@ -38,7 +38,7 @@ from callfs.metadata.history.items import ITEM_DEPTH, Kind, retained_of
 from callfs.metadata.history.lineage import FATES, document_id, lineage_of, stay_of
 from callfs.metadata.history.places import Lookups
 from callfs.metadata.records import Stored
-from callfs.metadata.vacancies import LIFETIME, REFILL_TIME, SAVE_TIME, VACANCIES, Vacancy, vacancy_name
+from callfs.metadata.vacancies import LIFETIME, REFILL_TIME, SAVE_TIME, VACANCIES, Vacancy, spelled, vacancy_name
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access, owns
 from callfs.sharing import Intent, is_private
@@ -80,13 +80,14 @@ def vacancy_at(lookups: Lookups, user: str, directory_id: str, name: str) -> Sto
     return VACANCIES.get(lookups, vacancy_name(directory_id, name, user))
 
 
-def vacate(at: int, access: Access, is_deleted: bool) -> Sequence[Effect]:
+def vacate(facts: Facts, at: int, access: Access, is_deleted: bool) -> Sequence[Effect]:
     """Return the effects that record that an entry leaves its name, if it is a file that the user may write."""
     file = access.inode
     if file.is_directory or access.level < Level.WRITE:
         return ()
     name = vacancy_name(file.parent_id, paths.name(file.path), access.principal.user)
-    return VACANCIES.put(name, Vacancy(at, file.id, file.content_id, file.mode, file.owner, is_deleted))
+    vacancy = Vacancy(at, file.id, file.content_id, file.mode, file.owner, is_deleted)
+    return VACANCIES.put(name, spelled(vacancy, paths.name(file.path)) if facts.rules >= 6 else vacancy)
 
 
 def withhold(at: int, user: str, replaced: Inode, successor: Inode) -> Sequence[Effect]:
@@ -262,7 +263,7 @@ def delete_for_save(facts: Facts, at: int, access: Access, entries: ForeignEntri
     if is_superseded(old, at):
         return old, []
     if (pending := _pending_successor(facts, at, access)) is None:
-        return old, [*vacate(at, access, is_deleted=True)]
+        return old, [*vacate(facts, at, access, is_deleted=True)]
     record, before = pending
     source, predecessor = Readers(before.mode, before.owner), Predecessor(old.mode, old.owner, Relation.SAVE)
     readers = decide_readers(principal, ancestors, before.path, Intent.KEEP, source, predecessor)
@@ -271,7 +272,7 @@ def delete_for_save(facts: Facts, at: int, access: Access, entries: ForeignEntri
     passed = [link for link in links if readers.gets_links and link.created_at <= record.value.at]
     effects: list[Effect] = [record.delete(), *moved_links(passed, after)]
     if len(passed) < len(links):
-        effects += vacate(at, access, is_deleted=True)
+        effects += vacate(facts, at, access, is_deleted=True)
     if readers.gets_versions:
         after, joining = join_document(facts, record.value.filled_at, old, after, ancestors, was_renamed=True)
         effects += joining
