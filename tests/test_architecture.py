@@ -143,7 +143,7 @@ KNOW_THE_UPGRADE_LEVEL = {
     ),
     "older nodes would neither keep a record current nor honor it": (
         "fs.accounts.last_use",
-        "fs.accounts.leftovers",
+        "fs.leftovers",
         "fs.failed_replacements",
         "fs.handles.file",
     ),

@@ -634,7 +634,7 @@ def build(
     jobs.add("the feed trimmer", trimmer)
     jobs.add("the webhook dispatcher", dispatcher, stops_first=True)  # so that another node takes over at once
     jobs.add("the usage job", UsageJob(instance_id, store, wall_clock, reactor, metrics, recent, maintenance))
-    jobs.add("the cleanup after ended credentials", LeftoversJob(storage, filesystem))
+    jobs.add("the cleanup after ended credentials", LeftoversJob(storage, filesystem, early_purge.is_disk_low))
     jobs.add("the charge job", ChargeJob(storage))
     jobs.add("the upgrade of older links", OlderLinksJob(storage, filesystem.links))
     jobs.add("the early purge", early_purge)

@@ -13,6 +13,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``namespace``, ``relocation``: directories, removal, moves, and moves of content
 - ``listing``, ``search``, ``recent``, ``actions``, ``tree_reader``: list, filter and read directories
 - ``access``, ``entry_points``, ``grants``: permission checks, the paths of a user's grants, and changes to grants
+- ``leftovers``: releases the locks and uploads of ended credentials
 - ``readers/``: who gains and who loses access by a move, a copy or a change of privacy
 - ``publishing``: bucket policies, ACLs, and reads without credentials
 - ``prefetch``: runs the metadata layer's pure functions outside a transaction

@@ -14,6 +14,7 @@ from callfs import paths
 from callfs.errors import Conflict, QuotaExceeded
 from callfs.fs.context import FileContext, locked
 from callfs.fs.history_allowance import allowance_exceeded, check_write
+from callfs.fs.leftovers import make_room
 from callfs.fs.usage.bounds import Bound
 from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.overwrites import overwritten_bytes
@@ -68,12 +69,24 @@ async def apply_with_usage(
             if not accounts:
                 return cast(R, await attempt(command))
             return cast(R, await _attempt_in_turn(context, cast(_Limited, command), accounts, attempt))
+        except QuotaExceeded:
+            if not await _make_room(context, command):
+                raise
+            continue
         except Conflict as conflict:
             if (needed := conflict.details.get(NEEDED_ACCOUNTS)) is None:
                 raise
         accounts = {*accounts, *needed}
         _remember(context, {path: account for account, path in needed.items() if path})
     raise Conflict("the quotas of the destination kept changing; try again")
+
+
+async def _make_room(context: FileContext, command: Command[Any]) -> bool:
+    """Abort the abandoned uploads in the way of a refused write. It must not lose the upload that it continues."""
+    if not isinstance(command, CreateFile | PutFile) or isinstance(command, CompleteUpload | KeepUnfinished):
+        return False
+    spared_id = paths.name(paths.parent(command.path)) if isinstance(command, PutPart) else ""
+    return await make_room(context, command.principal.user, spared_id=spared_id)
 
 
 async def _guarded(guard: Guard, attempt: Callable[[Any], Awaitable[Any]], command: Command[Any]) -> Any:

@@ -1,9 +1,11 @@
-"""Releases the locks and uploads of ended credentials; see :mod:`callfs.fs.accounts.leftovers`."""
+"""Releases the locks and uploads of ended credentials; see :mod:`callfs.fs.leftovers`."""
 
 from __future__ import annotations
 
-from callfs.fs.accounts.leftovers import release_leftovers
+from collections.abc import Awaitable, Callable
+
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.leftovers import abort_abandoned, release_locks
 from callfs.jobs.services import new_job
 from callfs.runtime.periodic_job import PeriodicService
 from callfs.storage.context import StorageContext
@@ -12,13 +14,18 @@ INTERVAL_SECONDS = 60.0
 
 
 class LeftoversJob(PeriodicService):
-    """The job with which each node checks its own uploads. The holder of the maintenance lease checks the store."""
+    """The holder of the maintenance lease releases the locks. A node whose disk is low deletes the uploads."""
 
-    def __init__(self, context: StorageContext, filesystem: Filesystem) -> None:
+    def __init__(
+        self, context: StorageContext, filesystem: Filesystem, is_disk_low: Callable[[], Awaitable[bool]]
+    ) -> None:
         super().__init__(new_job(context, "janitor", "leftovers", "janitor_failed", self._run, INTERVAL_SECONDS))
-        self._lease, self._filesystem = context.maintenance, filesystem
+        self._lease, self._filesystem, self._is_disk_low = context.maintenance, filesystem, is_disk_low
 
     async def _run(self) -> None:
+        context = self._filesystem.context
         if self._lease.is_held:
-            await release_leftovers(self._filesystem.context)
-        await self._filesystem.uploads.remove_abandoned()
+            await release_locks(context)
+        if await self._is_disk_low():
+            await abort_abandoned(context, await context.usage.uploads.all(context.metadata))
+            await self._filesystem.uploads.remove_abandoned()

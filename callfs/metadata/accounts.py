@@ -164,7 +164,6 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param is_signing: whether the key also signs tokens; see :mod:`callfs.fs.accounts.signing_keys`. It needs
         format 6.
     :param last_used_at: the time of a use, less than an hour before the latest one. Sessions have none.
-    :param replaced_at: when a session ended through its own change, such as a new password. Its uploads go on.
     :param is_unused: whether the key is known never to have been used. It is false for one from before format 6.
     """
 
@@ -186,7 +185,6 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_signing: bool = False
     last_used_at: int | None = None
     is_unused: bool = False
-    replaced_at: int | None = None
 
     def is_expired(self, now: int) -> bool:
         """Return whether the key has expired."""
@@ -225,11 +223,6 @@ REVISION_NAME = "accounts"
 def is_session(key_id: str | None) -> bool:
     """Return whether a :attr:`callfs.model.Principal.key_id` is that of a session."""
     return key_id is not None and key_id.startswith("s")
-
-
-def session_expiry(session_id: str) -> int:
-    """Return the time in a session's ID: its expiry, rounded down to a second."""
-    return int(session_id[1:11], 16) * 1_000_000
 
 
 def key_id_of(token: str) -> str | None:

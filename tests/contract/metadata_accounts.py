@@ -12,7 +12,6 @@ from twisted.internet.defer import Deferred, gatherResults, succeed
 
 from callfs.fs.accounts import writer
 from callfs.fs.accounts.registry import Accounts
-from callfs.fs.usage.reader import UsageReader
 from callfs.fs.users import Users
 from callfs.metadata.accounts import USERS
 from callfs.metadata.export_format import TableRecord, feature_of
@@ -38,7 +37,6 @@ class AccountContract(StoreTests):
             earliest=self.make.tick,
             credential_time=self.make.tick,
             clock=reactor,
-            usage=UsageReader(),
             token_bytes=secrets.token_bytes,
         )
         return Accounts(context, lambda user: succeed(None), lambda: None)

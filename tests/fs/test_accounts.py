@@ -565,7 +565,7 @@ class TestResumableUploads(AccountCase):
         with pytest.raises(PermissionDenied):
             await self.begin(await self.key(Level.READ), "")
 
-    async def test_a_revoked_key_commits_nothing(self):
+    async def test_a_revoked_key_commits_nothing_and_loses_nothing(self):
         key = await self.key(Level.WRITE)
         upload = await self.begin(key, "/f")
         await self.done(self.accounts.keys.revoke(key.key_id))

@@ -1,19 +1,21 @@
-"""However a credential ends, its locks and unfinished uploads end too, and those of other credentials stay."""
+"""However a credential ends, its locks end, and its unfinished uploads make way for other work."""
 
 import sys
 
-from callfs.errors import MetadataUnavailable, ResourceLocked
+from twisted.internet.defer import succeed
+
+from callfs.errors import QuotaExceeded, ResourceLocked
 from callfs.fs.accounts.keys import SESSION_SECONDS
-from callfs.fs.accounts.leftovers import RESUME_SECONDS, release_leftovers
-from callfs.fs.accounts.writer import CALLER
+from callfs.fs.leftovers import make_room, release_locks
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.jobs.leftovers import INTERVAL_SECONDS, LeftoversJob
 from callfs.metadata.buckets.multipart import UploadState
-from callfs.model import Level
+from callfs.metadata.commands import SetDirectory
+from callfs.model import Level, Quota
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
 from tests.fs.test_accounts import AccountCase
-from tests.support.engine import ADMIN, upload
+from tests.support.engine import ADMIN, as_write, upload
 from tests.support.routes import MemoryBody
 
 WEEK = 7 * 86_400
@@ -35,7 +37,8 @@ class TestLeftovers(AccountCase):
         await self.put("/share/file", principal=ADMIN)
         await self.filesystem.grants.change(ADMIN, "/share", {"user:dora": Level.WRITE})
         await self.hold(await self.accounts.keys.create("alice"), "/share/other")
-        job = LeftoversJob(self.node.context, self.node)
+        self.is_disk_low = False
+        job = LeftoversJob(self.node.context, self.node, lambda: succeed(self.is_disk_low))
         job.startService()
         self.addCleanup(job.stopService)
 
@@ -68,9 +71,12 @@ class TestLeftovers(AccountCase):
         return await self.hold(await self.accounts.keys.create_session("dora", self.user))
 
     async def check_released(self):
-        assert await self.held() <= {"local"}
         await self.put("/share/file", principal=ADMIN)
         await self.advance(INTERVAL_SECONDS)
+        assert await self.held() == ALL - {"lock"}
+        self.is_disk_low = True
+        await self.advance(INTERVAL_SECONDS)
+        self.is_disk_low = False
         assert (await self.held(), await self.held("/share/other")) == (set(), ALL)
 
     async def test_revoking_and_signing_out(self):
@@ -97,38 +103,60 @@ class TestLeftovers(AccountCase):
     async def test_removing(self):
         await self.session()
         await self.done(self.accounts.remove("dora"))
-        await self.check_released()
+        assert "lock" not in await self.held()
 
-    async def test_expiry_leaves_a_day_to_resume_uploads(self):
+    async def test_expiry(self):
         for credential in (lambda: self.key(seconds=SESSION_SECONDS), self.session):
             await credential()
             await self.advance(SESSION_SECONDS + 1)
-            await self.accounts.keys.create_session("dora", self.user)
             await self.advance(INTERVAL_SECONDS)
-            assert await self.held() == ALL - {"lock"}
-            await self.advance(RESUME_SECONDS)
             await self.check_released()
 
-    async def test_a_session_that_changes_the_password_keeps_its_uploads_for_a_day(self):
-        caller = await self.node.users.resolve("dora", await self.session())
+    async def new_principal(self, user="dora"):
+        return await self.sign_in((await self.accounts.keys.create(user)).token)
 
-        async def change():
-            CALLER.set(caller)
-            await self.accounts.change("dora", lambda user: user.without_sessions())
+    async def add_part(self, principal, multipart=None, number=1, size=60):
+        service = self.node.buckets.multipart
+        multipart = multipart or await service.begin(principal, "/share/file", UploadState(), WEEK)
+        await service.put_part(principal, multipart, number, *upload(bytes(size)), sys.maxsize, WEEK)
+        return multipart
 
-        await self.done(change())
-        await self.advance(INTERVAL_SECONDS)
-        assert await self.held() == ALL - {"lock"}
-        await self.advance(RESUME_SECONDS)
-        await self.check_released()
+    async def test_uploads_make_way_for_a_write_that_the_quota_would_refuse(self):
+        await self.set("dora", quota=Quota(bytes=100))
+        node, new = self.node, await self.new_principal()
+        plan = UploadPlan(user="dora", length=60, path="/share/new", content_id="c" * 22)
+        for hold, work in (
+            (self.add_part, lambda key: node.session(key).write("/share/new", *as_write(bytes(60)))),
+            (self.add_part, lambda key: node.session(key).write("/share/new", *upload(bytes(60)))),
+            (self.add_part, self.add_part),
+            (self.add_part, lambda key: node.shared_uploads.create(key, plan)),
+            (lambda key: node.uploads.create(key, plan),) * 2,
+        ):
+            await hold(old := await self.new_principal())
+            await self.refused(QuotaExceeded, work(new))
+            await self.done(self.accounts.keys.revoke(old.key_id))
+            await work(new)
+            await self.put("/share/new", b"", ADMIN)
+            await self.done(self.accounts.keys.revoke(new.key_id))
+            new = await self.new_principal()
+        assert await self.held("/share/other") == ALL
 
-    async def test_the_job_finishes_a_failed_release(self):
-        key_id = await self.key()
-        self.store.steps.fail("AbortUpload", MetadataUnavailable("down"))
-        await self.done(self.accounts.keys.revoke(key_id))
-        assert "multipart" in await self.held()
-        await self.advance(INTERVAL_SECONDS)
-        await self.check_released()
+    async def test_a_refused_part_does_not_abort_its_own_upload(self):
+        await self.set("dora", quota=Quota(bytes=100))
+        multipart = await self.add_part(old := await self.new_principal())
+        await self.done(self.accounts.keys.revoke(old.key_id))
+        await self.refused(QuotaExceeded, self.add_part(await self.new_principal(), multipart, 2))
+        assert await self.held() == {"multipart"}
+
+    async def test_another_users_upload_makes_way_in_a_directory_but_a_resumed_one_stays(self):
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/share", quota={"bytes": 100}))
+        multipart = await self.add_part(old := await self.new_principal())
+        await self.refused(QuotaExceeded, self.add_part(ADMIN))
+        await self.done(self.accounts.keys.revoke(old.key_id))
+        await self.refused(QuotaExceeded, self.add_part(new := await self.new_principal(), multipart, 2))
+        await self.add_part(new, multipart, 2, size=1)
+        await self.done(self.accounts.keys.revoke(new.key_id))
+        await self.add_part(ADMIN)
 
     async def test_work_that_another_key_has_continued_ends_with_that_key(self):
         old_id, new = await self.key(), await self.sign_in((await self.accounts.keys.create("dora")).token)
@@ -137,11 +165,14 @@ class TestLeftovers(AccountCase):
         for uploads, upload_id in self.resumable:
             await uploads.receive(new, upload_id, 0, MemoryBody(b"a"))
         await self.done(self.accounts.keys.revoke(old_id))
+        self.is_disk_low = True
         await self.advance(INTERVAL_SECONDS)
+        self.is_disk_low = False
         assert await self.held() == ALL
         await self.done(self.accounts.keys.revoke(new.key_id))
         await self.check_released()
 
     async def test_a_node_that_does_not_know_the_user_releases_nothing(self):
-        await release_leftovers(self.make_filesystem(users=[ADMIN]).context)
+        await release_locks(context := self.make_filesystem(users=[ADMIN]).context)
+        assert not await make_room(context, "alice")
         assert await self.held("/share/other") == ALL

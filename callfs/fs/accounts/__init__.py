@@ -10,7 +10,6 @@ Users, groups and keys in the metadata store.
 - ``homes``: creates home directories
 - ``namesakes``: warns about what stays with a name
 - ``last_use``: records when each key was last used
-- ``leftovers``: releases the locks and uploads of ended credentials
 - ``lookups``: limits the load from unknown keys
 - ``s3_keys``: derives S3 credentials
 - ``signing_keys``: derives and finds the keys that sign tokens

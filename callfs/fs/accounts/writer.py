@@ -19,8 +19,8 @@ from callfs.errors import (
     PermissionDenied,
     ServiceUnavailable,
 )
-from callfs.fs.accounts.leftovers import release_leftovers
 from callfs.fs.context import FileContext
+from callfs.fs.leftovers import release_locks
 from callfs.fs.users import TRUST_SECONDS
 from callfs.metadata.accounts import (
     FORMER_KEYS,
@@ -158,10 +158,7 @@ async def _guard_caller(context: FileContext, writes: Sequence[Write]) -> Sequen
     if caller.is_admin and not (context.users.configured(caller.user) or user).is_admin:
         raise PermissionDenied("you are no longer an administrator")
     is_written = any(isinstance(each, SetRecord) and each.key == stored.key for each in writes)
-    key = stored.value
-    if is_session(caller.key_id) and USERS.prefix + caller.user in _ended_records(writes):
-        key = msgspec.structs.replace(key, replaced_at=context.now())
-    return () if is_written else (stored.replace(key),)
+    return () if is_written else (stored.replace(stored.value),)
 
 
 def _ended_records(writes: Sequence[Write]) -> set[str]:
@@ -220,6 +217,6 @@ async def commit(context: FileContext, plan: Callable[[], Awaitable[Change[R]]],
             await deferLater(context.clock, SETTLE_SECONDS)
             if ended := _ended_records(writes):
                 with suppress(CallFSError):  # the change holds, and a job repeats this
-                    await release_leftovers(context, ended)
+                    await release_locks(context, ended)
         return change.result
     raise ServiceUnavailable("too many concurrent changes to this account; try again")

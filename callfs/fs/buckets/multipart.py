@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from functools import partial
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
@@ -23,6 +24,7 @@ from callfs.fs.buckets.keys import check_listable
 from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
 from callfs.fs.buckets.parts import Completion, MultipartUpload, PartPublisher, publish_joined
 from callfs.fs.context import FileContext
+from callfs.fs.leftovers import with_room
 from callfs.fs.upload_limits import UploadCounts, Uploader
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import Source, WriteSpec
@@ -79,6 +81,12 @@ class MultipartUploads:
 
         :raises callfs.errors.RateLimited: the user has too many unfinished uploads.
         """
+        begin = partial(self._begin_within_limit, principal, path, state, expiry_seconds)
+        return await with_room(self._context, begin, principal.user)
+
+    async def _begin_within_limit(
+        self, principal: Principal, path: str, state: UploadState, expiry_seconds: float
+    ) -> MultipartUpload:
         context, uploader = self._context, Uploader.of(principal)
         limit = uploader.limit(MAX_OPEN_UPLOADS)
         with self._being_created.including(uploader) as starting:

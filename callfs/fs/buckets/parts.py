@@ -15,6 +15,7 @@ from callfs.backends.interfaces import BlobDamaged
 from callfs.crc_digests import is_crc_digest
 from callfs.errors import BadRequest, ContentLost, PeerUnavailable, QuotaExceeded, ResourceLocked
 from callfs.fs.context import FileContext
+from callfs.fs.leftovers import with_room
 from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.fs.quotas import Guard, check_part, check_size
 from callfs.fs.read import open_with_retry
@@ -113,6 +114,10 @@ class PartPublisher(Publisher):
 
     async def admit_size(self, size: int) -> Admission:
         """Check that the upload exists, and that a part of this size fits within its limit and the quotas."""
+        admit = partial(self._admit_size, size)
+        return await with_room(self.context, admit, self.principal.user, self.upload.path, self.upload.id)
+
+    async def _admit_size(self, size: int) -> Admission:
         context, upload = self.context, self.upload
         hidden = await context.metadata.get_chain(self.path)
         chain = await context.metadata.get_chain(upload.path)

@@ -37,6 +37,7 @@ from callfs.fs.handles.staged import MEMORY_BYTES, StagedCopy, Version
 from callfs.fs.handles.unfinished import Unfinished
 from callfs.fs.handles.upload import Upload
 from callfs.fs.handles.write import HandlePublisher, Stream, despite_outage, store_staged
+from callfs.fs.leftovers import with_room
 from callfs.fs.quotas import check_size
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
@@ -434,7 +435,8 @@ class File:
             for each in self._state.files_of_user()
             if each.is_dirty and each is not self
         ]
-        return await check_size(context, principal, chain, existing, size, others, self.path)
+        check = partial(check_size, context, principal, chain, existing, size, others, self.path)
+        return await with_room(context, check, principal.user)
 
     def _spec(self) -> WriteSpec:
         edited = self.inode if self._is_edit else None

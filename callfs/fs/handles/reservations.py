@@ -16,8 +16,8 @@ from twisted.internet.interfaces import IDelayedCall
 
 from callfs import paths
 from callfs.errors import CallFSError, Conflict, FileAlreadyExists
-from callfs.fs.accounts.leftovers import Endings
 from callfs.fs.context import FileContext
+from callfs.fs.leftovers import Endings
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.records import SetRecord
 from callfs.metadata.short_lived import RESERVED_NAMES, ReservedName

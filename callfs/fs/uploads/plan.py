@@ -52,7 +52,7 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def last_key_id(self) -> str | None:
-        """The stored key or session that last added to the upload, which ends with it."""
+        """The stored key or session that last added to the upload."""
         return self.key_id if self.continued_by is None else self.continued_by or None
 
     @property

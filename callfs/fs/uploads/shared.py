@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, closing, suppress
+from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -31,6 +32,7 @@ from callfs.errors import (
 from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.buckets.parts import Completion, MultipartUpload, publish_joined, read_parts
 from callfs.fs.context import FileContext
+from callfs.fs.leftovers import with_room
 from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.fs.quotas import check_size
 from callfs.fs.uploads.appending import Append
@@ -124,7 +126,9 @@ class SharedUploads:
     async def create(self, principal: Principal, plan: UploadPlan) -> Progress:
         """Create an upload, provided that it could be published in the current state."""
         plan = await admit_upload(self._context, principal, plan)
-        await self._check_quotas(principal, plan)
+        check = partial(self._check_quotas, principal, plan)
+        # The parts of a concatenation may be from an earlier credential.
+        await (check() if plan.is_final else with_room(self._context, check, principal.user, plan.path))
         progress = _progress_of(await self._begin(principal, plan))
         return await self._complete(principal, progress.id) if progress.awaits_publication else progress
 

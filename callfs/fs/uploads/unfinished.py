@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -28,12 +29,13 @@ from callfs.errors import (
     KeyUnavailable,
     OutcomeUnknown,
     PermissionDenied,
+    QuotaExceeded,
     RateLimited,
     ResourceLocked,
     RetryableError,
 )
-from callfs.fs.accounts.leftovers import Endings
 from callfs.fs.context import FileContext
+from callfs.fs.leftovers import Endings, with_room
 from callfs.fs.upload_limits import UploadCounts, Uploader
 from callfs.fs.uploads.errors import (
     TRANSIENT_ERRORS,
@@ -219,8 +221,22 @@ class UnfinishedUploads:
                 "a node without a disk has no resumable uploads until all nodes are upgraded; PUT the whole file"
             )
         plan = await admit_upload(self.context, principal, plan)
-        with suppress(RetryableError):
+        try:
+            created = await self._create_within_limits(principal, plan)
+        except (QuotaExceeded, RateLimited):
+            if plan.is_final:  # its parts may be from an earlier credential
+                raise
             await self.remove_abandoned(principal.user)
+            created = await with_room(
+                self.context, partial(self._create_within_limits, principal, plan), principal.user
+            )
+        return (
+            self._progress(created)
+            if plan.length or plan.is_part
+            else await self._publish_and_wait(principal, created)
+        )
+
+    async def _create_within_limits(self, principal: Principal, plan: UploadPlan) -> _Upload:
         await self._reservation(principal, plan).check(0 if plan.deferred else plan.length)
         context = self.context
         upload_id = await context.new_blob_id(LocalPlacement(context.settings.instance_id))
@@ -231,12 +247,7 @@ class UnfinishedUploads:
                     f"you have {limit} unfinished uploads on this node; finish or delete some first", 60
                 )
             # Register the upload even if the client disconnects, or its reserved space would never be released.
-            created = await context.background.shield(self._create(upload_id, plan))
-        return (
-            self._progress(created)
-            if plan.length or plan.is_part
-            else await self._publish_and_wait(principal, created)
-        )
+            return await context.background.shield(self._create(upload_id, plan))
 
     async def peek(self, principal: Principal, upload_id: str) -> Progress:
         """Return the state of an upload or its result, without interrupting or publishing it."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -21,6 +22,7 @@ from callfs.errors import (
 )
 from callfs.fs.admission import check_early
 from callfs.fs.context import FileContext, locked
+from callfs.fs.leftovers import with_room
 from callfs.fs.namespace import set_attributes
 from callfs.fs.quotas import Guard, apply_with_usage, check_size
 from callfs.fs.write.encryption import refuse_plaintext
@@ -165,7 +167,9 @@ class Publisher:
 
     def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> Awaitable[int | None]:
         """See :func:`callfs.fs.quotas.check_size`."""
-        return check_size(self.context, self.principal, chain, existing, size, path=self.path, will_recheck=True)
+        context, principal = self.context, self.principal
+        check = partial(check_size, context, principal, chain, existing, size, path=self.path, will_recheck=True)
+        return with_room(context, check, principal.user)
 
     def _confine(self, chain: Sequence[Inode]) -> None:
         """

@@ -79,6 +79,7 @@ class EarlyPurge(PeriodicService):
             )
         )
         self._context = context
+        self._space = disk
         self._is_tiering = is_tiering
         self._delayed_bytes = 0
         self._may_have_record = True
@@ -96,6 +97,10 @@ class EarlyPurge(PeriodicService):
         """An estimate of the space on this node's disk that ordinary history and replaced blobs would give up."""
         history = 0 if self._disk is None or self._disk.is_sparing else self._disk.candidates.weight
         return history + self._delayed_bytes
+
+    async def is_disk_low(self) -> bool:
+        """Return whether this node's disk has less free space than the background purge aims for."""
+        return self._space is not None and (await self._space.measure())[0] < await self._space.low_bytes()
 
     @returns_deferred
     async def handle(self, data: bytes) -> bytes:

@@ -6,10 +6,10 @@ Releases what a credential that has ended still holds, so that it blocks nobody'
 ============================  ==================================================================================
 Held                          Released
 ============================  ==================================================================================
-Write lock                    By :func:`release_leftovers`: before a change to an account is acknowledged, and
+Write lock                    By :func:`release_locks`: before a change to an account is acknowledged, and
                               periodically, which covers expiry and crashes
-Multipart or shared upload    The same
-Upload on a node's disk       By that node: periodically, and before it admits another upload of the user
+Unfinished upload             Only once a quota, a limit or a disk needs its place. Until then, its user can
+                              resume it with another credential, as after a key rotation.
 Name of an exclusive open     By the next open that wants the name
 ============================  ==================================================================================
 
@@ -19,20 +19,22 @@ commit. Upload marks and deliveries affect only their own key. Retention and leg
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
+from typing import TypeVar
 
-from callfs.errors import Conflict, NotFound
+from callfs import paths
+from callfs.errors import Conflict, NotFound, QuotaExceeded, RateLimited
 from callfs.fs.context import FileContext
 from callfs.fs.open_multipart import UnfinishedMultipart
-from callfs.metadata.accounts import KEYS, SESSIONS, USERS, is_session, session_expiry
+from callfs.fs.usage.open_uploads import UploadSummary
+from callfs.metadata.accounts import KEYS, SESSIONS, USERS, is_session
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.features import Feature
-from callfs.storage.context import microseconds
+from callfs.metadata.quotas import quotas_along
 
-RESUME_SECONDS = 86_400
-"""How long an upload outlasts the expiry of its credential, so that its user can sign in again and resume it."""
+R = TypeVar("R")
 
 
 class Endings:
@@ -40,50 +42,43 @@ class Endings:
 
     def __init__(self, context: FileContext) -> None:
         self._context = context
-        self._known: dict[tuple[str, int], bool] = {}
+        self._known: dict[str, bool] = {}
 
-    async def has_ended(self, key_id: str | None, grace_seconds: int = 0) -> bool:
+    async def has_ended(self, key_id: str | None) -> bool:
         """
         Return whether a key or session has ended for all nodes.
 
         :param key_id: ``None`` for a key in the configuration, which cannot be told from its user's other ones.
-        :param grace_seconds: the time for which one that has only expired or been replaced does not count.
         """
         if key_id is None:
             return False
-        if (key_id, grace_seconds) not in self._known:
-            self._known[key_id, grace_seconds] = await self._read(key_id, microseconds(grace_seconds))
-        return self._known[key_id, grace_seconds]
+        if key_id not in self._known:
+            self._known[key_id] = await self._read(key_id)
+        return self._known[key_id]
 
     async def is_abandoned(self, key_id: str | None) -> bool:
-        """Return whether to delete an unfinished upload, given the last credential that added to it."""
+        """Return whether an unfinished upload must make way, given the last credential that added to it."""
         if not self._context.metadata.supports(Feature.FORMAT_6):
             return False  # older nodes do not record that another key has continued it
-        return await self.has_ended(key_id, RESUME_SECONDS) and not await self._context.is_rewound()
+        return await self.has_ended(key_id) and not await self._context.is_rewound()
 
-    async def _read(self, key_id: str, grace: int) -> bool:
+    async def _read(self, key_id: str) -> bool:
         context = self._context
         if await context.users.credential(key_id) is not None:
             return False
         # A refusal by this node is no proof, because it also depends on the node's configuration and clock.
         stored = await (SESSIONS if is_session(key_id) else KEYS).read(context.metadata, key_id)
         if stored is None:
-            if is_session(key_id) and grace and session_expiry(key_id) <= context.credential_time():
-                return session_expiry(key_id) + grace <= context.earliest()  # any sign-in deletes such records
             return True
         key, user = stored.value, await USERS.read(context.metadata, stored.value.user)
         if user is None or user.value.id != key.user_id or user.value.is_disabled:
             return True
-        if key.replaced_at is not None and grace:
-            return key.replaced_at + grace <= context.earliest()
-        return key.session_epoch not in (None, user.value.session_epoch) or key.is_expired(
-            context.earliest() - grace
-        )
+        return key.session_epoch not in (None, user.value.session_epoch) or key.is_expired(context.earliest())
 
 
-async def release_leftovers(context: FileContext, only: Collection[str] | None = None) -> None:
+async def release_locks(context: FileContext, only: Collection[str] | None = None) -> None:
     """
-    Delete the locks and the stored uploads of ended credentials. All nodes may do so concurrently.
+    Delete the locks of ended credentials. All nodes may do so concurrently.
 
     :param only: the record keys of the users, keys and sessions to check, or ``None`` for all.
     """
@@ -100,7 +95,42 @@ async def release_leftovers(context: FileContext, only: Collection[str] | None =
             writes = tuple(lock_records.delete([lock]))
             with suppress(Conflict):  # it was released, or another key has refreshed it
                 await metadata.apply(WriteRecords(at=context.now(), lock="expired locks", writes=writes))
-    for upload in await context.usage.uploads.all(metadata):
-        if is_selected(upload.uploader.user, upload.last_key_id) and await endings.is_abandoned(upload.last_key_id):
-            with suppress(NotFound):
-                await UnfinishedMultipart(context).abort(upload.id)
+
+
+async def abort_abandoned(context: FileContext, uploads: Iterable[UploadSummary]) -> bool:
+    """Abort the abandoned ones among some stored uploads, and return whether there were any."""
+    endings = Endings(context)
+    abandoned = [upload for upload in uploads if await endings.is_abandoned(upload.last_key_id)]
+    for upload in abandoned:
+        with suppress(NotFound):
+            await UnfinishedMultipart(context).abort(upload.id)
+    return bool(abandoned)
+
+
+async def make_room(context: FileContext, user: str, path: str = "", spared_id: str = "") -> bool:
+    """
+    Abort the abandoned stored uploads that count against a refused write, and return whether there were any.
+
+    :param path: the path of a stored upload. Only those share a directory's quota with other users' uploads.
+    :param spared_id: the upload that the write continues.
+    """
+    metadata = context.metadata
+    limited = [part[-1].path for part, _ in quotas_along(await metadata.get_chain(path))] if path else []
+
+    def competes(upload: UploadSummary) -> bool:
+        return upload.uploader.user == user or any(paths.is_within(upload.path, each) for each in limited)
+
+    uploads = await context.usage.uploads.all(metadata)
+    return await abort_abandoned(context, [each for each in uploads if each.id != spared_id and competes(each)])
+
+
+async def with_room(
+    context: FileContext, admit: Callable[[], Awaitable[R]], user: str, path: str = "", spared_id: str = ""
+) -> R:
+    """Run an admission check, and repeat it if a quota or limit refuses and :func:`make_room` has had an effect."""
+    try:
+        return await admit()
+    except (QuotaExceeded, RateLimited):
+        if not await make_room(context, user, path, spared_id):
+            raise
+    return await admit()
