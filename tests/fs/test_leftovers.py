@@ -39,6 +39,7 @@ class TestLeftovers(AccountCase):
         await self.hold(await self.accounts.keys.create("alice"), "/share/other")
         self.is_disk_low = False
         job = LeftoversJob(self.node.context, self.node, lambda: succeed(self.is_disk_low))
+        self.job = job.job
         job.startService()
         self.addCleanup(job.stopService)
 
@@ -75,7 +76,7 @@ class TestLeftovers(AccountCase):
         await self.advance(INTERVAL_SECONDS)
         assert await self.held() == ALL - {"lock"}
         self.is_disk_low = True
-        await self.advance(INTERVAL_SECONDS)
+        await self.job.run()
         self.is_disk_low = False
         assert (await self.held(), await self.held("/share/other")) == (set(), ALL)
 
@@ -166,7 +167,7 @@ class TestLeftovers(AccountCase):
             await uploads.receive(new, upload_id, 0, MemoryBody(b"a"))
         await self.done(self.accounts.keys.revoke(old_id))
         self.is_disk_low = True
-        await self.advance(INTERVAL_SECONDS)
+        await self.job.run()
         self.is_disk_low = False
         assert await self.held() == ALL
         await self.done(self.accounts.keys.revoke(new.key_id))
