@@ -165,6 +165,8 @@ def test_a_permanent_deletion_needs_no_space(start, disk):
     node = start(blobs_on(disk), database_on(disk), PROTECTED)
     alice = node.client()
     alice.stored("/live", SMALL)
+    assert alice.delete("/live").get("x-callfs-retained-unless-full") is None
+    assert alice.request("POST", "/v1/history/live").status == 200
     for path in ("/kept", "/unwanted"):
         discard(alice, path, bytes(8 * MIB))
     disk.fill()

@@ -67,8 +67,7 @@ def test_stranded_files_are_restored_as_copies(page, office, team):
     office.erin.remove(f"{team}/trip", recursive=True)
     page.goto(f"{office.daemon.origin}/#trash{team}")
     expect(page.get_by_text("Your file from another member's private folder")).to_have_count(2)
-    page.get_by_label("Select all").check()
-    button(page.locator(".trash-bar"), "Restore").click()
+    button(row(page, "trip"), "Restore").click()
     button(dialog(page), "Restore").click()
     page.wait_for_selector("text=Restored 3 items.")
     for name in ("a.txt", "day 2/b.txt"):

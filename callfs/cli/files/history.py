@@ -214,7 +214,12 @@ def _note_readers(client: Client, remote: RemotePath, entry: Entry, failures: Fa
     """Say who else can read an entry that was restored to a destination, and who is kept from a restored one."""
     try:
         found = client.access(entry.path, links=False)
-    except CallFSError:  # the restore has succeeded, even on an older server or if the user cannot read it
+    except CallFSError as error:  # the restore has succeeded, even on an older server or if the user cannot read it
+        if isinstance(error, PermissionDenied) and entry.is_directory:
+            failures.note(
+                f"{entry.path} is private to {entry.owner}; if it has files of yours, ask them, or delete it again "
+                "and restore with --stranded --to PATH"
+            )
         return
     others = [each for each in found.grants if each.covers_new_files and each.subject != f"user:{found.user}"]
     readers = {each.subject for each in others if each.blocked_by is None}

@@ -12,6 +12,7 @@ from twisted.internet.task import deferLater
 
 from callfs import paths
 from callfs.errors import BadRequest, Conflict, FileNotFound, NotADirectory, PermissionDenied
+from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.devices import Device, Devices
 from callfs.fs.history.access_report import AccessReport
@@ -36,6 +37,7 @@ from callfs.metadata.history.access import access_to_item
 from callfs.metadata.history.authors import Actor
 from callfs.metadata.history.items import HISTORY_KINDS, Kind, unfinished_path
 from callfs.metadata.history.periods import NEVER
+from callfs.metadata.history.policy import SECOND
 from callfs.metadata.history.traces import NO_NAME, Cause, Trace
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Inode, Level, Principal
@@ -158,6 +160,11 @@ class History:
         scan = partial(search.scan, path, recursive, by_time=(kinds or HISTORY_KINDS) if by_time else None)
         return await self._page(f"newest {path}" if by_time else f"list {path}", scan, kinds, cursor, limit)
 
+    def is_protected(self, item: Item) -> bool:
+        """Return whether no shortage can purge a deleted entry before it expires."""
+        period = item.retained.expires_at - item.retained.at
+        return item.is_firm or 0 < period <= self._context.quotas.protected_seconds * SECOND
+
     async def first_items(self, principal: Principal, path: str, limit: int) -> ItemPage:
         """Like a recursive :meth:`list`, but without the stranded files, which can be parts of other items."""
         return await self._page(
@@ -262,6 +269,12 @@ class History:
             if version is None and await self._has_unfinished(principal, path):
                 raise FileNotFound(
                     f"the history has only an unfinished upload to {path}; restore {unfinished_path(path)}"
+                ) from None
+            access = await access_to(self._context.metadata, principal, path)
+            if access.inode.is_directory and not access.level and access.may_delete():
+                raise FileNotFound(
+                    f"{access.inode.path} is private to {access.inode.owner}; ask them for {path}, because your "
+                    "files in that directory are in your trash only once they or it are deleted"
                 ) from None
             raise
         losses, _ = await self.losses(principal, path, recursive=False) if version is None else ((), None)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Annotated
 from urllib.parse import quote
 
@@ -333,12 +333,14 @@ def readers_header(outcome: str | None) -> dict[str, str]:
     return {} if outcome is None else {"X-CallFS-Readers": outcome}
 
 
-def retention_headers(item: Item | None, principal: Principal) -> dict[str, str]:
+def retention_headers(
+    item: Item | None, principal: Principal, is_protected: Callable[[Item], bool]
+) -> dict[str, str]:
     """Return the headers that tell a client how to undo its DELETE request, if the entry was retained."""
     if item is None:
         return {}
     shortages = "disk" if principal.quota is None else "disk, quota"
-    return ({} if item.is_firm else {"X-CallFS-Retained-Unless-Full": shortages}) | {
+    return ({} if is_protected(item) else {"X-CallFS-Retained-Unless-Full": shortages}) | {
         "X-CallFS-Version": item.version,
         "X-CallFS-Retained-At": rfc3339(item.retained.at),
         "X-CallFS-Retained-Until": rfc3339(item.retained.expires_at),

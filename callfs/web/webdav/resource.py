@@ -140,7 +140,9 @@ class WebdavResource:
         item = await self._filesystem.session(request.principal).remove(
             inode.path, recursive=True, preconditions=conditions.target, is_save=True
         )
-        return Response(status=204, headers=retention_headers(item, request.principal))
+        return Response(
+            status=204, headers=retention_headers(item, request.principal, self._filesystem.history.is_protected)
+        )
 
     @route(router, PATTERN, methods=("MKCOL",))
     async def mkcol(self, request: Request) -> Response:

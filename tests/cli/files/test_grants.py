@@ -181,6 +181,8 @@ def test_copying_stranded_files(run, files, home):
     files.write(f"{home}/copies/a", b"in the way")
     run("trash", "restore", trip, "--stranded", "--to", f"{home}/copies", status=5)
     assert [files.read(f"{home}/copies/{name}") for name in ("a", "sub/b")] == [b"in the way", b"sub/b"]
+    assert "--stranded" in run("trash", "restore", trip).stderr
+    assert "private to bob" in run("trash", "restore", f"{trip}/a", status=3).stderr
 
 
 @pytest.mark.parametrize("kind", ["user", "group"])

@@ -346,7 +346,9 @@ class FileResource:
             preconditions=await self._preconditions(request),
             permanent=parse_boolean("permanent", request.query("permanent")),
         )
-        return Response(status=204, headers=retention_headers(item, request.principal))
+        return Response(
+            status=204, headers=retention_headers(item, request.principal, self._filesystem.history.is_protected)
+        )
 
     async def _preconditions(self, request: Request) -> Preconditions:
         given = conditional.write_preconditions(request.headers)

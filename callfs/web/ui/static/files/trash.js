@@ -159,7 +159,12 @@ function Trash({ me, scope, version }) {
     if (hasChanged) result.reload();
   };
   const everything = async () => (setStatus("Loading…"), (await loadItems(scope, version, Infinity)).items);
-  const restoreItems = (chosen, isPartial) => restoreAll(chosen, { isPartial, setStatus }).then(() => true);
+  async function restoreItems(chosen, isPartial) {
+    // A private folder would take the user's stranded files out of the trash, and out of reach.
+    const inside = items.filter((item) => item.stranded && chosen.some((each) => isFolder(each) && isWithin(item.path, each.path)));
+    await restoreAll([...new Set([...chosen, ...inside])], { isPartial, setStatus });
+    return true;
+  }
   async function purgeItems(chosen, title, isPartial) {
     const count = chosen.filter((item) => item.retained_by !== me.user).length;
     const warning = [
@@ -219,7 +224,7 @@ function Trash({ me, scope, version }) {
       ${leavesOlder && html`<p class="hint">More items are not loaded yet. <button onClick=${action(selectEverything)}>Select those too</button></p>`}
       <ul class="trash-list" aria-label="Deleted items">${matches.slice(0, shown).map(row)}</ul>
       ${(matches.length > shown || (hasMore && !wantsAll)) && html`<p><button onClick=${showMore}>Show more</button></p>`}
-      ${!version && items.some((item) => !item.firm) && html`<p class="hint">Items can be purged sooner if a disk or a quota fills up.</p>`}
+      ${!version && items.some((item) => !item.firm) && html`<p class="hint">Items can be purged sooner if a disk or a quota fills up, unless the server protects its history.</p>`}
     `;
   }
   return html`
