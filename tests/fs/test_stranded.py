@@ -143,6 +143,12 @@ class TestStrandedFiles(IdentityCase):
         for path in ("sub/b", "sub/secret", "sub"):
             await self.remove(f"/team/trip/{path}", CARL)
             assert await self.stranded() == FILES
+        assert await self.stranded(ERIN) == {}
+        reader = Principal("reader", is_restricted=True)
+        await self.grant("/team", "user:reader", Level.READ)
+        for principal in (DORA, CARL, reader):
+            error = await self.refused(FileNotFound, self.history.restore(principal, "/team/trip/missing"))
+            assert ("private to carl" in error.message) == (principal is DORA)
         await self.close(mode=0o755)
         assert await self.stranded() == {"/team/trip/sub/b": b"b"}
 
