@@ -190,6 +190,8 @@ class Rollback:
     The result of a rollback.
 
     :ivar newer: the number of files that were created after the time and left in place.
+    :ivar newer_changed: the number of files that the user or key created after the time and then overwrote or
+        deleted. Only a rollback to a later time restores them.
     :ivar warnings: the reasons why the history may lack changes, and a sentence for each lost way in.
     :ivar reopened: the ways in that work again.
     :ivar lost: the ways in that led to the recovered entries and no longer do.
@@ -200,6 +202,7 @@ class Rollback:
     warnings: tuple[str, ...]
     reopened: tuple[WayIn, ...] = ()
     lost: tuple[WayIn, ...] = ()
+    newer_changed: int = 0
 
     @property
     def is_complete(self) -> bool:
@@ -314,7 +317,7 @@ class HistoryMethods(BaseClient, ABC):
         :param trash_new: whether the files that only this user or key wrote go to the trash.
         :param on_step: called with each step as soon as the server has reported it.
         """
-        steps, newer, warnings = list[RollbackStep](), 0, dict[str, None]()
+        steps, newer, newer_changed, warnings = list[RollbackStep](), 0, 0, dict[str, None]()
         reopened, lost = dict[WayIn, None](), dict[WayIn, None]()
         query = _query(to=time_text(to, "to"), dry_run=dry_run, renames=renames)
         query |= _query(user=_limit(user, "user"), key=_limit(key_id, "key_id"), trash_new=trash_new)
@@ -324,11 +327,17 @@ class HistoryMethods(BaseClient, ABC):
                 if on_step is not None:
                     on_step(step)
             newer += page["newer"]
+            newer_changed += page.get("newer_changed", 0)
             warnings |= dict.fromkeys(page["warnings"])
             reopened |= dict.fromkeys(_parse_ways(page, "reopened"))
             lost |= dict.fromkeys(_parse_ways(page, "lost"))
         return Rollback(
-            steps=tuple(steps), newer=newer, warnings=tuple(warnings), reopened=tuple(reopened), lost=tuple(lost)
+            steps=tuple(steps),
+            newer=newer,
+            warnings=tuple(warnings),
+            reopened=tuple(reopened),
+            lost=tuple(lost),
+            newer_changed=newer_changed,
         )
 
     def device_activity(self, path: ServerPath = "/", since: datetime | None = None) -> tuple[DeviceActivity, ...]:

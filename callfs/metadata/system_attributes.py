@@ -104,6 +104,7 @@ RESTORED = _declare(":restored", Scope.VERSION, Feature.FORMAT_3, Trait.KEPT_IN_
 EDITS = _declare(":edits", Scope.VERSION, Feature.FORMAT_6, Trait.KEPT_IN_TRACE)
 LAST_MOVE = _declare(":moved", Scope.INODE, Feature.FORMAT_6, Trait.KEPT_IN_TRACE)
 SUPPLANTED = _declare(":supplanted", Scope.VERSION, Feature.FORMAT_6, Trait.KEPT_IN_TRACE, Trait.REMOVED_BY_RESTORE)
+DISCARDED = _declare(":discarded", Scope.VERSION, Feature.FORMAT_6, Trait.REMOVED_BY_RESTORE)
 """The attributes of :mod:`callfs.metadata.history.authors`."""
 KEPT_SINCE = _declare(":kept-since", Scope.INODE, Feature.FORMAT_4)
 """The timestamp at which a directory's history was last turned on."""

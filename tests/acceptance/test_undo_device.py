@@ -92,16 +92,36 @@ def test_s3_and_tokens(node, files):
     assert contents(files, "/bucket") == before
 
 
-def test_the_command_line_in_a_full_directory(node, files, tmp_path):
-    def run(*arguments, status=0):
+@pytest.fixture
+def command(node, tmp_path):
+    def run(*arguments, status=0, user="alice", answer=None):
         environment = {
             "CALLFS_CLIENT_URL": node.origin,
-            "CALLFS_CLIENT_KEY": node.keys["alice"],
+            "CALLFS_CLIENT_KEY": node.keys[user],
             "XDG_CONFIG_HOME": str(tmp_path),
         }
-        ran = CliRunner().invoke(main, arguments, env=environment, catch_exceptions=False)
+        ran = CliRunner().invoke(main, arguments, answer, env=environment, catch_exceptions=False)
         assert ran.exit_code == status, ran.output
-        return ran.stdout.splitlines()
+        return ran
+
+    return run
+
+
+def test_a_time_that_is_too_early_gets_a_remark(node, files, command):
+    key, early = files.create_key(), now()
+    with Client(node.origin, key.key) as laptop:
+        laptop.write("/early/photo", b"good")
+        right = now()
+        laptop.write("/early/photo", b"junk")
+    undo = ["rollback", "/early", "--key", key.id, "--trash-new", "--to"]
+    assert "created 1 file after that time and later overwrote" in command(*undo, early.isoformat()).stderr
+    assert command(*undo, right.isoformat()).stderr == ""
+    assert files.read("/early/photo") == b"good"
+
+
+def test_the_command_line_in_a_full_directory(node, files, command):
+    def run(*arguments, status=0):
+        return command(*arguments, status=status).stdout.splitlines()
 
     for name in "ab":
         files.write(f"/cli/{name}", bytes(100))

@@ -55,6 +55,23 @@ def test_undoing_a_device_in_a_folder(tablet, page, office, team):
     assert [office.erin.read(f"{team}/{name}") for name in ("a", "b", "new")] == [b"original", b"original", b""]
 
 
+def test_a_time_that_may_be_too_early_and_a_user_with_only_a_link(tablet, page, office, team):
+    def add_link(route):
+        devices = route.fetch().json()["devices"]
+        link = {name: devices[0][name] for name in ("changes", "first_at", "last_at")}
+        route.fulfill(
+            json={"devices": [*devices, *(link | {"user": "zoe", "kind": kind} for kind in ("link", "job"))]}
+        )
+
+    office.dana.write(f"{team}/new", b"ruined")
+    page.route("**/v1/rollback/**", add_link, times=1)
+    button(page, "Undo changes").click()
+    expect(page.get_by_label("Changes by")).to_contain_text("erin, from any device")
+    expect(page.get_by_label("Changes by")).not_to_contain_text("zoe")
+    preview(page, "dana, from any device")
+    expect(dialog(page)).to_contain_text("created 1 file and later overwrote or deleted the content. To restore it")
+
+
 def test_a_loss_and_an_interruption_are_not_a_success(tablet, page, office, team):
     office.admin.purge(f"{team}/a")
     button(page, "Undo changes").click()

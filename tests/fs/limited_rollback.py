@@ -77,6 +77,7 @@ class LimitedRollbackCase(RollbackCase):
     async def steps(self, *arguments, **options):
         pages = [page async for page in self.pages(*arguments, **options)]
         self.newer = sum(page.newer for page in pages)
+        self.newer_changed = sum(page.newer_changed for page in pages)
         self.warnings = [each for page in pages for each in (*page.warnings, *page.lost)]
         return [step for page in pages for step in page.steps]
 
@@ -85,10 +86,12 @@ class LimitedRollbackCase(RollbackCase):
         before = await self.state("/")
         planned = Counter(await self.steps(*arguments, **options, dry_run=True)), self.newer, self.warnings
         assert await self.state("/") == before
+        newer_changed = self.newer_changed
         done = await self.steps(*arguments, **options)
+        assert self.newer_changed == newer_changed
         difference = Counter(done) - planned[0], planned[0] - Counter(done)
         assert (Counter(done), self.newer, self.warnings) == planned, difference
         assert {action_of(each) for each in await self.steps(*arguments, **options)} <= {"keep", "problem"}
-        self.warnings = planned[2]
+        self.warnings, self.newer_changed = planned[2], newer_changed
         self.reasons = {step.path: step.problem or step.kept for step in done if step.problem or step.kept}
         return sorted(f"{action_of(step)} {step.path}" for step in done)

@@ -190,6 +190,50 @@ class TestRepeatedAndConcurrent(Case):
         assert reads[1] < 2.2 * reads[0]
 
 
+class TestTooEarly(Case):
+    """The laptop has uploaded good files, and has damaged them later."""
+
+    async def setUp(self):
+        await super().setUp()
+        names = ("written", "saved", "locked", "moved", "deleted", "intact")
+        self.good, self.early = {name: name for name in names}, await self.moment()
+        self.right = await self.originals(*names, principal=LAPTOP)
+        for name in ("written", "locked", "note"):
+            await self.put(f"/s/{name}", b"junk", LAPTOP)
+        await self.save("/s/saved", b"junk", style="aside")
+        for name in ("locked", "moved"):
+            await self.rename(f"/s/{name}", f"/s/{name}.x")
+        await self.remove("/s/deleted", LAPTOP)
+
+    async def check_repetitions(self, **options):
+        assert (await self.undo(self.early, trash_new=False, **options), self.newer_changed) == ([], 4)
+        await self.undo(self.early, **options)
+        assert (await self.files(), self.newer_changed) == ({}, 4)
+        for to in (self.right, self.early):
+            await self.undo(to, **options)
+            assert (await self.files(), self.reasons, self.newer_changed) == (self.good, {}, 0)
+
+    async def test_a_later_time_brings_back_the_files_of_a_key(self):
+        await self.check_repetitions()
+
+    async def test_a_later_time_brings_back_ones_own_files(self):
+        await self.check_repetitions(user="ann")
+
+    async def test_repaired_files_are_not_trashed(self):
+        await self.undo(self.right)
+        await self.put("/s/written", b"junk again", LAPTOP)
+        assert await self.undo(self.early) == ["trash /s/intact"]
+
+    async def test_other_rollbacks_and_deletions_are_not_affected(self):
+        await self.undo(self.early)
+        assert await self.undo(self.right, key_id=PHONE.key_id) == []
+        assert await self.undo(await self.moment()) == []
+        await self.history.restore(MEMBER, "/s/written")
+        await self.remove("/s/written", MEMBER)
+        await self.undo(self.right)
+        assert self.reasons == {"/s/written": "ben deleted it later"}
+
+
 class TestGaps(Case):
     async def test_a_new_directory_cannot_take_others_files_away_unnoticed(self):
         await self.share("/h", OWNER)

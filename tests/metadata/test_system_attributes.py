@@ -25,7 +25,7 @@ GROUPS = {
     (KEPT, 6, 3, 3): ":moved :reader-periods",
     (DROPPED, 3, 3, 3): ":restored :retention :version",
     (DROPPED, 4, 4, 3): ":public",
-    (DROPPED, 6, 6, 3): ":edits :supplanted",
+    (DROPPED, 6, 6, 3): ":discarded :edits :supplanted",
     (COPIED, 2, 2, 2): "renamed-from",
     (COPIED, 3, 3, 3): ":checksum :etag :imported :meta: :part-checksums :parts :tag: :upload",
     (COPIED, 5, 3, 3): ":crc",
@@ -36,7 +36,7 @@ EXPECTED = {name: row for row, names in GROUPS.items() for name in names.split()
 TRAITS = {
     Trait.NEVER_RETAINED: ":locked",
     Trait.RETAINED_ONLY_IN_VERSION: ":unfinished :version :retention",
-    Trait.REMOVED_BY_RESTORE: ":retained :supplanted :unfinished :inherited",
+    Trait.REMOVED_BY_RESTORE: ":retained :supplanted :discarded :unfinished :inherited",
     Trait.NOT_ROLLED_BACK: ":locked :lineage",
     Trait.KEPT_IN_TRACE: ":access :lineage :restored :edits :moved :supplanted",
     Trait.LISTED: ":version :etag :checksum",

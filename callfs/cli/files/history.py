@@ -493,9 +493,16 @@ def rollback(
             totals = {"restored": restored, "problems": counts["problem"], "newer": result.newer}
             totals |= {"moved": counts["move"]} if renames or is_limited else {}
             totals |= {"trashed": counts["trash"], "kept": counts["keep"]} if is_limited else {}
+            totals |= {"newer_changed": result.newer_changed} if is_limited else {}
             print_json(action="summary", **totals, warnings=warnings, dry_run=dry_run, **_way_fields(result))
         else:
             click.echo(_summary(counts, result.newer, dry_run))
+        if result.newer_changed:
+            failures.note(
+                f"this {'key' if key_id else 'user'} created {count_text(result.newer_changed, 'file')} after that "
+                "time and later overwrote or deleted the content; to restore it, repeat this with a later --to, "
+                "shortly before the damage"
+            )
 
 
 def _list_devices(path: str, since: datetime | None, as_json: bool) -> None:

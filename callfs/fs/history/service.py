@@ -98,6 +98,7 @@ class RollbackPage:
     A part of a rollback.
 
     :param newer: the number of files that were created later. They stay.
+    :param newer_changed: the number of files that the user or key created later, and then overwrote or deleted.
     :param warnings: the reasons why the steps may be incomplete. Only the first page has any.
     :param reopened: the ways in that work again. ``lost`` has those that do not lead to the recovered entries.
     """
@@ -108,6 +109,7 @@ class RollbackPage:
     cursor: str | None
     reopened: Sequence[WayIn]
     lost: Sequence[WayIn]
+    newer_changed: int = 0
 
 
 async def _newest(reader: ItemReader, path: str) -> FoundItem:
@@ -417,7 +419,13 @@ class History:
         warnings = [] if after else await rollback.check(access)
         cursor = await self._run_page(request, rollback.run(after), actions.steps)
         return RollbackPage(
-            actions.steps, actions.newer, warnings, cursor, tuple(report.reopened), tuple(report.lost)
+            actions.steps,
+            actions.newer,
+            warnings,
+            cursor,
+            tuple(report.reopened),
+            tuple(report.lost),
+            actions.newer_changed,
         )
 
     async def activity(

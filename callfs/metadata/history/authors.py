@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs.metadata.history.policy import rule_of
-from callfs.metadata.system_attributes import EDITS, LAST_MOVE, SUPPLANTED, with_attribute
+from callfs.metadata.system_attributes import DISCARDED, EDITS, LAST_MOVE, SUPPLANTED, with_attribute
 from callfs.model import Inode, Principal
 
 UNKNOWN = ""
@@ -162,6 +162,16 @@ def as_succeeded(predecessor: Inode, successor: Inode) -> Inode:
     """Return a file that becomes a version. It is marked if another file was moved over it, instead of an edit."""
     is_other = last_move(successor) is not None and origin_of(successor) != origin_of(predecessor)
     return with_attribute(predecessor, SUPPLANTED, "1" if is_other else None)
+
+
+def as_discarded(file: Inode) -> Inode:
+    """Return a file as a limited rollback moves it to the trash."""
+    return with_attribute(file, DISCARDED, "1")
+
+
+def is_discarded(file: Inode) -> bool:
+    """Return whether a file has the mark of :func:`as_discarded`."""
+    return DISCARDED in (file.headers or ())
 
 
 def is_supplanted(file: Inode) -> bool:

@@ -256,6 +256,8 @@ class RollbackPage(Struct):
 
     :param newer: the number of files created after the time that were left in place. With user or key, only
         those that nobody else wrote count.
+    :param newer_changed: the number of files that the user or key created after the time and then overwrote or
+        deleted, if any. Only a rollback to a later time restores them.
     :param warnings: the reasons why the history may lack changes, and a sentence for each lost way in.
     :param reopened: the ways in that work again, if any.
     :param lost: the ways in that led to the recovered entries and no longer do, if any.
@@ -267,6 +269,7 @@ class RollbackPage(Struct):
     reopened: Sequence[WayIn] | UnsetType = UNSET
     lost: Sequence[WayIn] | UnsetType = UNSET
     next_cursor: _NextCursor | UnsetType = UNSET
+    newer_changed: Count | UnsetType = UNSET
 
 
 def _reject_query(request: Request) -> None:
@@ -439,7 +442,15 @@ class HistoryResource:
             *(f"{way.description} no longer works for the recovered files" for way in page.lost),
         ]
         reopened, lost = _ways(page.reopened), _ways(page.lost)
-        return RollbackPage(steps, page.newer, warnings, reopened or UNSET, lost or UNSET, page.cursor or UNSET)
+        return RollbackPage(
+            steps,
+            page.newer,
+            warnings,
+            reopened or UNSET,
+            lost or UNSET,
+            page.cursor or UNSET,
+            page.newer_changed or UNSET,
+        )
 
     async def _roll_back(self, request: Request) -> FoundSteps:
         principal, path, cursor = request.principal, request.path, _cursor(request)

@@ -29,6 +29,7 @@ from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.fs.types import MoveRequest
 from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.decisions.namespace.restore import check_stays_shared
+from callfs.metadata.history.authors import is_discarded, last_edit
 from callfs.metadata.history.policy import SECOND, rule_of
 from callfs.model import Level, Preconditions, Principal
 from callfs.permissions import Access
@@ -42,6 +43,7 @@ class Actions:
 
     :param trash_new: whether the files that only the selected changes wrote go to the trash.
     :ivar newer: the number of such files so far that stay.
+    :ivar newer_changed: the number of new files so far that the selected changes also overwrote or deleted.
     """
 
     def __init__(
@@ -66,6 +68,7 @@ class Actions:
         self.placements = Placements(principal, self.entries, self.contents, selection, path, context.now())
         self.steps: list[Step] = []
         self.newer = 0
+        self.newer_changed = 0
 
     async def settle_name(self, entry: Entry) -> None:
         """Put an entry where it belongs, or report why it stays."""
@@ -174,6 +177,7 @@ class Actions:
                 await self._trash(file, spot)
             elif content.is_new:
                 self.newer += 1
+                self._count_overwritten(file)
         except REFUSALS as error:
             self.steps.append(Step(spot.path, False, problem=_problem(error)))
         if content.kept or content.problem:
@@ -187,6 +191,17 @@ class Actions:
             if (spot := (await self.placements.judge(entry)).spot) and self._may_change(spot):
                 self._check_trash(spot)
                 await self._trash(entry, spot)
+
+    async def count_deleted(self, file: Entry) -> None:
+        """Count a file that stays in the trash because the selected changes both created and deleted it."""
+        if not is_discarded(file.inode) and await self.contents.is_new(file):
+            with suppress(Conflict):
+                if (await self.placements.judge(file)).spot is None:
+                    self.newer_changed += 1
+
+    def _count_overwritten(self, file: Entry) -> None:
+        if (edit := last_edit(file.inode)) and edit.age and not edit.is_undo:
+            self.newer_changed += 1
 
     def _may_change(self, spot: Spot) -> bool:
         level = Access.along(self._principal, spot.chain).level_at(spot.path)
@@ -239,9 +254,13 @@ class Actions:
         raise Conflict(WAS_PRIVATE)
 
     async def _goes_to_trash(self, file: Entry) -> bool:
-        """Return whether a new file is to be trashed. It stays if somebody else has renamed or restored it."""
+        """Return whether a new file is to be trashed. It stays after a repair or a move by somebody else."""
+        if not self.trash_new:
+            return False
+        if (await self.contents.judge(file)).was_repaired or await self.placements.was_put_back(file):
+            return False
         moves = await self.entries.moves(file.inode, self._selection.after)
-        return self.trash_new and all(move.is_undo or self._selection.includes(move) for move, _ in moves)
+        return all(move.is_undo or self._selection.includes(move) for move, _ in moves)
 
     def _check_trash(self, spot: Spot) -> None:
         if not rule_of(spot.chain, self._context.now()).keep:
@@ -256,6 +275,7 @@ class Actions:
             await namespace.remove(self._context, self._principal, file.path, False, False, unchanged)
             self.entries.forget(trees=False)
         self.steps.append(Step(spot.path, False, is_trashed=True))
+        self._count_overwritten(file)
 
 
 def _tags(entry: Entry) -> tuple[str, ...] | None:

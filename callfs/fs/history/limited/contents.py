@@ -29,12 +29,14 @@ class Content:
 
     :param source_id: the version, or the editor's backup, whose content returns.
     :param is_new: whether the selected changes created the file, and nobody else has written it.
+    :param was_repaired: whether a rollback has restored a version of that new file.
     :param kept: why a selected change stays.
     :param since: when the resulting content became current.
     """
 
     source_id: str | None = None
     is_new: bool = False
+    was_repaired: bool = False
     kept: str | None = None
     problem: str | None = None
     since: int = NEVER
@@ -78,10 +80,12 @@ class Contents:
         if not selection.may_include(edit):
             return await self._judge_foreign(file, edit)
         timelines: dict[str, _Timeline] = {}
+        was_repaired = False
         while selection.includes(edit):
+            was_repaired |= any(each.is_undo for each in edits_of(content))
             began_at = edit.at - edit.run
             if edit.is_sole and began_at > selection.after:
-                return Content(is_new=selection.includes(known_edits(file.inode)[0]))
+                return Content(is_new=selection.includes(known_edits(file.inode)[0]), was_repaired=was_repaired)
             at = max(began_at - 1, selection.after)
             if (earlier := await self._content_at(file, at, timelines)) is None:
                 return Content(problem=await self._why_missing(file, at))

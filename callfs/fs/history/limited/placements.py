@@ -181,6 +181,16 @@ class Placements:
                     other = move.actor.user
         return Moves(departures, origin, overruled_by)
 
+    async def was_put_back(self, entry: Entry) -> bool:
+        """Return whether a rollback has restored an entry or moved it back, and not merely out of the way."""
+        arrival = entry.path
+        for move, departure in await self._entries.moves(entry.inode, self._selection.after):
+            source = departure.place.slot_path
+            if move.is_undo and not _DISPLACED.search(arrival) and _DISPLACED.split(source) != [arrival, ""]:
+                return True
+            arrival = source
+        return False
+
     async def _is_byproduct(self, entry: Entry) -> bool:
         return self._contents.is_own_backup(entry.inode) or await self._contents.is_new(entry)
 
@@ -234,9 +244,7 @@ class Placements:
         """Return whether an entry is live, or was deleted by a selected change."""
         if (item := entry.item) is None:
             return True
-        return self._selection.includes(item.retained) and not (
-            is_unfinished(item.inode) or is_earlier_content(item)
-        )
+        return self._selection.has_removed(item) and not (is_unfinished(item.inode) or is_earlier_content(item))
 
     async def _staying(self, entry: Entry) -> Placement:
         """Return the verdict that leaves an entry where it is stored."""

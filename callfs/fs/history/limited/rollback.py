@@ -141,7 +141,7 @@ class LimitedRollback:
         own = await self._placements.moves_of(entry)
         if not own.departures or own.departures[-1].version != departure.version:
             return
-        if entry.item and not self._selection.includes(entry.item.retained):
+        if entry.item and not self._selection.has_removed(entry.item):
             if self._is_visible(entry):
                 await self._report(departure, kept=f"{entry.item.retained.user} deleted it later")
         elif self._is_visible(entry) and self._placements.contains(entry.path):
@@ -234,7 +234,7 @@ class LimitedRollback:
         if item.access is None or (not item.is_readable and is_earlier_content(item)):
             if selection.may_include(retained) and await self._holds_others_work(item.inode):
                 await self._report_hidden(item.place.chain)
-        elif selection.includes(retained) and not is_earlier_content(item):
+        elif selection.has_removed(item) and not is_earlier_content(item):
             await self._settle_deleted(item.inode.id)
             return item.inode.is_directory and await self._context.metadata.get(item.hidden_path) is not None
         elif retained.kind is not Kind.OVERWRITTEN:
@@ -254,6 +254,8 @@ class LimitedRollback:
         if entry is None or entry.item is None:
             return
         await self._settle_unmoved(entry)
+        if self._is_visible(entry) and not entry.inode.is_directory:
+            await self._actions.count_deleted(entry)
         if self._actions.dry_run and not entry.inode.is_directory:
             await self._actions.settle_content(entry)
 

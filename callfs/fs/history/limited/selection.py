@@ -7,8 +7,9 @@ from dataclasses import dataclass
 from callfs.errors import NotFound
 from callfs.fs.context import FileContext
 from callfs.fs.devices import find_key
+from callfs.fs.history_items import FoundItem
 from callfs.metadata.accounts import REMOVED_USERS, USERS, is_name
-from callfs.metadata.history.authors import Actor, Edit, LastMove, last_edit
+from callfs.metadata.history.authors import Actor, Edit, LastMove, is_discarded, last_edit
 from callfs.metadata.history.items import Retained
 from callfs.model import Inode
 
@@ -39,6 +40,13 @@ class Selection:
         """Return whether a change is to be undone, or too little was recorded to rule that out."""
         is_unknown = not change.actor.credential and change.actor.user in ("", self.user)
         return self.includes(change) or (is_unknown and change.at > self.after)
+
+    def has_removed(self, item: FoundItem) -> bool:
+        """Return whether a selected change retained an item, or a rollback to an earlier time took it for new."""
+        if self.includes(item.retained):
+            return True
+        edit = last_edit(item.inode) if is_discarded(item.inode) else None
+        return edit is not None and self.has_actor(edit.actor) and edit.origin <= self.after < item.retained.at
 
     def has_made(self, inode: Inode) -> bool:
         """Return whether one selected credential created an entry, and made all its edits."""

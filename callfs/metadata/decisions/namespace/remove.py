@@ -36,7 +36,7 @@ from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.replaced import replaced_retention
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.history.authors import actor_of
+from callfs.metadata.history.authors import actor_of, as_discarded
 from callfs.metadata.history.items import Kind
 from callfs.metadata.history.policy import firm_keep
 from callfs.model import Inode, Level
@@ -69,6 +69,8 @@ def remove(command: Remove, facts: Facts, deletes_version: bool = False) -> Deci
     if command.is_save is True and not inode.is_directory:
         inode, saving = delete_for_save(facts, at, access, entries)
         chain = (*ancestors, inode)
+    if command.principal.is_undoing:
+        chain = (*ancestors, as_discarded(inode))
     is_marked = versioning_of(chain) is not None and not inode.is_directory and not deletes_version
     kind = Kind.VERSION if is_marked and outlives_replacement(chain, inode) else Kind.DELETED
     item, effects = retain_entry(facts, at, actor, chain, kind) if is_retainable else (None, [])

@@ -5,7 +5,7 @@ import { html, useLayoutEffect, useRef } from "../common/preact.js";
 import { Table } from "../common/widgets.js";
 
 /** @typedef {{path: string, problem: string | null, moved?: boolean, trashed?: boolean, kept?: string, displaced_to?: string}} Step */
-/** @typedef {{steps: Step[], warnings: string[], reopened: {description: string}[], newer: number}} Report */
+/** @typedef {{steps: Step[], warnings: string[], reopened: {description: string}[], newer: number, newerChanged: number}} Report */
 
 /** @param {Step} step */
 const kindOf = (step) => ["problem", "kept", "trashed", "moved"].find((kind) => step[/** @type {keyof Step} */ (kind)]) ?? "restored";
@@ -60,6 +60,12 @@ export function RollbackReport({ report, isPreview = false }) {
   return html`
     <p ref=${verdict} tabindex="-1" class=${isComplete(report) ? "verdict" : "verdict problem"}>${verdictOf(report, isPreview)}</p>
     ${report.warnings.map((text) => html`<p class="warning">${sentence(text)}</p>`)}
+    ${report.newerChanged > 0 && html`
+      <p class="warning">
+        These changes created ${countText(report.newerChanged, "file")} and later overwrote or deleted the content.
+        To restore it, choose a later time, shortly before the damage.
+      </p>
+    `}
     ${Object.entries(GROUPS).map(group)}
     ${report.reopened.map((way) => html`<p class="warning">This ${isPreview ? "reopens" : "has reopened"} ${way.description}.</p>`)}
     ${report.newer > 0 && html`<p class="hint">${countText(report.newer, "newer file stays", "newer files stay")} in place.</p>`}

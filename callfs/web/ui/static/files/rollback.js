@@ -53,13 +53,15 @@ function choicesOf(all, { device, allowsEverybody }) {
     filter: { key: each.key_id },
     activities: all.filter(({ key_id: id }) => id === each.key_id),
   });
+  // Jobs and the visitors of links only borrow a user's name, so a rollback of that user skips them.
+  const personal = all.filter((each) => each.kind !== "job" && each.kind !== "link");
   /** @param {string} user */
-  const ofUser = (user) => ({ text: `${personText(user)}, from any device`, filter: { user }, activities: all.filter((each) => each.user === user) });
+  const ofUser = (user) => ({ text: `${personText(user)}, from any device`, filter: { user }, activities: personal.filter((each) => each.user === user) });
   if (device) return [ofDevice(device)];
   const devices = new Map(all.filter((each) => each.key_id).map((each) => [each.key_id, each]));
   return [
     ...[...devices.values()].map(ofDevice).sort((a, b) => countOf(b) - countOf(a)),
-    ...[...new Set(all.map((each) => each.user))].filter(Boolean).sort().map(ofUser),
+    ...[...new Set(personal.map((each) => each.user))].filter(Boolean).sort().map(ofUser),
     ...(allowsEverybody ? [{ text: "Everybody", filter: {}, activities: all }] : []),
   ];
 }
@@ -80,7 +82,7 @@ function activityText(choice) {
  */
 async function runRollback(path, query, onProgress, signal) {
   /** @type {Report} */
-  const report = { steps: [], warnings: [], reopened: [], newer: 0 };
+  const report = { steps: [], warnings: [], reopened: [], newer: 0, newerChanged: 0 };
   let cursor;
   try {
     do {
@@ -89,6 +91,7 @@ async function runRollback(path, query, onProgress, signal) {
       report.warnings.push(...page.warnings);
       report.reopened.push(...(page.reopened ?? []));
       report.newer += page.newer;
+      report.newerChanged += page.newer_changed ?? 0;
       onProgress(report.steps.length);
       cursor = page.next_cursor;
     } while (cursor);
@@ -144,7 +147,7 @@ function Rollback({ path, choices, close }) {
     <${Form} hidden=${Boolean(plan)} label="Preview" cancel=${() => close()} submit=${preview}>
       <p>This applies to ${path === "/" ? "all folders that you can change" : html`<bdi>${path}</bdi> and its subfolders`}.</p>
       <${Field} label="Changes by" options=${choices.map(({ text }, index) => [index, text])} onChange=${onChange} hint=${activityText(choice)} />
-      <${Field} label="Since" name="since" type="datetime-local" step="1" required hint="Choose a time before the damage began. Earlier changes stay." />
+      <${Field} label="Since" name="since" type="datetime-local" step="1" required hint="Choose a time shortly before the damage. Earlier changes stay." />
       ${isLimited && html`<${Check} name="trashes" label="Also move its new files to the trash, unless somebody else has changed them" />`}
       ${status}
     <//>
