@@ -80,6 +80,7 @@ class HistoryItem:
     :ivar is_stranded: whether it is your file in another user's private directory. Its restore needs a destination.
     :ivar device: the credential that ``retained_by`` used. Servers up to 0.5.0 do not report it.
     :ivar written_by: the credential that wrote this content, if it was recorded.
+    :ivar written_at: when it did so, by the server's clock.
     """
 
     entry: Entry
@@ -93,6 +94,7 @@ class HistoryItem:
     is_stranded: bool = False
     device: Device | None = None
     written_by: Device | None = None
+    written_at: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -433,6 +435,7 @@ def _parse_item(item: Mapping[str, Any]) -> HistoryItem:
         is_partial=item["partial"],
         device=_parse_device(item["device"]) if "device" in item else None,
         written_by=_parse_device(item["written_by"]) if "written_by" in item else None,
+        written_at=datetime.fromisoformat(item["written_at"]) if "written_at" in item else None,
     )
 
 

@@ -129,6 +129,27 @@ def test_recovery_with_a_full_quota_allowance_and_disk(start, disk, directory):
     eventually(lambda: not alarms(node))
 
 
+@follows_advice("callfs.jobs.health.refusals", "callfs trash empty PATH --key ID")
+@pytest.mark.parametrize("directory", ["/home/dave", "/share"])
+def test_destroying_a_devices_junk_allows_writes_again(start_daemon, directory):
+    node = start_daemon(PROTECTED)
+    set_history(node, "/", overwrites=True)
+    dave, admin = add_dave(node, "4000B"), node.client("carol")
+    remote(node, admin, "mkdir", "/share", "--share-with", "dave")
+    key = send(dave, "POST", "/v1/keys").json()
+    laptop, good = Caller(node, "dave", key["key"]), discard(dave, f"{directory}/good", b"good")
+    since = datetime.now(UTC).isoformat()
+    for number in range(30):
+        if laptop.put(f"{directory}/{number}", bytes(1000)).status == 201 and number:
+            assert laptop.delete(f"{directory}/{number}").status == 204
+    remote(node, dave, "rollback", "/", "--key", key["id"], "--to", since, "--trash-new")
+    check_refusal(dave.put(f"{directory}/new", bytes(3000)))
+    manager = admin if directory == "/share" else dave
+    remote(node, manager, "trash", "empty", "/", "--key", key["id"], "--since", since, "--yes")
+    dave.stored(f"{directory}/new", bytes(3000))
+    assert trash(dave) == [good]
+
+
 def refusal_of_a_directory(client):
     """Create directories until the process has noticed that the store lacks its headroom."""
 

@@ -148,6 +148,39 @@ def test_the_command_line_in_a_full_directory(node, files, command):
     ]
 
 
+def test_emptying_only_what_a_key_wrote(node, files, command):
+    def history():
+        return sorted((item.entry.name, item.entry.size) for item in files.history("/junk", recursive=True))
+
+    key = files.create_key()
+    with Client(node.origin, key.key) as laptop:
+        for size in (1, 2):
+            laptop.write("/junk/photo", bytes(size))
+        since = now().isoformat()
+        for size in (3, 4):
+            files.write("/junk/shared", bytes(size))
+        laptop.write("/junk/late", bytes(5))
+        for name in ("photo", "photo", "shared", "late", "gone", "tree/file"):
+            laptop.write(f"/junk/{name}", bytes(100))
+        laptop.move("/junk/photo", "/junk/photo.locked")
+        for name in ("shared", "gone", "tree"):
+            laptop.remove(f"/junk/{name}", recursive=True)
+    empty = ["trash", "empty", "/junk", "--key", key.id, "--since", since]
+    for wrong in (empty[:5], empty[:3] + empty[5:], [*empty, "--version", "1"]):
+        command(*wrong, "--yes", status=2)
+    refusal = command(*empty, "--yes", status=1).stderr
+    command(*refusal.partition("first run: callfs ")[2].split())
+    before = history()
+    asked = command(*empty, user="carol", answer="n", status=1).stderr
+    for text in ("4 items (400 B)", "keeping 1 version", "keeping 1 directory", "remain of 1 deleted file"):
+        assert text in asked
+    assert history() == before
+    assert command(*empty, "--yes", user="carol").stdout == "Permanently deleted 4 items.\n"
+    assert command(*empty, user="carol").stdout == "Permanently deleted 0 items.\n"
+    assert history() == [("late", 5), ("photo", 1), ("shared", 3), ("tree", 0)]
+    assert (files.read("/junk/photo"), files.read("/junk/shared")) == (bytes(2), bytes(4))
+
+
 def test_a_wrong_limit_never_means_everybody(node, files):
     files.write("/wrong/f", b"old")
     to = now()

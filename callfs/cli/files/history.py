@@ -19,6 +19,7 @@ import click
 from callfs.cli.files.common import json_option, long_line, print_entry, print_json, printable, utc_time
 from callfs.cli.files.devices import DEVICE_COLUMNS, device_cells, device_fields, devices_option, print_activity
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, hint, report_failures
+from callfs.cli.files.key_history import purge_items, select_items
 from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.undo import quoted
@@ -241,9 +242,13 @@ def _note_readers(client: Client, remote: RemotePath, entry: Entry, failures: Fa
 @trash.command(epilog=STATUS_HELP)
 @click.argument("path", metavar="[NAME:]PATH")
 @click.option("--version", metavar="ID", help="Delete only this version of PATH.")
+@click.option("--key", "key_id", metavar="ID", help="Delete only the content that this key or session wrote.")
+@click.option("--since", type=Time(), help="With --key: the time after which it wrote, as for `callfs rollback`.")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
-def empty(path: str, version: str | None, yes: bool, as_json: bool) -> None:
+def empty(
+    path: str, version: str | None, key_id: str | None, since: datetime | None, yes: bool, as_json: bool
+) -> None:
     """
     Permanently delete the trash and the old versions at and below PATH. This requires the level manage.
 
@@ -252,18 +257,33 @@ def empty(path: str, version: str | None, yes: bool, as_json: bool) -> None:
 
     To take back a directory, you must own and have written everything that is or was in it, and it must have no
     grants for others. Taking back ends your links, and does not work in a bucket with S3 versioning.
+
+    With --key and --since, only the versions and deleted files that this key wrote after that time are deleted.
+    Roll the key back first. Deleted directories stay, and so do the versions of files that are still damaged.
     """
+    if (key_id is None) != (since is None) or (key_id is not None and version is not None):
+        raise click.UsageError("--key and --since require each other, and cannot be combined with --version")
     with _connected("trash empty", path) as (client, remote, failures):
         subject = "the trash and all old versions at and below" if version is None else f"version {version} of"
-        if not yes:
+        items = None
+        if key_id is not None and since is not None:
+            items = select_items(client, remote, key_id, since, failures)
+            size = size_text(sum(item.entry.size for item in items))
+            subject = f"{count_text(len(items), 'item')} ({size}) that this key wrote at and below"
+        if not yes and items != []:
             click.confirm(printable(f"Permanently delete {subject} {remote.path}?"), abort=True, err=True)
-        result = client.purge(remote.path, version, recursive=version is None)
+        if items is None:
+            result = client.purge(remote.path, version, recursive=version is None)
+        else:
+            result = purge_items(client, items, failures)
         if as_json:
             more = {"withdrawn": result.withdrawn} if result.withdrawn else {}
             print_json(purged=result.purged, protected=result.protected, denied=result.denied, **more)
         else:
             click.echo(f"Permanently deleted {count_text(result.purged, 'item')}.")
-        if result.withdrawn:
+        if result.withdrawn and items:
+            failures.note(f"withdrew {count_text(result.withdrawn, 'item')} of yours, now private until the expiry")
+        elif result.withdrawn:
             failures.note(
                 f"your upload {remote.path} was withdrawn: it and its versions are private until they expire"
             )

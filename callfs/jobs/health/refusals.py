@@ -42,7 +42,8 @@ async def report_refusal(context: StorageContext, shortage: str, user: str = "")
         "limits.protect_history_for keeps the history; this is reported for three days"
     )
     step = (
-        f"if a device has damaged files, revoke its key and roll back first. To allow writes, {remedy}, or run "
+        "if a device has damaged files, revoke its key and roll back first; callfs trash empty PATH --key ID "
+        f"--since TIME then destroys only what it wrote. Otherwise, to allow writes, {remedy}, or run "
         f"callfs trash empty PATH, {EMPTYING_DESTROYS}; then run callfs status --acknowledge {alarm}"
     )
     finding = Finding(

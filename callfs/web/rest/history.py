@@ -26,6 +26,7 @@ from callfs.fs.history_items import Item
 from callfs.fs.types import OpenFile
 from callfs.metadata.history.authors import Actor, edits_of
 from callfs.metadata.history.items import HISTORY_KINDS, Kind, is_version
+from callfs.metadata.history.periods import first_since
 from callfs.model import Inode
 from callfs.web import response_headers
 from callfs.web.bodies import JsonBody, reject_body
@@ -166,6 +167,7 @@ class HistoryItem(Entry, frozen=True, kw_only=True):
     :param retained_by: the user who made that change.
     :param device: the credential that they used.
     :param written_by: the credential that wrote this content, if it was recorded.
+    :param written_at: when it did so, by the server's clock.
     :param firm: whether the item cannot be purged before it expires.
     :param partial: whether a part of the deleted tree has been purged.
     :param stranded: present for your file in another user's private directory, as you could last read it. You can
@@ -182,6 +184,7 @@ class HistoryItem(Entry, frozen=True, kw_only=True):
     stranded: bool | UnsetType = UNSET
     device: Device
     written_by: Device | UnsetType = UNSET
+    written_at: DateTime | UnsetType = UNSET
 
 
 class Loss(Struct):
@@ -510,6 +513,7 @@ class HistoryResource:
         edits, actor = edits_of(item.inode), item.retained.actor
         if isinstance(item, StrandedFile):  # its owner must learn nothing else about the directory
             edits, actor = (), Actor(actor.user)
+        write = edits[0] if edits and edits[0].actor.user else None
         return HistoryItem(
             **asdict(entry(item.inode, self._instance_id)),
             version=item.version,
@@ -521,7 +525,9 @@ class HistoryResource:
             partial=item.retained.is_partial and item.inode.is_directory,
             stranded=isinstance(item, StrandedFile) or UNSET,
             device=await _device(devices, actor),
-            written_by=await _device(devices, edits[0].actor) if edits and edits[0].actor.user else UNSET,
+            written_by=await _device(devices, write.actor) if write else UNSET,
+            # A save by rename records a later edit for content that already existed.
+            written_at=rfc3339(min(write.at, first_since(item.inode))) if write else UNSET,
         )
 
 

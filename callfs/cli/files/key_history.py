@@ -1,0 +1,94 @@
+"""Selects and destroys the history whose content one key wrote, for ``callfs trash empty --key``."""
+
+from __future__ import annotations
+
+import shlex
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from dataclasses import asdict
+from datetime import datetime
+
+from callfs.cli.files.common import utc_time
+from callfs.cli.files.failures import Failures
+from callfs.cli.files.remote_paths import RemotePath
+from callfs.cli.files.undo import quoted
+from callfs.cli.output import count_text
+from callfs.client import ApiError, CallFSError, Client, Device, HistoryItem, Purged
+
+
+def select_items(
+    client: Client, remote: RemotePath, key_id: str, since: datetime, failures: Failures
+) -> list[HistoryItem]:
+    """
+    Return the versions and deleted files that a key wrote after a time, and that no repair needs.
+
+    Those of a path are oldest first. The newest decides on them all, so it must outlast an interruption.
+    """
+    unsettled = _unsettled_paths(client, remote, key_id, since, failures)
+    by_path = defaultdict[str, list[HistoryItem]](list)
+    for item in client.history(remote.path, recursive=True):
+        by_path[item.entry.path].append(item)
+    selected, spared, vanishing, directories = list[HistoryItem](), 0, 0, 0
+    for path, items in by_path.items():
+        items.sort(key=lambda item: item.retained_at)
+        directories += sum(
+            item.entry.is_directory and _is_key(item.device, key_id) and item.retained_at > since for item in items
+        )
+        own, newest = [item for item in items if _has_written(key_id, since, item)], items[-1]
+        if path in unsettled or (newest.kind != "deleted" and _is_key(newest.device, key_id)):
+            spared += len(own)
+        else:
+            selected += own
+            vanishing += newest.kind == "deleted" and len(own) == len(items)
+    if spared:
+        failures.note(
+            f"keeping {count_text(spared, 'version')} of files that this key overwrote last, or that a rollback "
+            "lists; restore or delete those files with another key first"
+        )
+    if directories:
+        failures.note(
+            f"keeping {count_text(directories, 'directory', 'directories')} that this key deleted; "
+            "'callfs trash empty PATH --version ID' destroys one with all its content"
+        )
+    if vanishing:
+        failures.note(
+            f"no version will remain of {count_text(vanishing, 'deleted file')}; if --since is too early, "
+            "that includes good uploads"
+        )
+    return selected
+
+
+def purge_items(client: Client, items: Sequence[HistoryItem], failures: Failures) -> Purged:
+    """Destroy items in their order, and return the totals."""
+    counts = Counter(purged=0, protected=0, denied=0)
+    for item in items:
+        try:
+            counts.update(asdict(client.purge(item.entry.path, item.version)))
+        except ApiError as error:
+            failures.add(error, item.entry.path)
+            break
+    return Purged(**counts)
+
+
+def _unsettled_paths(
+    client: Client, remote: RemotePath, key_id: str, since: datetime, failures: Failures
+) -> set[str]:
+    """Return the paths that a rollback cannot repair. Refuse if it can repair any, for it may need the items."""
+    plan = client.rollback(remote.path, since, key_id=key_id, dry_run=True)
+    if any(not (step.problem or step.kept) for step in plan.steps):
+        raise CallFSError(
+            "nothing was deleted, because changes of this key are not undone yet; first run: "
+            f"callfs rollback {quoted(remote)} --key {shlex.quote(key_id)} --to {utc_time(since)}"
+        )
+    for text in (*plan.warnings, *(f"{step.path}: {step.problem}" for step in plan.steps if step.problem)):
+        failures.note(f"a rollback reports: {text}")
+    return {step.path for step in plan.steps}
+
+
+def _has_written(key_id: str, since: datetime, item: HistoryItem) -> bool:
+    is_recent = item.written_at is not None and item.written_at > since
+    return is_recent and _is_key(item.written_by, key_id) and not item.entry.is_directory
+
+
+def _is_key(device: Device | None, key_id: str) -> bool:
+    return device is not None and device.key_id == key_id
