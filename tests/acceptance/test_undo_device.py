@@ -181,6 +181,13 @@ def test_emptying_only_what_a_key_wrote(node, files, command):
     assert (files.read("/junk/photo"), files.read("/junk/shared")) == (bytes(2), bytes(4))
 
 
+@pytest.mark.parametrize("option", ["--key", "--user"])
+def test_the_advice_for_an_unknown_device_can_be_run(files, command, option):
+    files.write("/advice/f", b"")
+    error = command("rollback", "/", "--to", "1h", option, "nobody", status=3).stderr
+    assert "alice" in command(*error.split("'")[1].split()[1:]).stdout
+
+
 def test_a_wrong_limit_never_means_everybody(node, files):
     files.write("/wrong/f", b"old")
     to = now()

@@ -133,7 +133,7 @@ class TestOthersWork(Case):
         await self.rename("/s/b", "/s/b.locked")
         await self.put("/s/note", b"note", LAPTOP)
         ruined, before = await self.files(), await self.moment()
-        await self.undo(to, principal=PHONE)
+        await self.undo(to, "/", principal=PHONE)
         repaired = await self.moment()
         assert (await self.roll_back("/s", before, MEMBER, renames=True))[1] == {}
         assert await self.files() == ruined

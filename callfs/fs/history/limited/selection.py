@@ -65,10 +65,10 @@ async def select(context: FileContext, user: str | None, key_id: str | None, aft
         key = await find_key(metadata, key_id)
         if key is None or user not in (None, key.user):
             subject = "there is" if user is None else "this user has"
-            raise NotFound(f"{subject} no key with this ID; 'callfs rollback --list-devices' shows the IDs")
+            raise NotFound(f"{subject} no key with this ID; 'callfs rollback / --list-devices' shows the IDs")
         return Selection(key.user, key_id, after)
     name = user or ""
     is_stored = is_name(name) and (await USERS.read(metadata, name) or await REMOVED_USERS.read(metadata, name))
     if not is_stored and context.users.configured(name) is None:
-        raise NotFound("there is no user with this name; 'callfs rollback --list-devices' shows the names")
+        raise NotFound("there is no user with this name; 'callfs rollback / --list-devices' shows the names")
     return Selection(name, None, after)
