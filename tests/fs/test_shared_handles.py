@@ -8,15 +8,18 @@ from callfs.errors import (
     MetadataUnavailable,
     PermissionDenied,
 )
+from callfs.fs.handles import staged
+from callfs.fs.handles.file import File
 from callfs.fs.handles.reservations import LIFETIME_SECONDS, RENEWAL_SECONDS
 from callfs.fs.handles.table import OpenMode
+from callfs.fs.read import open_by_id
 from callfs.fs.types import MoveRequest
 from callfs.jobs.maintenance.short_lived import delete_short_lived
 from callfs.metadata.commands import AttributeChanges, WriteRecords
 from callfs.metadata.short_lived import RESERVED_NAMES
 from callfs.model import Level
 from tests.support.engine import ALICE, outcome, started
-from tests.support.handles import EDIT, NEW, HandlesCase
+from tests.support.handles import APPEND, EDIT, NEW, HandlesCase
 
 EXCLUSIVE = NEW | OpenMode.EXCLUSIVE
 
@@ -154,3 +157,45 @@ class TestUnchangedHandles(HandlesCase):
             assert await handle.read(0, 9) == b"own"
         self.store.steps.fail("get_by_id", MetadataUnavailable("down"))
         assert await handle.read(0, 9) == b"own"
+
+
+class TestChangesDuringAnOpen(HandlesCase):
+    async def race(self, *changes):
+        """Make one change each time between the lookup of a file and the opening of its content."""
+        pending = list(changes)
+
+        async def open_late(*arguments):
+            if pending:
+                await pending.pop(0)()
+            return await open_by_id(*arguments)
+
+        await self.put("/file", b"old")
+        self.patch(staged, "open_by_id", open_late)
+
+    async def test_an_append_follows_the_change(self):
+        await self.put("/saved", b"saved,")
+        save = MoveRequest(source="/saved", destination="/file", overwrite=True)
+        for change, expected in (
+            (lambda: self.put("/file", b"written,"), b"written,mine"),
+            (lambda: self.session.move(save), b"saved,mine"),
+            (lambda: self.session.remove("/file"), b"mine"),
+        ):
+            await self.race(change)
+            await self.send("/file", b"mine", APPEND)
+            assert await self.content("/file") == expected
+        await self.all_released()
+
+    async def test_an_append_follows_a_creation(self):
+        async def check_late(file):
+            patch.restore()
+            await self.put("/file", b"created,")
+            await file.check_may_open()
+
+        patch = self.patch(File, "check_may_open", check_late)
+        await self.send("/file", b"mine", APPEND)
+        assert await self.content("/file") == b"created,mine"
+
+    async def test_constant_changes_fail_the_open_and_not_a_write(self):
+        await self.race(*[lambda: self.put("/file", b"theirs")] * 100)
+        await self.refused(Conflict, self.table.open("/file", APPEND))
+        await self.all_released()

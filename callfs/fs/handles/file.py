@@ -214,10 +214,11 @@ class File:
         self.is_removed = True
         await self.free_name()
 
-    async def pin(self) -> None:
-        """Keep the stored content readable even if another client replaces it."""
+    async def pin(self) -> bool:
+        """Keep the stored content readable even if another client replaces it. Return false if it is too late."""
         if self._staged.base is not None and self._staged.base_bytes:
-            await self._staged.base.pin()
+            return await self._staged.base.pin()
+        return True
 
     async def read(self, offset: int, length: int) -> bytes:
         """Return a range, or fewer bytes if the file ends first."""

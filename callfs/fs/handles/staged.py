@@ -42,11 +42,18 @@ class Version:
                 raise
         return await self._read(await self._reopen(), offset, length)
 
-    async def pin(self) -> None:
-        """Open the content now, so that it outlives its replacement. An error is left to the first read."""
+    async def pin(self) -> bool:
+        """
+        Open the content now, so that it outlives its replacement.
+
+        :return: false if it has been replaced or deleted already. Any other error is left to the first read.
+        """
         if self._reader is None:
-            with suppress(CallFSError):
+            try:
                 await self._reopen()
+            except CallFSError as error:
+                return not isinstance(error, Conflict)
+        return True
 
     async def _read(self, reader: IBlobReader, offset: int, length: int) -> bytes:
         if not offset:

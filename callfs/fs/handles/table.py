@@ -11,6 +11,7 @@ from callfs.backends.interfaces import IScratchSpace
 from callfs.errors import (
     BadRequest,
     CallFSError,
+    Conflict,
     DirectoryNotEmpty,
     FileAlreadyExists,
     FileNotFound,
@@ -43,6 +44,8 @@ from callfs.sharing import is_explicit, is_private
 
 MAX_FILES_PER_USER = 1024
 """Maximum number of open files in all of a user's sessions in one process. A reader can buffer several MiB."""
+
+_MAX_OPEN_ATTEMPTS = 8
 
 
 class OpenMode(enum.Flag):
@@ -276,6 +279,21 @@ class HandleTable:
 
     async def _open_unchanged(self, path: str, mode: OpenMode, permissions: int | None) -> File:
         """Open a file for writing that this session has no unpublished changes to."""
+        for attempts_left in reversed(range(_MAX_OPEN_ATTEMPTS)):
+            try:
+                file = await self._prepare_file(path, mode, permissions)
+            except FileAlreadyExists:
+                if OpenMode.EXCLUSIVE in mode or not attempts_left:
+                    raise
+                continue  # another client has created the file since the lookup
+            # A handle without its content would refuse the first write. sshfs reports that only when the file is
+            # closed, which shells and many other programs do not check.
+            if await file.pin():
+                return file
+        raise Conflict(f"other clients kept replacing {path} while it was being opened; try again")
+
+    async def _prepare_file(self, path: str, mode: OpenMode, permissions: int | None) -> File:
+        """Return a file for writing to what is stored at a path now. Its content is not pinned yet."""
         state, interruptions = self.state, self._interruptions
         mark, inode = await interruptions.mark_at(path), await self._find(path)
         is_exclusive = OpenMode.CREATE | OpenMode.EXCLUSIVE in mode
@@ -324,7 +342,6 @@ class HandleTable:
                 await file.free_name()
                 raise
         file.upload.interrupted, file.upload.shown_size = earlier, shown_size
-        await file.pin()
         return file
 
     async def _new_file(self, path: str, mode: OpenMode, permissions: int | None) -> File:
