@@ -175,7 +175,8 @@ def test_sqlite_loses_no_committed_row(on_sshfs):
     assert second.run("sqlite3", "mnt/db", "select * from t").stdout.split() == ["1", "2"]
     assert shell.returncode
     assert first.run("sqlite3", "mnt/db", "insert into t values (3); select sum(x) from t").stdout == "6\n"
-    assert [each.name for each in first.mount.iterdir()] == ["db"]
+    # FUSE releases files in the background, and hides a deleted journal under another name until then.
+    eventually(lambda: [each.name for each in first.mount.iterdir()] == ["db"], what="the removal of the journal")
 
 
 def test_a_cut_overwrite_ends_with_its_trash_item(tmp_path):
