@@ -25,7 +25,7 @@ from callfs.metadata.buckets.multipart import CompleteUpload, PutPart
 from callfs.metadata.commands import Command, CreateFile, Move, PutFile, Restore
 from callfs.metadata.decisions.history.unfinished import KeepUnfinished
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS, check_demands, part_demands, write_demands
-from callfs.metadata.quotas import NO_QUOTA, NOTHING, USER_PREFIX, Totals, Usage, limits_of, own_quota, user_account
+from callfs.metadata.quotas import NO_QUOTA, NOTHING, USER_PREFIX, Totals, Usage, own_quota, user_account
 from callfs.model import Inode, Principal, Quota
 from callfs.runtime.unadmitted import AdmissionRequired, may_reclaim
 
@@ -125,8 +125,9 @@ async def _tight_accounts(context: FileContext, command: _Limited, reading: Read
 
 def _has_room(used: Totals, quota: Quota, size: int, multiple: int = 1) -> bool:
     """Return whether many more files of a size fit into a multiple of a quota."""
-    total = used + Totals(_UNLOCKED_WRITES, _UNLOCKED_WRITES * size)
-    return all(getattr(total, unit) <= multiple * limit for unit, limit in limits_of(quota).items())
+    if quota.files is not None and used.files + _UNLOCKED_WRITES > multiple * quota.files:
+        return False
+    return quota.bytes is None or used.bytes + _UNLOCKED_WRITES * size <= multiple * quota.bytes
 
 
 async def _ample_bounds(context: FileContext, quotas: Mapping[str, Quota], size: int) -> Usage | None:

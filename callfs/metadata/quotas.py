@@ -58,6 +58,7 @@ class Shortfall(msgspec.Struct, frozen=True, array_like=True):
     has_content: bool = False
 
 
+@lru_cache(maxsize=1024)
 def user_account(user: str) -> str:
     """Return the account of a user."""
     return USER_PREFIX + key_part(user)

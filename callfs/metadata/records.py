@@ -114,6 +114,8 @@ def truncated(text: str) -> str:
 
 def key_part(text: str) -> str:
     """Return a path or name for use in a key. A long one is truncated and gets its hash as a suffix."""
+    if len(text) <= _MAX_PART_BYTES and text.isascii():
+        return text
     start = truncated(text)
     return text if start == text else f"{start}\x02{hashlib.sha256(text.encode()).hexdigest()}"
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
+from json.encoder import encode_basestring_ascii as _quoted
 from typing import Any, assert_never
 
 import msgspec
@@ -78,6 +79,7 @@ def placement_columns(place: Placement) -> tuple[str, str | None]:
             assert_never(place)
 
 
+_read_headers = msgspec.json.Decoder(dict[str, str]).decode
 _read_layout = msgspec.json.Decoder(ErasurePlacement).decode
 
 
@@ -98,12 +100,18 @@ def with_roles(blob: BlobRef) -> Iterator[tuple[int, BlobRef]]:
 
 def headers_from(stored: str | None) -> dict[str, str] | None:
     """Decode the ``headers`` column."""
-    return None if stored is None else json.loads(stored)
+    try:
+        return None if stored is None else _read_headers(stored)
+    except msgspec.DecodeError:  # it is faster, but refuses unpaired surrogates
+        return dict(json.loads(stored or ""))
 
 
 def headers_column(inode: Inode) -> str | None:
-    """Encode an inode's headers for the ``headers`` column."""
-    return None if inode.headers is None else json.dumps(inode.headers, sort_keys=True)
+    """Encode the ``headers`` column. The result is that of ``json.dumps`` with sorted keys, which is slower."""
+    if inode.headers is None:
+        return None
+    members = [f"{_quoted(name)}: {_quoted(value)}" for name, value in sorted(inode.headers.items())]
+    return "{" + ", ".join(members) + "}"
 
 
 def unpack_id(stored: bytes | str) -> str:
