@@ -7,6 +7,7 @@ from callfs.jobs.maintenance.former_keys import MIN_AGE, delete_former_keys
 from callfs.metadata.commands import SetDirectory
 from callfs.metadata.history.authors import Actor
 from callfs.metadata.history.policy import HistoryPolicy
+from callfs.model import Principal
 from tests.fs.test_accounts import AccountCase
 from tests.support.engine import ADMIN, ALICE, BOB, SECOND
 
@@ -48,3 +49,10 @@ class TestLabels(AccountCase):
         for age, labels in ((MIN_AGE // 2, ["laptop", "laptop"]), (MIN_AGE + SECOND, ["", "laptop"])):
             await delete_former_keys(self.store, self.now() + age, lambda: False)
             assert [(await self.device(each)).label for each in (early, late)] == labels
+
+    async def test_a_new_user_of_the_same_name_sees_no_label(self):
+        await self.accounts.add("dora")
+        key = await self.done(self.accounts.keys.create("dora", label="laptop"))
+        await self.done(self.accounts.remove("dora"))
+        await self.done(self.accounts.add("dora"))
+        assert [(await self.device(key.id, each)).label for each in (ADMIN, Principal("dora"))] == ["laptop", ""]

@@ -2,15 +2,18 @@
 
 import sys
 
+from msgspec.structs import replace
 from twisted.internet.defer import succeed
 
 from callfs.errors import QuotaExceeded, ResourceLocked
 from callfs.fs.accounts.keys import SESSION_SECONDS
-from callfs.fs.leftovers import make_room, release_locks
+from callfs.fs.leftovers import Endings, make_room, release_locks
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.jobs.leftovers import INTERVAL_SECONDS, LeftoversJob
+from callfs.metadata.accounts import USERS
 from callfs.metadata.buckets.multipart import UploadState
-from callfs.metadata.commands import SetDirectory
+from callfs.metadata.commands import SetDirectory, WriteRecords
+from callfs.metadata.short_lived import FAILED_REPLACEMENTS
 from callfs.model import Level, Quota
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
@@ -177,3 +180,21 @@ class TestLeftovers(AccountCase):
         await release_locks(context := self.make_filesystem(users=[ADMIN]).context)
         assert not await make_room(context, "alice")
         assert await self.held("/share/other") == ALL
+
+    async def test_a_stored_session_ends_with_its_account_or_epoch(self):
+        session = await self.accounts.keys.create_session("dora", self.user)
+        for change in ({}, {"id": "another"}, {"session_epoch": self.user.session_epoch + 1}):
+            write = (await USERS.read(self.store, "dora")).replace(replace(self.user, **change))
+            await self.store.apply(WriteRecords(at=self.now(), lock="accounts", writes=(write,)))
+            assert await Endings(self.make_filesystem().context).has_ended(session.id) == bool(change)
+
+    async def test_an_upload_does_not_make_way_for_another_users_quota(self):
+        await self.done(self.accounts.keys.revoke(await self.key()))
+        assert [await make_room(self.node.context, user) for user in ("alice", "dora")] == [False, True]
+
+    async def test_only_a_key_that_can_write_leaves_a_record_of_a_failed_replacement(self):
+        for level, count in ((Level.APPEND, 0), (Level.WRITE, 1)):
+            await self.node.failed_replacements.note(
+                replace(await self.new_principal(), level=level), "/share/file"
+            )
+            assert len([each async for each in FAILED_REPLACEMENTS.read_all(self.store)]) == count

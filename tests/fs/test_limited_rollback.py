@@ -6,8 +6,12 @@ from msgspec.structs import replace
 
 from callfs.errors import BadRequest, FileNotFound, NotFound, PermissionDenied
 from callfs.fs.history.access_report import AccessReport
-from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason
+from callfs.fs.history.limited.selection import Selection
+from callfs.metadata.buckets.versions import SetVersioning
+from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason, SetDirectory
+from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.model import Level
+from callfs.sharing import Sharing
 from tests.fs.limited_rollback import LAPTOP, MEMBER, OWNER, PHONE, LimitedRollbackCase
 from tests.fs.test_history import DAY
 from tests.support.engine import ADMIN, SECOND
@@ -387,3 +391,107 @@ class TestPermissions(Case):
         to = await self.originals("a")
         await self.rename("/s", "/t", replace(LAPTOP, is_admin=True))
         assert await self.undo(to, "/", MEMBER) == ["problem /s"]
+
+    async def test_the_fate_of_what_left_for_a_home_stays_hidden(self):
+        await self.share("/secret", OWNER)
+        to = await self.originals("a")
+        await self.mkdir("/s/new", LAPTOP)
+        await self.put("/s/new/photo", b"photo", MEMBER)
+        for name in ("a", "new"):
+            await self.rename(f"/s/{name}", f"/secret/{name}")
+        await self.remove("/secret/a", PHONE)
+        assert await self.undo(to, principal=MEMBER) == ["problem /s/new"]
+        assert "secret" not in str(self.reasons)
+
+    async def test_private_files_are_not_counted(self):
+        to = await self.moment()
+        await self.mkdir("/s/p", LAPTOP, mode=0o700)
+        await self.put("/s/p/secret", b"secret", LAPTOP)
+        await self.remove("/s/p", LAPTOP)
+        for principal, count in ((MEMBER, 0), (OWNER, 1)):
+            await self.steps(to, principal=principal, dry_run=True)
+            assert self.newer_changed == count
+
+    async def test_nothing_is_taken_from_a_read_only_share(self):
+        await self.share("/h", OWNER)
+        await self.grant("/h", "user:ben", Level.READ)
+        to = await self.originals("a", "d/b")
+        await self.grant("/s/d", "user:ben", Level.WRITE)
+        for name in "ad":
+            await self.rename(f"/s/{name}", f"/h/{name}", replace(LAPTOP, is_admin=True))
+        assert await self.undo(to, "/", MEMBER) == ["problem /s/a", "problem /s/d"]
+        assert "where you have no access" in self.reasons["/s/a"]
+        assert "no write permission" in self.reasons["/s/d"]
+
+    async def test_nothing_returns_to_where_the_owner_may_not_create(self):
+        ann = replace(LAPTOP, is_restricted=False)
+        await self.mkdir("/o", ADMIN)
+        await self.put("/o/a", b"a", ann)
+        to = await self.moment()
+        await self.rename("/o/a", "/a", ann)
+        await self.store.apply(SetAccess(at=self.now(), principal=ADMIN, path="/o", others_may_create=False))
+        assert await self.undo(to, "/", ann) == ["problem /o/a"]
+
+    async def test_the_owner_of_a_directory_cannot_merge_the_files_of_others(self):
+        ann = replace(PHONE, is_restricted=False)
+        await self.mkdir("/o", ann)
+        await self.mkdir("/o/d", ann)
+        await self.put("/o/d/foreign", b"a", ADMIN)
+        to = await self.moment()
+        await self.remove("/o/d", replace(LAPTOP, is_admin=True))
+        await self.mkdir("/o/d", ann)
+        assert await self.undo(to, "/o", ann) == ["keep /o/d", "problem /o/d"]
+
+    async def test_moving_a_foreign_file_to_a_shorter_history_needs_manage(self):
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", sharing=Sharing.EXPLICIT))
+        await self.mkdir("/s/short", OWNER)
+        await self.keep("/s/short", keep=DAY)
+        to = await self.originals("short/a")
+        await self.rename("/s/short/a", "/s/a")
+        assert await self.undo(to, principal=MEMBER) == ["problem /s/short/a"]
+        assert "needs manage" in self.reasons["/s/short/a"]
+
+    async def test_a_private_version_does_not_lock_the_members_out(self):
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", sharing=Sharing.EXPLICIT))
+        await self.test_a_private_version_needs_its_owner()
+        assert "lock others out" in self.reasons["/s/a"]
+
+    async def test_append_permission_gets_a_warning(self):
+        await self.grant("/s", "user:ben", Level.APPEND)
+        await self.undo(await self.moment(), principal=MEMBER)
+        assert "only your own entries" in self.warnings[0]
+
+    async def test_a_versioned_bucket_is_left_alone(self):
+        to = await self.moment()
+        await self.put("/s/note", b"note", LAPTOP)
+        await self.store.apply(SetVersioning(at=self.now(), principal=ADMIN, path="/s", is_suspended=False))
+        assert (await self.undo(to), await self.files()) == (["problem /s"], {"note": "note"})
+
+    async def test_a_grant_that_returns_is_reported(self):
+        to = await self.originals("d/a")
+        await self.grant("/s/d", "user:guest", Level.READ)
+        await self.remove("/s/d", replace(LAPTOP, is_admin=True))
+        pages = self.pages(to, principal=ADMIN)
+        assert [way.subject async for page in pages for way in page.reopened] == ["user:guest"]
+
+    async def test_a_change_without_a_recorded_key_counts_only_for_its_user(self):
+        to = await self.originals("a")
+        await self.remove("/s/a", MEMBER)
+        (item,) = await self.listed()
+        change = replace(item.retained, credential="")
+        assert [Selection(user, None, to).may_include(change) for user in ("ann", "ben")] == [False, True]
+
+    async def test_an_acl_that_does_not_return_is_reported(self):
+        await self.originals("a")
+        await self.filesystem.publishing.set_acl(ADMIN, "/s/a", True, None)
+        to = await self.moment()
+        await self.put("/s/a", b"junk", LAPTOP)
+        assert await self.undo(to) == ["restore /s/a"]
+        assert [way.kind for way in self.warnings] == ["acl"]
+
+    async def test_a_private_destination_outside_the_path_is_not_named(self):
+        await self.mkdir("/s/p", OWNER, mode=0o700)
+        to = await self.originals("d/a")
+        await self.rename("/s/d/a", "/s/p/secret")
+        await self.undo(to, "/s/d", MEMBER)
+        assert self.reasons == {"/s/d/a": "it was moved to where you have no access"}

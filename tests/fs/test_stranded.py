@@ -236,3 +236,21 @@ class TestStrandedFiles(IdentityCase):
         assert await self.ways(ERIN) == await self.ways(ADMIN, user="erin") == []
         with mock.patch.object(stranded_owners, "MAX_EXAMINED", 1):
             assert await self.ways(CARL) == [("/team", None)]
+
+    async def test_the_search_itself_applies_the_limits_of_a_key(self):
+        await self.close()
+        await self.rename("/team/trip/a", "/team/trip/sub/a", CARL)
+        await self.remove("/team/trip", CARL)
+        for limits, expected in (((Level.APPEND,), []), ((Level.WRITE, "/team/trip/sub"), ["/team/trip/sub/b"])):
+            scan = stranded_search.StrandedSearch(self.store, DORA.with_key("k", *limits), self.now()).scan(
+                "/", True
+            )
+            assert [item.path async for _, item in scan if isinstance(item, StrandedFile)] == expected
+
+    async def test_a_name_from_the_time_of_another_owner_is_replaced(self):
+        await self.put("/team/trip/sub/secret", b"by dora", DORA)
+        await self.close()
+        await self.rename("/team/trip/sub/secret", "/team/trip/secret", CARL)
+        await self.filesystem.session(ADMIN).set_attributes("/team/trip/secret", AttributeChanges(owner="dora"))
+        await self.remove("/team/trip", CARL)
+        assert b"by dora" in (await self.stranded()).values()
