@@ -156,7 +156,7 @@ def test_the_password_and_keys_of_another_user(blank, node, api):
     blank.keyboard.press("Escape")
     found = me(node, key).json()
     assert (found["user"], found["level"], found["path"]) == ("dana@example.org", "read", "/photos")
-    expect(row(dialog(blank), "<b>laptop</b>")).not_to_contain_text("Never")
+    expect(row(dialog(blank), "<b>laptop</b>").locator("[data-label=Expires]")).not_to_contain_text("Never")
     assert_accessible_at_both_widths(blank)
     button(row(dialog(blank), "<b>laptop</b>"), "Revoke").click()
     submit(blank, "Revoke")
