@@ -23,7 +23,7 @@ REFUSAL = re.compile(
 """Matches a ``raise`` statement that reports a failed check."""
 PERMITS = re.compile(
     r"_?may_(change|create|delete|destroy|inspect|list|manage|publish|read|see|write)\w*|owns|passes_ancestors"
-    r"|_?is_(in_scope|waypoint|visible\w*|listable|listed|accessible|open_to|unlocked|confidential)"
+    r"|was_in_scope|_?is_(in_scope|waypoint|visible\w*|listable|listed|accessible|open_to|unlocked|confidential)"
     r"|is_public|has_public_acl|admits|allows_downloads?(_below)?|accepts_type|is_within_token"
     r"|compare_digest|accepts_password|verify_(password|blob)|_?is_(authentic|signed\w*|intact\w*)"
 )
