@@ -148,6 +148,28 @@ def test_the_command_line_in_a_full_directory(node, files, command):
     ]
 
 
+def test_emptying_spares_what_may_be_the_last_good_copy(node, files, command):
+    key = files.create_key()
+    files.write("/last/original", b"original")
+    early = now()
+    with Client(node.origin, key.key) as laptop:
+        laptop.write("/last/photo", b"good")
+        laptop.write("/last/photo", b"junk")
+        late = now()
+        laptop.write("/last/photo", b"more junk")
+        files.rollback("/last", late, key_id=key.id)
+        laptop.write("/last/renamed", b"original")
+        laptop.remove("/last/original")
+    command("trash", "empty", "/last/original", "--yes", user="carol")
+    files.rollback("/last", early, key_id=key.id, trash_new=True)
+    command("trash", "empty", "/last", "--key", key.id, "--since", early.isoformat(), "--yes", user="carol")
+    assert sorted(item.entry.name for item in files.history("/last", recursive=True)) == [
+        "photo",
+        "photo",
+        "renamed",
+    ]
+
+
 def test_emptying_only_what_a_key_wrote(node, files, command):
     def history():
         return sorted((item.entry.name, item.entry.size) for item in files.history("/junk", recursive=True))

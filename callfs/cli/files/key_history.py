@@ -13,7 +13,7 @@ from callfs.cli.files.failures import Failures
 from callfs.cli.files.remote_paths import RemotePath
 from callfs.cli.files.undo import quoted
 from callfs.cli.output import count_text
-from callfs.client import ApiError, CallFSError, Client, Device, HistoryItem, Purged
+from callfs.client import ApiError, CallFSError, Client, Device, HistoryItem, Purged, Rollback
 
 
 def select_items(
@@ -24,7 +24,9 @@ def select_items(
 
     Those of a path are oldest first. The newest decides on them all, so it must outlast an interruption.
     """
-    unsettled = _unsettled_paths(client, remote, key_id, since, failures)
+    plan = _plan_rollback(client, remote, key_id, since, failures)
+    unsettled, copies = {step.path for step in plan.steps}, 0
+    has_losses = any(step.problem for step in plan.steps) or bool(plan.warnings)
     by_path = defaultdict[str, list[HistoryItem]](list)
     for item in client.history(remote.path, recursive=True):
         by_path[item.entry.path].append(item)
@@ -35,11 +37,19 @@ def select_items(
             item.entry.is_directory and _is_key(item.device, key_id) and item.retained_at > since for item in items
         )
         own, newest = [item for item in items if _has_written(key_id, since, item)], items[-1]
+        would_vanish = newest.kind == "deleted" and len(own) == len(items)
         if path in unsettled or (newest.kind != "deleted" and _is_key(newest.device, key_id)):
             spared += len(own)
+        elif would_vanish and has_losses:
+            copies += 1  # some clients rename a file by copying and deleting it
         else:
             selected += own
-            vanishing += newest.kind == "deleted" and len(own) == len(items)
+            vanishing += would_vanish
+    if copies:
+        failures.note(
+            f"keeping {count_text(copies, 'deleted file')} that may be the only copy of what a rollback cannot "
+            "restore; 'callfs trash empty FILE' destroys one"
+        )
     if spared:
         failures.note(
             f"keeping {count_text(spared, 'version')} of files that this key overwrote last, or that a rollback "
@@ -70,10 +80,10 @@ def purge_items(client: Client, items: Sequence[HistoryItem], failures: Failures
     return Purged(**counts)
 
 
-def _unsettled_paths(
+def _plan_rollback(
     client: Client, remote: RemotePath, key_id: str, since: datetime, failures: Failures
-) -> set[str]:
-    """Return the paths that a rollback cannot repair. Refuse if it can repair any, for it may need the items."""
+) -> Rollback:
+    """Return the dry run of a rollback. Refuse if it can repair anything, for it may need the items."""
     plan = client.rollback(remote.path, since, key_id=key_id, dry_run=True)
     if any(not (step.problem or step.kept) for step in plan.steps):
         raise CallFSError(
@@ -82,7 +92,7 @@ def _unsettled_paths(
         )
     for text in (*plan.warnings, *(f"{step.path}: {step.problem}" for step in plan.steps if step.problem)):
         failures.note(f"a rollback reports: {text}")
-    return {step.path for step in plan.steps}
+    return plan
 
 
 def _has_written(key_id: str, since: datetime, item: HistoryItem) -> bool:

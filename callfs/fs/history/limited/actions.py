@@ -29,12 +29,14 @@ from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.fs.types import MoveRequest
 from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.decisions.namespace.restore import check_stays_shared
-from callfs.metadata.history.authors import is_discarded, last_edit
+from callfs.metadata.history.authors import edits_of, is_discarded, last_edit
 from callfs.metadata.history.policy import SECOND, rule_of
 from callfs.model import Level, Preconditions, Principal
 from callfs.permissions import Access
 
 _CHANGED = "it was changed during the rollback; run this again"
+
+_HAS_OLDER_VERSIONS = "a rollback chose its content; for an older version, give a time after its creation"
 
 
 class Actions:
@@ -178,6 +180,8 @@ class Actions:
             elif content.is_new:
                 self.newer += 1
                 self._count_overwritten(file)
+                if (edits := edits_of(file.inode)) and edits[-1].is_undo and edits[0].age:
+                    self.steps.append(Step(spot.path, False, kept=_HAS_OLDER_VERSIONS))
         except REFUSALS as error:
             self.steps.append(Step(spot.path, False, problem=_problem(error)))
         if content.kept or content.problem:
