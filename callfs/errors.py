@@ -344,9 +344,15 @@ class HistoryProtected(InsufficientStorage):
 
 
 class QuotaExceeded(CallFSError):
-    """The change would exceed the quota of a directory or user."""
+    """
+    The change would exceed the quota of a directory or user.
+
+    :ivar excess: the quota's directory, which is empty for a user's, the unit, and the amount that is missing. It
+        is known only in the process that made the check, and is never sent to a client.
+    """
 
     code = "QUOTA_EXCEEDED"
+    excess: tuple[str, str, int] | None = None
 
 
 class StartupError(Exception):

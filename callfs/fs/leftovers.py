@@ -21,18 +21,16 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from callfs import paths
 from callfs.errors import Conflict, NotFound, QuotaExceeded, RateLimited
 from callfs.fs.context import FileContext
 from callfs.fs.open_multipart import UnfinishedMultipart
-from callfs.fs.usage.open_uploads import UploadSummary
 from callfs.metadata.accounts import KEYS, SESSIONS, USERS, is_session
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.features import Feature
-from callfs.metadata.quotas import quotas_along
 
 R = TypeVar("R")
 
@@ -97,40 +95,70 @@ async def release_locks(context: FileContext, only: Collection[str] | None = Non
                 await metadata.apply(WriteRecords(at=context.now(), lock="expired locks", writes=writes))
 
 
-async def abort_abandoned(context: FileContext, uploads: Iterable[UploadSummary]) -> bool:
-    """Abort the abandoned ones among some stored uploads, and return whether there were any."""
-    endings = Endings(context)
-    abandoned = [upload for upload in uploads if await endings.is_abandoned(upload.last_key_id)]
-    for upload in abandoned:
+class Claim(NamedTuple):
+    """What an unfinished upload counts against a refused request."""
+
+    id: str
+    path: str
+    size: int
+    last_key_id: str | None
+
+
+async def in_the_way(
+    context: FileContext, refusal: QuotaExceeded | RateLimited, claims: Iterable[Claim]
+) -> list[str]:
+    """Return the IDs of enough abandoned uploads to end a refusal, or none if all of them would not suffice."""
+    if (excess := refusal.excess if isinstance(refusal, QuotaExceeded) else ("", "files", 1)) is None:
+        return []
+    (directory, unit, missing), endings, found = excess, Endings(context), []
+    for claim in claims:
+        weight = claim.size if unit == "bytes" else 1
+        counts = weight and (not directory or paths.is_within(claim.path, directory))
+        if counts and await endings.is_abandoned(claim.last_key_id):
+            found.append(claim.id)
+            if (missing := missing - weight) <= 0:
+                return found
+    return []
+
+
+async def make_room(
+    context: FileContext,
+    refusal: QuotaExceeded | RateLimited,
+    user: str,
+    continued_id: str = "",
+    is_new_shared: bool = False,
+) -> bool:
+    """
+    Abort the abandoned stored uploads that cause a refusal, and return whether there were any.
+
+    :param continued_id: the upload to which a part was to be added. It shares a directory's quota with all others.
+    :param is_new_shared: whether a shared upload was refused. The declared sizes of its user's other ones count.
+    """
+    is_of_directory = isinstance(refusal, QuotaExceeded) and bool(refusal.excess and refusal.excess[0])
+    claims = []
+    for upload in await context.usage.uploads.all(context.metadata):
+        is_own = upload.uploader.user == user
+        is_reserved = is_new_shared and is_own and upload.is_shared
+        if upload.id != continued_id and (is_reserved or (continued_id if is_of_directory else is_own)):
+            size = max(upload.parts.bytes, (upload.length or 0) if is_reserved else 0)
+            claims.append(Claim(upload.id, upload.path, size, upload.last_key_id))
+    for upload_id in (found := await in_the_way(context, refusal, claims)):
         with suppress(NotFound):
-            await UnfinishedMultipart(context).abort(upload.id)
-    return bool(abandoned)
-
-
-async def make_room(context: FileContext, user: str, path: str = "", spared_id: str = "") -> bool:
-    """
-    Abort the abandoned stored uploads that count against a refused write, and return whether there were any.
-
-    :param path: the path of a stored upload. Only those share a directory's quota with other users' uploads.
-    :param spared_id: the upload that the write continues.
-    """
-    metadata = context.metadata
-    limited = [part[-1].path for part, _ in quotas_along(await metadata.get_chain(path))] if path else []
-
-    def competes(upload: UploadSummary) -> bool:
-        return upload.uploader.user == user or any(paths.is_within(upload.path, each) for each in limited)
-
-    uploads = await context.usage.uploads.all(metadata)
-    return await abort_abandoned(context, [each for each in uploads if each.id != spared_id and competes(each)])
+            await UnfinishedMultipart(context).abort(upload_id)
+    return bool(found)
 
 
 async def with_room(
-    context: FileContext, admit: Callable[[], Awaitable[R]], user: str, path: str = "", spared_id: str = ""
+    context: FileContext,
+    admit: Callable[[], Awaitable[R]],
+    user: str,
+    continued_id: str = "",
+    is_new_shared: bool = False,
 ) -> R:
     """Run an admission check, and repeat it if a quota or limit refuses and :func:`make_room` has had an effect."""
     try:
         return await admit()
-    except (QuotaExceeded, RateLimited):
-        if not await make_room(context, user, path, spared_id):
+    except (QuotaExceeded, RateLimited) as refusal:
+        if not await make_room(context, refusal, user, continued_id, is_new_shared):
             raise
     return await admit()

@@ -85,8 +85,20 @@ async def _make_room(context: FileContext, command: Command[Any]) -> bool:
     """Abort the abandoned uploads in the way of a refused write. It must not lose the upload that it continues."""
     if not isinstance(command, CreateFile | PutFile) or isinstance(command, CompleteUpload | KeepUnfinished):
         return False
-    spared_id = paths.name(paths.parent(command.path)) if isinstance(command, PutPart) else ""
-    return await make_room(context, command.principal.user, spared_id=spared_id)
+    if (principal := command.principal).quota is None:
+        return False
+    # The refusal may come from another process, so the check is repeated here to learn what is missing.
+    chain, size = await context.metadata.get_chain(command.path), command.blob.size
+    existing = chain[-1] if chain[-1].path == command.path else None
+    try:
+        if isinstance(command, PutPart):
+            await check_part(context, principal, command.object_path, size, existing.size if existing else 0)
+        else:
+            await check_size(context, principal, chain, existing, size)
+    except QuotaExceeded as refusal:
+        continued_id = paths.name(paths.parent(command.path)) if isinstance(command, PutPart) else ""
+        return await make_room(context, refusal, principal.user, continued_id)
+    return False
 
 
 async def _guarded(guard: Guard, attempt: Callable[[Any], Awaitable[Any]], command: Command[Any]) -> Any:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.leftovers import abort_abandoned, release_locks
+from callfs.fs.leftovers import release_locks
 from callfs.jobs.services import new_job
 from callfs.runtime.periodic_job import PeriodicService
 from callfs.storage.context import StorageContext
@@ -14,7 +14,7 @@ INTERVAL_SECONDS = 60.0
 
 
 class LeftoversJob(PeriodicService):
-    """The holder of the maintenance lease releases the locks. A node whose disk is low deletes the uploads."""
+    """The holder of the maintenance lease releases the locks. A node whose disk is low deletes its uploads."""
 
     def __init__(
         self, context: StorageContext, filesystem: Filesystem, is_disk_low: Callable[[], Awaitable[bool]]
@@ -23,9 +23,6 @@ class LeftoversJob(PeriodicService):
         self._lease, self._filesystem, self._is_disk_low = context.maintenance, filesystem, is_disk_low
 
     async def _run(self) -> None:
-        context = self._filesystem.context
         if self._lease.is_held:
-            await release_locks(context)
-        if await self._is_disk_low():
-            await abort_abandoned(context, await context.usage.uploads.all(context.metadata))
-            await self._filesystem.uploads.remove_abandoned()
+            await release_locks(self._filesystem.context)
+        await self._filesystem.uploads.remove_abandoned(self._is_disk_low)

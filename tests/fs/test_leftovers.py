@@ -5,7 +5,7 @@ import sys
 from msgspec.structs import replace
 from twisted.internet.defer import succeed
 
-from callfs.errors import QuotaExceeded, ResourceLocked
+from callfs.errors import QuotaExceeded, RateLimited, ResourceLocked
 from callfs.fs.accounts.keys import SESSION_SECONDS
 from callfs.fs.leftovers import Endings, make_room, release_locks
 from callfs.fs.uploads.plan import UploadPlan
@@ -21,6 +21,7 @@ from tests.fs.test_accounts import AccountCase
 from tests.support.engine import ADMIN, as_write, upload
 from tests.support.routes import MemoryBody
 
+TOO_MANY = RateLimited("too many uploads", 1)
 WEEK = 7 * 86_400
 ALL = {"lock", "multipart", "shared", "local"}
 
@@ -81,7 +82,9 @@ class TestLeftovers(AccountCase):
         self.is_disk_low = True
         await self.job.run()
         self.is_disk_low = False
-        assert (await self.held(), await self.held("/share/other")) == (set(), ALL)
+        assert (await self.held(), await self.held("/share/other")) == ({"multipart", "shared"}, ALL)
+        for is_left in (True, True, False):
+            assert await make_room(self.node.context, TOO_MANY, "dora") == is_left
 
     async def test_revoking_and_signing_out(self):
         for credential in (self.key, self.session):
@@ -145,6 +148,16 @@ class TestLeftovers(AccountCase):
             new = await self.new_principal()
         assert await self.held("/share/other") == ALL
 
+    async def test_nothing_is_aborted_for_a_write_that_would_fail_anyway(self):
+        await self.set("dora", quota=Quota(bytes=100))
+        await self.add_part(old := await self.new_principal())
+        await self.done(self.accounts.keys.revoke(old.key_id))
+        session = self.node.session(await self.new_principal())
+        await self.refused(QuotaExceeded, session.write("/share/new", *as_write(bytes(101))))
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/share", quota={"bytes": 20}))
+        await self.refused(QuotaExceeded, session.write("/share/new", *as_write(bytes(30))))
+        assert await self.held() == {"multipart"}
+
     async def test_a_refused_part_does_not_abort_its_own_upload(self):
         await self.set("dora", quota=Quota(bytes=100))
         multipart = await self.add_part(old := await self.new_principal())
@@ -178,7 +191,7 @@ class TestLeftovers(AccountCase):
 
     async def test_a_node_that_does_not_know_the_user_releases_nothing(self):
         await release_locks(context := self.make_filesystem(users=[ADMIN]).context)
-        assert not await make_room(context, "alice")
+        assert not await make_room(context, TOO_MANY, "alice")
         assert await self.held("/share/other") == ALL
 
     async def test_a_stored_session_ends_with_its_account_or_epoch(self):
@@ -190,7 +203,7 @@ class TestLeftovers(AccountCase):
 
     async def test_an_upload_does_not_make_way_for_another_users_quota(self):
         await self.done(self.accounts.keys.revoke(await self.key()))
-        assert [await make_room(self.node.context, user) for user in ("alice", "dora")] == [False, True]
+        assert [await make_room(self.node.context, TOO_MANY, user) for user in ("alice", "dora")] == [False, True]
 
     async def test_only_a_key_that_can_write_leaves_a_record_of_a_failed_replacement(self):
         for level, count in ((Level.APPEND, 0), (Level.WRITE, 1)):

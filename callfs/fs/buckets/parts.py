@@ -115,7 +115,7 @@ class PartPublisher(Publisher):
     async def admit_size(self, size: int) -> Admission:
         """Check that the upload exists, and that a part of this size fits within its limit and the quotas."""
         admit = partial(self._admit_size, size)
-        return await with_room(self.context, admit, self.principal.user, self.upload.path, self.upload.id)
+        return await with_room(self.context, admit, self.principal.user, self.upload.id)
 
     async def _admit_size(self, size: int) -> Admission:
         context, upload = self.context, self.upload
@@ -132,11 +132,9 @@ class PartPublisher(Publisher):
         try:
             await check_size(context, replace(self.principal, quota=None), chain, existing, total, reserved)
         except QuotaExceeded as error:
-            if not reserved:
-                raise
-            raise QuotaExceeded(
-                f"{error.message}; unfinished uploads count too, see 'callfs upload list'"
-            ) from None
+            if reserved:
+                error.message += "; unfinished uploads count too, see 'callfs upload list'"
+            raise
         return Admission(hidden[: ITEM_DEPTH + 1], None)
 
     def command(self, **fields: Any) -> PutPart:

@@ -31,7 +31,9 @@ def upload_not_found() -> FileNotFound:
 
 def with_unfinished_uploads(error: QuotaExceeded) -> QuotaExceeded:
     """Add the advice for a quota that the user's other uploads count against."""
-    return QuotaExceeded(f"{error.message}; your unfinished uploads count too, see 'callfs upload list'")
+    extended = QuotaExceeded(f"{error.message}; your unfinished uploads count too, see 'callfs upload list'")
+    extended.excess = error.excess
+    return extended
 
 
 def length_exceeded(remaining: int) -> PayloadTooLarge:

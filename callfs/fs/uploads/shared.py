@@ -128,7 +128,7 @@ class SharedUploads:
         plan = await admit_upload(self._context, principal, plan)
         check = partial(self._check_quotas, principal, plan)
         # The parts of a concatenation may be from an earlier credential.
-        await (check() if plan.is_final else with_room(self._context, check, principal.user, plan.path))
+        await (check() if plan.is_final else with_room(self._context, check, principal.user, is_new_shared=True))
         progress = _progress_of(await self._begin(principal, plan))
         return await self._complete(principal, progress.id) if progress.awaits_publication else progress
 

@@ -8,9 +8,8 @@ unknown, the next request for the upload's offset resolves it. An upload that is
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -35,7 +34,7 @@ from callfs.errors import (
     RetryableError,
 )
 from callfs.fs.context import FileContext
-from callfs.fs.leftovers import Endings, with_room
+from callfs.fs.leftovers import Claim, Endings, in_the_way, make_room
 from callfs.fs.upload_limits import UploadCounts, Uploader
 from callfs.fs.uploads.errors import (
     TRANSIENT_ERRORS,
@@ -171,19 +170,37 @@ class UnfinishedUploads:
         """Run the expiry job ahead of its schedule, because a user was removed."""
         self._expiry_job.trigger()
 
-    async def remove_abandoned(self, user: str | None = None) -> None:
-        """Delete the uploads whose credential has ended: those of one user, or all."""
+    async def remove_abandoned(self, is_disk_low: Callable[[], Awaitable[bool]]) -> None:
+        """Delete the uploads whose credential has ended, for as long as the disk is low."""
         endings = Endings(self.context)
-        for upload in [each for each in self._open.values() if user in (None, each.plan.user)]:
-            if await endings.is_abandoned(upload.plan.last_key_id) and upload.content.id in self._open:
-                with suppress(ResourceLocked):  # the next run tries again
-                    await self._terminate(upload)
-                    _log.info(
-                        "an upload of {path} was deleted because the key or session of {user} has ended",
-                        event="upload_expired",
-                        path=upload.plan.path,
-                        user=upload.plan.user,
-                    )
+        for upload_id, upload in list(self._open.items()):
+            if not await is_disk_low():
+                return
+            if await endings.is_abandoned(key_id := upload.plan.last_key_id):
+                await self._remove_unless_resumed(upload_id, key_id)
+
+    async def _make_room(self, refusal: QuotaExceeded | RateLimited, user: str) -> bool:
+        """Delete a user's abandoned uploads that cause a refusal, and return whether there were any."""
+        claims = {}
+        for upload_id, upload in self._open.items():
+            if (plan := upload.plan).user == user:
+                size = upload.content.size if plan.deferred else plan.length
+                claims[upload_id] = Claim(upload_id, plan.path, size, plan.last_key_id)
+        for upload_id in (found := await in_the_way(self.context, refusal, claims.values())):
+            await self._remove_unless_resumed(upload_id, claims[upload_id].last_key_id)
+        return bool(found) or (isinstance(refusal, QuotaExceeded) and await make_room(self.context, refusal, user))
+
+    async def _remove_unless_resumed(self, upload_id: str, key_id: str | None) -> None:
+        if (upload := self._open.get(upload_id)) is None or upload.plan.last_key_id != key_id:
+            return
+        with suppress(ResourceLocked):  # it is being published
+            await self._terminate(upload)
+            _log.info(
+                "an upload of {path} was deleted because the key or session of {user} has ended",
+                event="upload_expired",
+                path=upload.plan.path,
+                user=upload.plan.user,
+            )
 
     def path_for_log(self, upload_id: str, if_complete: bool) -> str | None:
         """
@@ -223,13 +240,11 @@ class UnfinishedUploads:
         plan = await admit_upload(self.context, principal, plan)
         try:
             created = await self._create_within_limits(principal, plan)
-        except (QuotaExceeded, RateLimited):
-            if plan.is_final:  # its parts may be from an earlier credential
+        except (QuotaExceeded, RateLimited) as refusal:
+            # The parts of a concatenation may be from an earlier credential.
+            if plan.is_final or not await self._make_room(refusal, principal.user):
                 raise
-            await self.remove_abandoned(principal.user)
-            created = await with_room(
-                self.context, partial(self._create_within_limits, principal, plan), principal.user
-            )
+            created = await self._create_within_limits(principal, plan)
         return (
             self._progress(created)
             if plan.length or plan.is_part

@@ -129,7 +129,9 @@ def check_demands(principal: Principal, demands: Sequence[Demand], usage: Usage)
                     f": with {amount_text(total, limit, unit)} in use, adding {amount_text(growth, limit, unit)} "
                     f"goes {excess_text(total + growth, limit, unit)}"
                 )
-                raise _exceeded(principal, demand, figures if demand.is_visible_to(principal) else "")
+                error = _exceeded(principal, demand, figures if demand.is_visible_to(principal) else "")
+                error.excess = (demand.chain[-1].path if demand.chain else "", unit, total + growth - limit)
+                raise error
 
 
 def _exceeded(principal: Principal, demand: Demand, figures: str) -> QuotaExceeded:
