@@ -191,6 +191,14 @@ def test_a_full_disk_refuses_writes_and_keeps_reads_and_heals(tmp_path: Path) ->
             each.goes_on()
         disk.fill()
         eventually(lambda: "error InsufficientStorage\n" in full.lines, what="a refusal", within_seconds=30)
+
+        def has_handed_over() -> bool:
+            # Replacing its state file can give the node some space back, and it may lead while it can write.
+            with contextlib.suppress(OSError), (disk.inside / "ballast").open("ab") as ballast:
+                ballast.write(bytes(disk.free_bytes()))
+            return "n1" not in (nodes["n2"].leader, nodes["n3"].leader)
+
+        eventually(has_handed_over, what="another leader", within_seconds=20)
         for name in ("n2", "n3"):
             nodes[name].goes_on()
             assert nodes[name].leader != "n1"

@@ -38,7 +38,11 @@ def test_redis(machine):
     # The mistake that the page warns about.
     machine.run("sed -i 's/^appendonly no/appendonly yes/' /etc/redis/redis.conf; systemctl restart redis-server")
     assert machine.run("redis-cli GET earlier") == "\n"
-    machine.run(block("troubleshooting", "dump.rdb"))
+    stopping, start, unit = block("troubleshooting", "dump.rdb").partition("systemctl start")
+    machine.run(stopping)
+    # redis-cli returns before the server has exited. systemd would then restart it, but its stand-in does not.
+    machine.wait_for("systemctl show --property=MainPID redis-server | grep MainPID=0")
+    machine.run(start + unit)
     assert "ERR" not in machine.run(block("stores", "appendfsync always"))
     machine.configure(block("stores", "type: redis"))
     machine.run("systemctl start callfs")
