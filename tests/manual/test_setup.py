@@ -122,7 +122,7 @@ def test_a_terminal_asks_again(node):
     assert "explicit" in node.run("callfs policy show /")
     assert yaml.safe_load(node.read("/etc/callfs/config.yaml"))["limits"]["protect_history_for"] == "7d"
     assert "Nothing to change." in node.run("on-terminal callfs setup", typed="\n" * 6)
-    fail(node, "callfs setup --yes --protect-history-for 7", 2, "such as 7d")
+    fail(node, "callfs setup --yes --protect-history-for 7", 2, "is not a duration")
     assert 'protect_history_for: "0s"' in node.run("callfs setup --yes --dry-run --protect-history-for 0")
 
 

@@ -26,12 +26,10 @@ from callfs.cli.files.failures import UsageFailure
 from callfs.client.servers import trusting
 from callfs.config.addresses import HostPort, is_host
 from callfs.config.files import HIDDEN_DIRECTORIES
-from callfs.config.schema import MAX_RETENTION_DAYS
 from callfs.daemon.tls.server_tls import Credentials, UnusableCertificate
 from callfs.offline.generation import UNFINISHED, generations, newest_by_store
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.disk_check import DiskNotMounted, require_disk
-from callfs.runtime.quantities import is_bare_number, seconds_from_text
 
 _CA_TIMEOUT_SECONDS = 30
 _MAX_DIRECTORY_BYTES = 65_536
@@ -67,14 +65,6 @@ def check_password(password: str) -> str:
     if not MIN_LENGTH <= len(password) <= MAX_LENGTH:
         raise WrongAnswer(f"a password must be {MIN_LENGTH} to {MAX_LENGTH} characters long")
     return password
-
-
-def check_protected_period(text: str) -> float:
-    """Return a value for ``limits.protect_history_for``. A bare number would be seconds, so it is refused."""
-    seconds = seconds_from_text(text)
-    if seconds is None or not 0 <= seconds <= MAX_RETENTION_DAYS * 86_400 or (seconds and is_bare_number(text)):
-        raise WrongAnswer(f"--protect-history-for needs a duration such as 7d, or 0, and not {text!r}")
-    return seconds
 
 
 def check_port(address: HostPort, service_pid: int, advice: str) -> None:

@@ -16,6 +16,7 @@ import click
 
 from callfs.cli.files.failures import EXPECTED_ERRORS, FAILURE_STATUS, USAGE_ERRORS, USAGE_STATUS, UsageFailure
 from callfs.cli.options import config_option, config_path, exit_if_invalid
+from callfs.cli.quantities import Duration
 from callfs.cli.setup.checks import fetch_terms
 from callfs.cli.setup.data_disk import require_writable
 from callfs.cli.setup.installation import Installation, inspect
@@ -29,7 +30,7 @@ from callfs.cli.setup.restore.plan import RestorePlan
 from callfs.cli.setup.settings import ACME, FILES, SELF_SIGNED, Answers
 from callfs.cli.setup.summary import summary
 from callfs.cli.store_job import TERMINAL, format_error
-from callfs.config.schema import ServerConfig
+from callfs.config.schema import MAX_RETENTION_DAYS, ServerConfig
 from callfs.errors import KeysUnusable, StartupError
 from callfs.offline.generation import NoBackup
 from callfs.offline.reporting import CommandFailed
@@ -78,7 +79,7 @@ _LOCK = "/run/callfs-setup.lock"
 )
 @click.option(
     "--protect-history-for",
-    metavar="DURATION",
+    type=Duration("1s", f"{MAX_RETENTION_DAYS}d", off="0", needs_unit=True, is_long=True),
     help="Refuse writes instead of purging history up to this age for a full disk or quota. 7d is recommended; "
     "0 turns it off.",
 )

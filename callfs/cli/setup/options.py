@@ -57,7 +57,7 @@ class Options:
     no_offsite: bool
     offsite_credentials: str | None
     sharing: str | None
-    protect_history_for: str | None
+    protect_history_for: int | None
     encrypt: bool
     saved_copy: str | None
     include_secrets: bool

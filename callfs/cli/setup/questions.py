@@ -294,7 +294,7 @@ class Interview:
 
     def _protected_seconds(self) -> float | None:
         if (given := self._options.protect_history_for) is not None:
-            return checks.check_protected_period(given)
+            return given
         if self._config.limits.protect_history_for is not None or not self._may_offer:
             return None
         click.echo(_PROTECTION, err=True)
