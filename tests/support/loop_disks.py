@@ -76,13 +76,13 @@ class LoopDisks:
 
 
 @contextmanager
-def loop_disks(folder):
+def loop_disks(folder, kind=LoopDisks):
     command = ["unshare", "--mount", "sh", "-c", "echo ready; read -r _"]
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, preexec_fn=die_with_parent
     ) as holder:
         assert holder.stdout.readline() == b"ready\n", "this test mounts loop devices: run it as root"
-        disks = LoopDisks(folder, holder.pid)
+        disks = kind(folder, holder.pid)
         try:
             yield disks
         finally:
