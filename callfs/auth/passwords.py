@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MIN_LENGTH, MAX_LENGTH = MIN_PASSWORD_LENGTH, MAX_PASSWORD_LENGTH
-MAX_CONCURRENT = 2
 MAX_WAITING = 50
 
 
@@ -31,15 +30,15 @@ def check_length(password: str) -> None:
 
 class Passwords:
     """
-    A hasher that works in threads, :data:`MAX_CONCURRENT` at a time.
+    A hasher that works in threads, ``concurrency`` at a time.
 
     The coroutines raise :class:`callfs.errors.ServiceUnavailable` if :data:`MAX_WAITING` others are waiting.
     """
 
-    def __init__(self, jobs: JobRunner, background: BackgroundTasks) -> None:
+    def __init__(self, jobs: JobRunner, background: BackgroundTasks, concurrency: int = 1) -> None:
         self._jobs = jobs
         self._background = background
-        self._slots = DeferredSemaphore(MAX_CONCURRENT)
+        self._slots = DeferredSemaphore(concurrency)
 
     async def hash(self, password: str) -> str:
         """

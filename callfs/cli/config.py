@@ -14,15 +14,16 @@ from pathlib import Path
 import click
 
 from callfs.cli.options import USAGE_STATUS, config_option, config_path, exit_if_invalid, load_configuration
+from callfs.config.budget import divide
 from callfs.config.display import render_config
 from callfs.config.loader import check_short_names
-from callfs.config.rules import worker_count
-from callfs.config.schema import AUTO
+from callfs.config.schema import AUTO, MIB
 from callfs.config.sources import DEFAULT
 from callfs.jobs.notifications.delivery import check_urls
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.disk_check import require_disk
 from callfs.runtime.durable_files import sync_directory
+from callfs.runtime.memory import usable_memory
 from callfs.runtime.quantities import text_from_bytes
 
 TEMPORARY_PREFIX = ".callfs-new-"
@@ -204,9 +205,12 @@ def show() -> None:
     """Print the effective configuration as YAML, with the source of each value and with secrets masked."""
     loaded = load_configuration(config_path())
     sources = dict(loaded.sources)
+    budget = divide(loaded.config, usable_cores(), usable_memory())
     if loaded.config.server.workers == AUTO:
-        count = worker_count(loaded.config, usable_cores())
-        sources["server.workers"] = f"{sources.get('server.workers', DEFAULT)}; {count} on this machine"
+        sources["server.workers"] = f"{sources.get('server.workers', DEFAULT)}; {budget.workers} on this machine"
+    if loaded.config.limits.memory == AUTO:
+        source = sources.get("limits.memory", DEFAULT)
+        sources["limits.memory"] = f"{source}; {budget.total_bytes // MIB}MiB on this machine"
     if loaded.config.backend.inline_max_size == AUTO:
         sources["backend.inline_max_size"] += f"; {text_from_bytes(loaded.config.inline_max_bytes)} in effect"
     click.echo(render_config(loaded.config, sources), nl=False)

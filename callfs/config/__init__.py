@@ -20,6 +20,7 @@ locations, suggests keys, reads secrets from files and keeps them out of all out
 ``secret.py``        Keeps secrets out of all output
 ``node_token.py``    Derives a token for one node from the internal secret
 ``rules.py``         Cross-key validation, and warnings about options that have no effect
+``budget.py``        Divides a node's memory among its processes and their work
 ``references.py``    Lists the files that a configuration refers to
 ``reload.py``        Determines which changed keys a running daemon can apply
 ``display.py``       Renders the effective configuration as YAML

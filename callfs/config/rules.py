@@ -25,9 +25,8 @@ _LISTEN_KEYS = (
 EXAMPLE_API_KEYS = frozenset(("default-api-key",))
 EXAMPLE_INTERNAL_SECRETS = frozenset(("change-me-internal-secret",))
 EXAMPLE_LINK_SECRETS = frozenset(("change-me-link-secret",))
-MAX_AUTO_WORKERS = 8
 """The maximum number of workers with ``workers: auto``. It is capped because all writes go through one process."""
-_SERVER_STORE_TYPES = ("postgres", "redis")
+SERVER_STORE_TYPES = ("postgres", "redis")
 RESERVED_USERS = frozenset((ROOT_USER, INTERNAL_USER))
 _LEGACY_USER = re.compile(r"api-user-[0-9]+")
 _USED_WHEN: Mapping[str, tuple[str, Callable[[Config], bool]]] = {
@@ -371,24 +370,9 @@ def _stores(config: Config) -> Iterator[Problem]:
         yield Problem("dlm.type", "raft needs metadata_store.type: raft")
 
 
-def worker_count(config: Config, cores: int) -> int:
-    """
-    Return the number of processes that serve a node's clients.
-
-    :param cores: the number of CPU cores. By default a node has one worker per core, up to a limit.
-    """
-    if config.server.workers != AUTO:
-        return int(config.server.workers)
-    count = min(cores, MAX_AUTO_WORKERS)
-    if config.metadata_store.type in _SERVER_STORE_TYPES:
-        others = config.child_process_count(count) - count + 1
-        count = min(count, config.metadata_store.pool_size - others)
-    return max(1, count)
-
-
 def _workers(config: Config) -> Iterator[Problem]:
     store, workers = config.metadata_store, config.server.workers
-    if store.type not in _SERVER_STORE_TYPES or workers in (1, AUTO):
+    if store.type not in SERVER_STORE_TYPES or workers in (1, AUTO):
         return
     others = config.child_process_count(int(workers)) - int(workers) + 1
     if int(workers) + others > store.pool_size:

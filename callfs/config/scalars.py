@@ -166,8 +166,8 @@ class Size(ValueType):
 class SizeOr(Size):
     """A number of bytes or a keyword."""
 
-    def __init__(self, word: str) -> None:
-        super().__init__()
+    def __init__(self, word: str, minimum: int = 0) -> None:
+        super().__init__(minimum=minimum)
         self._word = word
         self.allowed += f"; or {word}"
 

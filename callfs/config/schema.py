@@ -352,6 +352,7 @@ class LimitsConfig:
     protect_history_for: Annotated[float | None, Optional(_RETENTION)] = None
     auth_failures: Annotated[int, Integer(1)] = 10
     max_connections: Annotated[int, Integer(1)] = 10000
+    memory: Annotated[int | str, SizeOr(AUTO, minimum=256 * MIB)] = AUTO
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -13,13 +13,11 @@ from twisted.internet.protocol import DatagramProtocol
 from twisted.logger import Logger
 
 from callfs.config.addresses import endpoint_description, parse_host_port, socket_path
-from callfs.config.rules import worker_count
 from callfs.config.schema import Config
-from callfs.daemon.process import dual_stack, remove_stale_socket
+from callfs.daemon.process import dual_stack, node_budget, remove_stale_socket
 from callfs.daemon.process_model import ProcessModel
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.errors import StartupError
-from callfs.runtime.cores import usable_cores
 from callfs.web.server.site import CallFSSite
 
 _HTTP3_KEY = "server.quic_listen_addr"
@@ -92,7 +90,7 @@ def serve_http_3(
     protocol = processes.datagram_protocol(lambda: site.build_http3_protocol(lambda: tls.credentials))
     port = listen_for_datagrams(reactor, protocol, address, _HTTP3_KEY)
     _log.info("listening on {address} for HTTP/3", event="listening", address=address, setting=_HTTP3_KEY)
-    is_single_process = worker_count(config, usable_cores()) == 1
+    is_single_process = node_budget(config).workers == 1
     _log.info(
         "HTTP/3 uses about one CPU second per 10 to 15 MB and runs in {where}",
         event="http3_cost",

@@ -22,13 +22,14 @@ from callfs.auth.passwords import Passwords
 from callfs.auth.rate_limit import RateLimiter
 from callfs.auth.root_password import RootPassword
 from callfs.backends.peer.forwarding import PeerRequestForwarder
+from callfs.config.budget import Budget
 from callfs.config.schema import Config
 from callfs.daemon.bucket_checks import BucketChecks, NodeBucketReports
 from callfs.daemon.encryption import NodeKeys
 from callfs.daemon.health import NodeReports
 from callfs.daemon.listen import alternative_service
 from callfs.daemon.metadata import Locks, build_locks, build_store, extra_connection, inline_space_check
-from callfs.daemon.process import CLOCK, random_source, wall_clock
+from callfs.daemon.process import CLOCK, node_budget, random_source, wall_clock
 from callfs.daemon.process_model import ProcessModel
 from callfs.daemon.rewinds import build_rewind_watch
 from callfs.daemon.settings import (
@@ -96,10 +97,11 @@ from callfs.jobs.webhooks import DeliveryContext, Dispatcher
 from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.server_store import ServerStore
-from callfs.runtime.cores import usable_cores
 from callfs.runtime.failpoints import Failpoint
+from callfs.runtime.memory import HeapTrimmer
 from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import ResilientThreadPool, ThreadRunner, WorkerThread
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.storage.cluster_state import read_cluster
 from callfs.storage.context import MAX_S3_CODED_UPLOADS, QuotaSettings, StorageContext, disk_is_present
 from callfs.storage.discard import is_fenced
@@ -196,8 +198,6 @@ _CLUSTER_THREADS = 4
 
 _PATHS_WITHOUT_METADATA = ("/metrics", "/v1/status", "/v1/whoami", "/v1/session", "/v1/openapi.json")
 
-_MAX_DECODERS = 4
-
 
 class SignIn:
     """
@@ -210,7 +210,7 @@ class SignIn:
         self, config: Config, reactor: Any, filesystem: Filesystem, storage: StorageContext, root: RootPassword
     ) -> None:
         self._reactor = reactor
-        passwords = Passwords(storage.jobs, storage.background)
+        passwords = Passwords(storage.jobs, storage.background, node_budget(config).password_hashes)
         self._attempts = Attempts(storage.metadata, filesystem, passwords, root, storage.metrics, time.monotonic)
         self._oidc = OidcResource(filesystem, Identities(filesystem), self._attempts)
         self._second_factors = filesystem.accounts.second_factors
@@ -351,6 +351,7 @@ def build(
     :param failed: called with a message for the operator if the running node cannot continue.
     :raises callfs.errors.StartupError: a certificate is unusable.
     """
+    budget = node_budget(config)
     config = processes.process_config(config)
     instance_id = config.instance_discovery.instance_id
     metrics = Metrics()
@@ -361,6 +362,8 @@ def build(
         sendfile=ResilientThreadPool(_SENDFILE_THREADS, "callfs-sendfile"),
         cluster=ResilientThreadPool(_CLUSTER_THREADS, "callfs-cluster"),
     )
+    heap = HeapTrimmer(reactor, ThreadRunner(reactor, pools.disk))
+    memory = TransferMemory(budget.transfer_bytes, heap.note_freed)
     keyring = Keyring(path=config.encryption.key_file)  # NodeKeys fills it
     quotas = QuotaSettings(
         config.limits.protect_fresh_history, config.limits.protect_history_for or 0, config.auth.single_key_users()
@@ -440,6 +443,7 @@ def build(
         has_disk=disk_is_present if disk is None else disk.presence.check,
         quotas=quotas,
         keys=keyring,
+        memory=memory,
     )
     node_keys = NodeKeys(config, storage, disk, bucket, ThreadRunner(reactor, pools.queries), processes)
     bucket_holds = BucketHolds(config, store, ThreadRunner(reactor, pools.queries), wall_clock)
@@ -491,6 +495,7 @@ def build(
         free_allowance=space_requests.free_allowance,
         failpoint=failpoint,
         jobs=ThreadRunner(reactor, pools.disk),
+        memory=memory,
         s3_upload_slots=processes.semaphore(MAX_S3_CODED_UPLOADS),
     )
     filesystem = Filesystem(
@@ -645,7 +650,7 @@ def build(
     corruption = CorruptionAlarm(storage)
     metrics.error_listeners["blob_checksum_mismatch"] = lambda: reactor.callFromThread(corruption.report)
     filesystem.links.allowance.share(processes.procedure)
-    thumbnail_generator = build_generator(thumbnail_cache, reactor, filesystem)
+    thumbnail_generator = build_generator(thumbnail_cache, reactor, filesystem, budget)
     if config.thumbnails.enabled:
         filesystem.thumbnails = Thumbnails(thumbnail_generator, processes.procedure)
     filesystem.webhooks = Webhooks(store, feed, sender, wall_clock, secrets.token_bytes, dispatcher.kick)
@@ -700,6 +705,7 @@ def build(
             token_bytes=random_source(),
             front_ends=[*front_ends, RestFrontEnd()],
             tls=tls,
+            memory=memory,
         )
 
     without_tokens = (
@@ -899,9 +905,9 @@ def build_thumbnail_cache(config: Config) -> Cache:
     return Cache(config.backend.localfs_root_path, config.thumbnails.cache_size, low_bytes)
 
 
-def build_generator(cache: Cache, reactor: Any, filesystem: Filesystem) -> Generator:
-    """Build the generator, with a decoder for every two cores. No process starts before the first request."""
-    count = max(1, min(usable_cores() // 2, _MAX_DECODERS))
+def build_generator(cache: Cache, reactor: Any, filesystem: Filesystem, budget: Budget) -> Generator:
+    """Build the generator. No process starts before the first request."""
+    count = budget.decoders
     # Each decoder can block a thread with its current process and one with the previous. The cache needs another.
     pool = ResilientThreadPool(2 * count + 1, "callfs-thumbnails")
     threads = ThreadRunner(reactor, pool)

@@ -1,4 +1,4 @@
-"""Process setup: the file limit, clocks, random bytes, signals and stale sockets."""
+"""Process setup: the memory budget, the file limit, clocks, random bytes, signals and stale sockets."""
 
 from __future__ import annotations
 
@@ -16,8 +16,12 @@ from typing import Any
 
 from twisted.internet.interfaces import IReactorFromThreads
 
+from callfs.config.budget import Budget, divide
+from callfs.config.schema import Config
 from callfs.ids import TokenBytes
 from callfs.runtime.clock import NodeClock
+from callfs.runtime.cores import usable_cores
+from callfs.runtime.memory import usable_memory
 from callfs.runtime.threads import ResilientThreadPool
 
 CLOCK = NodeClock()
@@ -26,6 +30,11 @@ wall_clock = CLOCK.now
 
 _RANDOM_BUFFER_BYTES = 4096
 _RESOLVER_THREADS = 10
+
+
+def node_budget(config: Config) -> Budget:
+    """Return the budget of a node on this machine."""
+    return divide(config, usable_cores(), usable_memory())
 
 
 def raise_file_limit() -> int:

@@ -11,6 +11,9 @@ Low-level building blocks that the rest of CallFS runs on.
 ``batching.py``           Collects work into batches
 ``clock.py``              The node's wall clock
 ``cores.py``              Counts the CPU cores that this process may use
+``memory.py``             Measures the memory that this process may use, and returns freed memory
+``cgroups.py``            Finds the cgroups that limit this process
+``transfer_memory.py``    Divides a process's memory for transfers among them
 ``http/``                 The HTTP client
 ``periodic_job.py``       Background jobs, with a watchdog for overdue runs
 ``failure_log.py``        Logs failures of background work

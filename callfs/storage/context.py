@@ -24,6 +24,7 @@ from callfs.runtime.deferreds import BackgroundTasks
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import JobRunner, SynchronousRunner
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.storage.alarms import Alarms
 from callfs.storage.placement.cluster import Cluster
 from callfs.storage.placement.rules import LOCAL_BACKEND, backend_of
@@ -147,6 +148,7 @@ class StorageContext:
     :param failpoint: a hook called at named points, where a test can terminate the process.
     :param background: the runner for work that must complete even if its caller is cancelled.
     :param jobs: the runner for erasure encoding and decoding.
+    :param memory: this process's memory for transfers.
     :param damage_reports: the copies and shards that readers have recently found damaged.
     :param s3_upload_slots: the semaphore that limits erasure-coded uploads to S3 to :data:`MAX_S3_CODED_UPLOADS`.
     :param on_replication_queued: called when a command may have given the reconciler work.
@@ -172,6 +174,7 @@ class StorageContext:
     background: BackgroundTasks = field(default_factory=BackgroundTasks)
     jobs: JobRunner = field(default_factory=SynchronousRunner)
     s3_upload_slots: Semaphore = field(default_factory=lambda: DeferredSemaphore(MAX_S3_CODED_UPLOADS))
+    memory: TransferMemory = field(default_factory=TransferMemory)
     damage_reports: DamageReports = field(default_factory=DamageReports)
     on_replication_queued: Callable[[], None] = do_nothing
     has_disk: Callable[[], Deferred[bool]] = disk_is_present

@@ -60,7 +60,7 @@ server:
   #page: true   # serve the web UI at /
   #upload_expiry: 7d   # lifetime of resumable uploads
   #basic_over_http: false   # allow remote WebDAV clients to send their keys without TLS
-  # Number of processes that serve clients; auto means one per core, up to 8
+  # Number of processes that serve clients; auto means one per core, up to 8, as far as limits.memory allows
   #workers: auto
 
 auth:
@@ -280,6 +280,8 @@ limits:
   #auth_failures: 10
   # New connections beyond this limit get 503
   #max_connections: 10000
+  # Memory for all of the node's processes; auto means the cgroup's limit, or three quarters of the machine's
+  #memory: auto
 
 webhooks:
   # Private, loopback and link-local addresses or networks that webhooks may be sent to

@@ -26,7 +26,7 @@ class HeldJobs:
 class TestPasswords(SynchronousTestCase):
     def test_two_at_a_time_even_if_clients_disconnect(self):
         jobs = HeldJobs()
-        passwords = Passwords(jobs, BackgroundTasks())
+        passwords = Passwords(jobs, BackgroundTasks(), 2)
         checks = [Deferred.fromCoroutine(passwords.matches("x", None)) for _ in range(MAX_WAITING + 3)]
         self.failureResultOf(checks[-1], ServiceUnavailable)
         checks[0].cancel()

@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
+from callfs.config.budget import divide
 from callfs.config.reload import Changes, apply_reload, reloadable_changes
-from callfs.config.rules import rule_problems, unsupported_options, worker_count
+from callfs.config.rules import rule_problems, unsupported_options
 from callfs.config.schema import SECTIONS, Config
 from callfs.config.secret import Secret
 
@@ -203,7 +204,7 @@ class TestWorkers:
     )
     def test_by_itself(self, sections: dict[str, Any], cores: int, count: int) -> None:
         """As many as there are cores, 8 at most; each process has a connection to a server, that of HTTP/3, too."""
-        assert worker_count(config(**sections), cores) == count
+        assert divide(config(**sections), cores, 64 << 30).workers == count
 
 
 class TestUnsupported:

@@ -24,9 +24,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from callfs.config.rules import worker_count
 from callfs.config.schema import Config
-from callfs.runtime.cores import usable_cores
+from callfs.daemon.process import node_budget
 from callfs.runtime.imports import frozen_imports
 
 _REACTOR = "twisted.internet.reactor"
@@ -188,7 +187,7 @@ def prefork(config: Config) -> ForkServer | None:
     :return: the server, or ``None`` if none is needed or if it must run in a separate interpreter.
     """
     can_fork = _REACTOR not in sys.modules and threading.active_count() == 1
-    if not can_fork or worker_count(config, usable_cores()) == 1:
+    if not can_fork or node_budget(config).workers == 1:
         return None
     modules = extra_modules(config)
     _import_all(modules)

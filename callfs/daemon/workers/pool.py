@@ -15,8 +15,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import IBlobBackend
-from callfs.config.rules import worker_count
 from callfs.config.schema import AUTO, Config
+from callfs.daemon.process import node_budget
 from callfs.daemon.process_model import ProcessModel, ServedNode
 from callfs.daemon.workers.bucket import initial_bucket_events, publish_bucket_events
 from callfs.daemon.workers.channel import Channel, connect, pack
@@ -30,7 +30,6 @@ from callfs.daemon.workers.stores import ConnectionBudget, StoreShare, with_conn
 from callfs.errors import CallFSError, MetadataUnavailable, StartupError
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.clock import system_clock
-from callfs.runtime.cores import usable_cores
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 from callfs.runtime.threads import start_thread
 from callfs.telemetry.log import LogObserver
@@ -266,7 +265,7 @@ def build_process_model(
 
     :param fork_server: see :func:`callfs.daemon.workers.fork_server.prefork`.
     """
-    size = worker_count(config, usable_cores())
+    size = node_budget(config).workers
     if size == 1:
         return ProcessModel()
     return WorkerPool(size, config, reactor, observer, fork_server or ForkServer(extra_modules(config)))

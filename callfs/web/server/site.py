@@ -16,6 +16,7 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.auth.rate_limit import client_key
 from callfs.ids import TokenBytes
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
 from callfs.web.application import Application
 from callfs.web.server.http.channel import Channel
@@ -110,6 +111,7 @@ class CallFSSite(Factory):
         front_ends: Sequence[FrontEnd],
         log: Logger | None = None,
         tls: IOpenSSLServerConnectionCreator | None = None,
+        memory: TransferMemory | None = None,
     ) -> None:
         served = FrontEnds(front_ends[:-1], front_ends[-1])
         self._context = Context(
@@ -123,6 +125,7 @@ class CallFSSite(Factory):
             pool=pool,
             token_bytes=token_bytes,
             log=log or Logger(namespace="callfs.access"),
+            memory=memory or TransferMemory(),
         )
         self._listeners = [_Listener(self._context, tls)]
         self._builders: list[BuildConnection] = [partial(_build_local_connection, self._listeners[0])]

@@ -13,6 +13,7 @@ from twisted.python.threadpool import ThreadPool
 from callfs.errors import ServiceUnavailable
 from callfs.ids import TokenBytes
 from callfs.runtime.deferreds import Signal, with_timeout
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
 from callfs.web.application import Application
 from callfs.web.cors import CorsPolicy, Vocabulary
@@ -63,6 +64,7 @@ class Context:
 
     :param clock: the monotonic clock used for timeouts.
     :param now: returns the current wall-clock timestamp, for the ``Date`` header.
+    :param memory: this process's memory for transfers.
     :param ready: whether startup is complete. Until then, requests wait and receive 503 if the wait times out,
         except those that their front end exempts.
     :param starting: fired when ``ready`` becomes true or the site stops.
@@ -81,6 +83,7 @@ class Context:
     pool: ThreadPool | None
     token_bytes: TokenBytes
     log: Logger
+    memory: TransferMemory = field(default_factory=TransferMemory)
     ready: bool = False
     starting: Signal = field(default_factory=Signal)
     closing: bool = False

@@ -1,0 +1,94 @@
+"""
+The memory budget of a node, and its division among the processes and their work.
+
+The processes and the password hashes have fixed costs. The rest is halved between the thumbnail decoders and the
+transfers. Each process gets an equal part of the transfers' half, so that no transfer has to ask another process.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from callfs.config.rules import SERVER_STORE_TYPES
+from callfs.config.schema import AUTO, GIB, MIB, Config
+
+MAX_AUTO_WORKERS = 8
+_BUDGET_PER_WORKER_BYTES = 384 * MIB
+
+_MAIN_PROCESS_BYTES = 96 * MIB
+_WORKER_BYTES = 40 * MIB
+_PASSWORD_HASH_BYTES = 64 * MIB
+_TWO_HASHES_FROM_BYTES = GIB
+
+_MAX_DECODERS = 4
+_MIN_DECODER_BYTES = 64 * MIB
+_AMPLE_DECODER_BYTES = 640 * MIB
+"""Enough for a HEIC image of 48 megapixels. A node adds no decoder that would leave the others less."""
+_MAX_DECODER_BYTES = GIB
+
+_MIN_TRANSFER_BYTES = 24 * MIB
+_MAX_INITIAL_PART_BYTES = 48 * MIB
+
+
+@dataclass(frozen=True, kw_only=True)
+class Budget:
+    """
+    The limits that follow from a node's memory and cores.
+
+    :param workers: the number of processes that serve clients.
+    :param password_hashes: the number of concurrent password hashes. Only the main process computes any.
+    :param decoder_bytes: the memory limit of each thumbnail decoder.
+    :param transfer_bytes: each process's memory for transfers, apart from ``part_bytes``.
+    :param part_bytes: each process's memory for the parts of uploads to the bucket.
+    :param initial_part_bytes: the portion of that which is available to senders that have not proved to be fast.
+    """
+
+    total_bytes: int
+    workers: int
+    password_hashes: int
+    decoders: int
+    decoder_bytes: int
+    transfer_bytes: int
+    part_bytes: int
+    initial_part_bytes: int
+
+
+def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
+    """
+    Return the budget of a node.
+
+    :param usable_bytes: the memory to divide, unless ``limits.memory`` is set.
+    """
+    total = usable_bytes if config.limits.memory == AUTO else int(config.limits.memory)
+    workers = _worker_count(config, min(cores, total // _BUDGET_PER_WORKER_BYTES))
+    children = config.child_process_count(workers)
+    hashes = 2 if total >= _TWO_HASHES_FROM_BYTES else 1
+    rest = total - _MAIN_PROCESS_BYTES - children * _WORKER_BYTES - hashes * _PASSWORD_HASH_BYTES
+
+    decoders = max(1, min(cores // 2, _MAX_DECODERS, rest // 2 // _AMPLE_DECODER_BYTES))
+    decoder_bytes = max(_MIN_DECODER_BYTES, min(rest // 2 // decoders, _MAX_DECODER_BYTES))
+    if config.thumbnails.enabled:
+        rest -= decoders * decoder_bytes
+
+    per_process = max(_MIN_TRANSFER_BYTES, rest // (children + 1))
+    part_bytes = 0 if config.backend.s3_bucket_name is None else per_process // 3
+    return Budget(
+        total_bytes=total,
+        workers=workers,
+        password_hashes=hashes,
+        decoders=decoders,
+        decoder_bytes=decoder_bytes,
+        transfer_bytes=per_process - part_bytes,
+        part_bytes=part_bytes,
+        initial_part_bytes=min(part_bytes, _MAX_INITIAL_PART_BYTES // workers),
+    )
+
+
+def _worker_count(config: Config, affordable: int) -> int:
+    if config.server.workers != AUTO:
+        return int(config.server.workers)
+    count = max(1, min(affordable, MAX_AUTO_WORKERS))
+    if config.metadata_store.type in SERVER_STORE_TYPES:
+        others = config.child_process_count(count) - count + 1
+        count = min(count, config.metadata_store.pool_size - others)
+    return max(1, count)

@@ -1,0 +1,150 @@
+"""
+A process's memory for transfers.
+
+Buffers shrink as transfers become numerous, so that a slow transfer costs little. Each transfer also reserves the
+memory that it needs at the smallest buffer size, and waits if there is none. Three rules keep that wait harmless:
+
+- A transfer reserves once, before it involves another node or starts a timeout.
+- Requests from other nodes never wait, nor does the reading side of a copy, so no cycle of waits can form.
+- The last quarter is kept for clients that have few transfers, so that one client's slow ones cannot starve others.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter, deque
+from collections.abc import Callable, Hashable
+
+from twisted.internet.defer import Deferred, succeed
+
+TRANSFER_BYTES = 512 * 1024
+"""The cost of an ordinary transfer with the smallest buffers, including its TLS connection."""
+
+MIN_BUFFER_BYTES = 32 * 1024
+MAX_BUFFER_BYTES = 1024 * 1024
+FEW_TRANSFERS = 4
+
+_BUFFER_SHARE = 16
+"""The sum of the transfers' buffer sizes is the limit divided by this. Each has up to four such buffers."""
+_MAX_QUEUED_BYTES = 8 * 1024 * 1024
+"""The sum of the sizes of the queues for received data. Longer queues do not make a busy process faster."""
+
+
+class Reservation:
+    """The memory of one transfer. It is released at the end of a ``with`` block."""
+
+    def __init__(self, release: Callable[[], None]) -> None:
+        self._release = release
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_: object) -> None:
+        self._release()
+
+
+class TransferMemory:
+    """
+    The accounts of a process's memory for transfers.
+
+    :param on_freed: called with an estimate of the freed bytes, whenever the number of transfers has halved.
+    :ivar used_bytes: the sum of the reservations, and of the spare memory that was taken.
+    :ivar buffer_bytes: the size that a transfer's buffers should not exceed at the moment.
+    :ivar queue_bytes: the same for the queue of received data that a transfer has yet to process.
+    """
+
+    def __init__(self, limit_bytes: int = sys.maxsize, on_freed: Callable[[int], None] = lambda _: None) -> None:
+        self.limit_bytes = limit_bytes
+        self.used_bytes = 0
+        self._on_freed = on_freed
+        self._streams = self._peak_streams = 0
+        self._held: Counter[Hashable] = Counter()
+        self._waiting: dict[Hashable, deque[tuple[int, Deferred[Reservation]]]] = {}
+        """The waiting transfers and their costs, by client. The first client is next. No queue is empty."""
+        self._is_admitting = False
+        self.count_streams(0)
+
+    @property
+    def waiting(self) -> int:
+        """The number of transfers that are waiting for memory."""
+        return sum(map(len, self._waiting.values()))
+
+    def count_streams(self, change: int) -> None:
+        """Change the number of bodies that are being received or sent, which determines the buffer sizes."""
+        self._streams += change
+        streams = max(1, self._streams)
+        share = self.limit_bytes // _BUFFER_SHARE // streams
+        self.buffer_bytes = max(MIN_BUFFER_BYTES, min(share, MAX_BUFFER_BYTES))
+        self.queue_bytes = max(MIN_BUFFER_BYTES, min(_MAX_QUEUED_BYTES // streams, self.buffer_bytes))
+        self._peak_streams = max(self._peak_streams, self._streams)
+        if change < 0 and self._streams <= self._peak_streams // 2:
+            self._on_freed((self._peak_streams - self._streams) * MAX_BUFFER_BYTES)
+            self._peak_streams = self._streams
+
+    def take_spare(self, count: int) -> int:
+        """
+        Take up to ``count`` bytes for an optional buffer, such as a larger window, and return the amount taken.
+
+        Only the first half of the memory is spare. Return it with :meth:`return_spare`.
+        """
+        taken = max(0, min(count, self.limit_bytes // 2 - self.used_bytes))
+        self.used_bytes += taken
+        return taken
+
+    def return_spare(self, count: int) -> None:
+        """Return memory that :meth:`take_spare` has provided."""
+        self.used_bytes -= count
+        self._admit_waiting()
+
+    def reserve(self, client: Hashable, cost: int = TRANSFER_BYTES, may_wait: bool = True) -> Deferred[Reservation]:
+        """
+        Reserve the memory for a transfer, as soon as there is enough. The wait can be cancelled.
+
+        :param client: the party whose transfers take turns with those of others. Include the direction, so that a
+            client that uploads what it is downloading cannot block itself.
+        :param may_wait: false for a transfer that others may be waiting for. It exceeds the limit if necessary.
+        """
+        if not may_wait or (client not in self._waiting and self._has_room(client, cost)):
+            return succeed(self._grant(client, cost))
+        waiter: Deferred[Reservation] = Deferred(lambda _: self._leave(client, (cost, waiter)))
+        self._waiting.setdefault(client, deque()).append((cost, waiter))
+        return waiter
+
+    def _has_room(self, client: Hashable, cost: int) -> bool:
+        if not self._held:
+            return True  # whatever the cost, because no release would end the wait
+        if self._held[client] >= FEW_TRANSFERS:
+            return self.used_bytes + cost <= self.limit_bytes * 3 // 4
+        return self.used_bytes + cost <= self.limit_bytes
+
+    def _grant(self, client: Hashable, cost: int) -> Reservation:
+        self.used_bytes += cost
+        self._held[client] += 1
+        return Reservation(lambda: self._release(client, cost))
+
+    def _release(self, client: Hashable, cost: int) -> None:
+        self.used_bytes -= cost
+        self._held[client] -= 1
+        if not self._held[client]:
+            del self._held[client]
+        self._admit_waiting()
+
+    def _leave(self, client: Hashable, entry: tuple[int, Deferred[Reservation]]) -> None:
+        self._waiting[client].remove(entry)
+        if not self._waiting[client]:
+            del self._waiting[client]
+        self._admit_waiting()
+
+    def _admit_waiting(self) -> None:
+        """Admit transfers while there is room, starting with the client that has the fewest."""
+        if self._is_admitting:
+            return  # a transfer has ended without waiting, and the loop below continues
+        self._is_admitting = True
+        while ready := [each for each, queue in self._waiting.items() if self._has_room(each, queue[0][0])]:
+            client = min(ready, key=self._held.__getitem__)
+            queue = self._waiting.pop(client)
+            cost, waiter = queue.popleft()
+            if queue:
+                self._waiting[client] = queue
+            waiter.callback(self._grant(client, cost))
+        self._is_admitting = False
