@@ -53,8 +53,9 @@ def pytest_configure():
 
 
 def pytest_sessionstart(session):
-    """Enable ``support/quick_crypto.py``, except in the full tier."""
-    os.environ["TEST_QUICK_CRYPTO"] = "" if session.config.getoption("tier") == "full" else "yes"
+    """Enable ``support/quick_crypto.py`` and ``support/no_preloads.py``, except in the full tier."""
+    is_full = session.config.getoption("tier") == "full"
+    os.environ["TEST_QUICK_CRYPTO"] = os.environ["TEST_NO_PRELOADS"] = "" if is_full else "yes"
 
 
 @pytest.hookimpl(wrapper=True)

@@ -177,7 +177,7 @@ from callfs.web.tus.front_end import TusFrontEnd
 from callfs.web.tus.local import COLLECTION, LocalUploads
 from callfs.web.tus.remote import RemoteUploads
 from callfs.web.tus.routes import InternalUploadResource, UploadResource
-from callfs.web.ui import link_files, page_files
+from callfs.web.ui.assets import link_files, page_files
 from callfs.web.ui.resource import SessionResource, WebUIResource
 from callfs.web.webdav.front_end import WebdavFrontEnd
 from callfs.web.webdav.locks import LockResource

@@ -13,6 +13,7 @@ A request passes from ``server/`` to a front end, and from there through Klein t
 - ``write_options``: the options of a write, and how each front end treats them
 - ``responses``, ``errors``: JSON responses, and the status codes of errors
 - ``response_headers``: their headers, for the OpenAPI description
+- ``compression``: gzip for large listings
 - ``cors``: cross-origin access
 - ``semantics/``: HTTP semantics as pure functions
 

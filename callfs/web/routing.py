@@ -35,6 +35,7 @@ from klein import Klein
 from callfs.errors import PermissionDenied
 from callfs.metadata.accounts import is_name, key_id_of
 from callfs.web.bodies import JsonBody, read_json
+from callfs.web.compression import compress_listing
 from callfs.web.klein_adapter import CAPTURE, register
 from callfs.web.messages import Request, Response
 from callfs.web.query import Parameter
@@ -149,6 +150,7 @@ def route(
     parameters: tuple[Parameter, ...] = (),
     hint: str = "",
     long_poll: bool = False,
+    is_listing: bool = False,
     action: str = "use this route",
     subject: str = "",
     precheck: Callable[[Request], None] | None = None,
@@ -168,6 +170,7 @@ def route(
     :param parameters: the query parameters that the route accepts.
     :param hint: see :class:`RouteEntry`.
     :param long_poll: see :class:`RouteEntry`.
+    :param is_listing: whether a large response may be compressed. It must contain no file content and no secret.
     :param action: with :attr:`Access.ADMIN`, the end of the message "only administrators may ...".
     :param subject: ``user`` or ``group`` if the capture ``{name}`` is one, which is then recorded for the logs.
     :param precheck: a further check, such as of a permission, which runs before the body is read.
@@ -208,10 +211,12 @@ def route(
             result = await handler(resource, request, *arguments)
             if result is None:
                 return Response(status=204)
-            return result if isinstance(result, Response) else json_response(request, result, status, headers)
+            response = result if isinstance(result, Response) else json_response(request, result, status, headers)
+            return compress_listing(request.headers, response) if is_listing else response
 
         # File transfers declare none of these, and must not pay for another coroutine.
-        is_plain = returns is Response and access is not Access.ADMIN and not (body or subject or precheck)
+        has_steps = body or subject or precheck or is_listing
+        is_plain = returns is Response and access is not Access.ADMIN and not has_steps
         function: RouteFunction = handler if is_plain else enforce
         function.route_entry = entry  # type: ignore[attr-defined]
         register(router, entry)

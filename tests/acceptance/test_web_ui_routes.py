@@ -1,8 +1,11 @@
 """The routes that serve the web UI, and its session cookie."""
 
+import gzip
+import re
+
 import pytest
 
-from callfs.web.ui import page_files
+from callfs.web.ui.assets import page_files, version
 
 
 def test_only_browsers_get_the_page(nobody):
@@ -23,9 +26,31 @@ def test_disabled(start_daemon):
 def test_assets(nobody):
     for name, file in page_files().items():
         found = nobody.request("GET", f"/page/{name}")
-        assert (found.body, found["Content-Type"]) == (file.content, file.content_type)
+        assert (found["Content-Type"], found["Cache-Control"]) == (file.content_type, "no-cache")
+        assert found.body == file.content or name == "index.html"  # see support/no_preloads.py
     for name in ("common", "common/missing.js", "../resource.py", "..%2Fresource.py", "common/../../resource.py"):
         assert nobody.request("GET", f"/page/{name}").status == 404
+
+
+def test_only_the_current_version_is_cached(nobody):
+    index = nobody.request("GET", "/", headers={"Accept": "text/html"})
+    assert index["Cache-Control"] == "no-cache"
+    urls = set(re.findall('"(page/[^"]+)"', index.body.decode()))
+    assert {url for url in urls if not url.startswith(f"page/{version()}/")} == {"page/manifest.webmanifest"}
+    for name in ("app.js", "common/api.js"):
+        current, other = (nobody.request("GET", f"/page/{each}/{name}") for each in (version(), "v-" + "0" * 12))
+        assert current.body == other.body == page_files()[name].content
+        assert (current["Cache-Control"], other["Cache-Control"]) == ("max-age=31536000, immutable", "no-cache")
+    assert nobody.request("GET", "/page/files/common/api.js").status == 404
+
+
+def test_assets_are_compressed_on_request(nobody):
+    plain = nobody.request("GET", "/page/app.js", headers={"Accept-Encoding": "gzip;q=0, br"})
+    packed = nobody.request("GET", "/page/app.js", headers={"Accept-Encoding": "br, gzip"})
+    assert (plain.get("Content-Encoding"), packed["Content-Encoding"]) == (None, "gzip")
+    assert gzip.decompress(packed.body) == plain.body
+    assert plain["ETag"] != packed["ETag"]
+    assert "Accept-Encoding" in plain["Vary"]
 
 
 class TestCookie:

@@ -89,9 +89,9 @@ def visit(page, url, prelude=""):
     """Load the web UI. Outside the full tier, its modules come as one script, which starts with ``prelude``."""
     if _gets_bundle(page):
         script = prelude.encode() + bundle()
-        page.route("**/page/app.js", lambda route: route.fulfill(body=script, content_type="text/javascript"))
+        page.route("**/page/*/app.js", lambda route: route.fulfill(body=script, content_type="text/javascript"))
     page.goto(url)
-    page.unroute("**/page/app.js")
+    page.unroute("**/page/*/app.js")
 
 
 def set_constant(page, module, name, value):

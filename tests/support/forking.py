@@ -51,6 +51,7 @@ PRELOADED = (
     "callfs.metadata.raft.shared_store",
     "callfs.metadata.redis.store",
     "tests.support.quick_crypto",
+    "tests.support.no_preloads",
     "anycrc",
     "treq.client",
     "zfec",

@@ -10,7 +10,7 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-from callfs.web.ui import page_files
+from callfs.web.ui.assets import page_files
 from tests.support.npm import package_file
 
 

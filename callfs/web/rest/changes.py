@@ -93,7 +93,9 @@ class ChangeResource:
         self._feed = filesystem.changes
         self._authenticate = authenticate
 
-    @route(router, "/v1/changes/{path}", parameters=(_CURSOR, _WAIT, _LIMIT, _RESCAN), long_poll=True)
+    @route(
+        router, "/v1/changes/{path}", parameters=(_CURSOR, _WAIT, _LIMIT, _RESCAN), long_poll=True, is_listing=True
+    )
     @Operation("listChanges", "changes", errors=(400, 403, 410))
     async def read(self, request: Request) -> FeedPage:
         """

@@ -30,6 +30,7 @@ from callfs.metadata.history.periods import first_since
 from callfs.model import Inode
 from callfs.web import response_headers
 from callfs.web.bodies import JsonBody, reject_body
+from callfs.web.compression import compress_listing
 from callfs.web.messages import Request, Response
 from callfs.web.parameters import parse_time
 from callfs.web.query import Parameter
@@ -336,7 +337,7 @@ class HistoryResource:
             listing = _page(request, [await self._item(item, devices) for item in page.items], page.cursor)
             if _cursor(request) is None:
                 listing = await self._with_losses(request, listing, None)
-            return json_response(request, listing, headers=NO_STORE)
+            return compress_listing(request.headers, json_response(request, listing, headers=NO_STORE))
         if recursive or kinds is not None or order is not None:
             raise BadRequest("recursive, kind and order apply only without version")
         inode = (await self._history.find(request.principal, request.path, version)).inode
@@ -365,7 +366,8 @@ class HistoryResource:
         )
         entries = [entry(item.inode, self._instance_id) for item in page.items]
         headers = {**common_headers(directory), **NO_STORE}
-        return json_response(request, _page(request, entries, page.cursor), headers=headers)
+        response = json_response(request, _page(request, entries, page.cursor), headers=headers)
+        return compress_listing(request.headers, response)
 
     async def _content(self, request: Request, file: Inode, version: str, as_attachment: bool) -> Response:
         if request.method == "HEAD":

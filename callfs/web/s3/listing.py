@@ -18,6 +18,7 @@ from callfs.metadata.buckets.objects import etag_of
 from callfs.model import Inode
 from callfs.permissions import is_in_scope
 from callfs.publishing import LISTER, may_list
+from callfs.web.compression import compress_listing
 from callfs.web.messages import Response
 from callfs.web.s3.acl import owner_element
 from callfs.web.s3.attributes import last_modified, object_headers
@@ -141,7 +142,7 @@ def _result(request: S3Request, page: KeyPage[Inode], encode: Encode, with_owner
         f"{object_elements(inode, with_owner, with_metadata, is_exact)}</Contents>"
         for key, inode in page.entries
     ]
-    return xml_response(
+    response = xml_response(
         "ListBucketResult",
         element("Name", request.bucket),
         *paging,
@@ -151,6 +152,7 @@ def _result(request: S3Request, page: KeyPage[Inode], encode: Encode, with_owner
         common_prefixes(page, encode),
         headers={"x-amz-bucket-region": request.services.settings.region},
     )
+    return compress_listing(request.headers, response)
 
 
 @OPERATIONS.add("ListObjects", "GET", BUCKET, parameters=(*RANGE_PARAMETERS, "marker", "max-keys"), anonymous=True)

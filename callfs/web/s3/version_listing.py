@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from callfs.fs.buckets.version_listing import Entry
+from callfs.web.compression import compress_listing
 from callfs.web.messages import Response
 from callfs.web.s3 import listing
 from callfs.web.s3.acl import owner_element
@@ -30,7 +31,7 @@ async def list_object_versions(request: S3Request) -> Response:
     bucket = await buckets.find(request.principal, request.bucket_path)
     page = await buckets.versions.page(request.principal, bucket, listing.key_range(request, marker), after_id)
     last = page.last_entry if page.is_truncated else None
-    return xml_response(
+    response = xml_response(
         "ListVersionsResult",
         element("Name", request.bucket),
         element("KeyMarker", encode(marker)),
@@ -42,6 +43,7 @@ async def list_object_versions(request: S3Request) -> Response:
         *(_entry_element(encode(key), entry, listing.wants_metadata(request)) for key, entry in page.entries),
         listing.common_prefixes(page, encode),
     )
+    return compress_listing(request.headers, response)
 
 
 def _entry_element(key: str, entry: Entry, with_metadata: bool) -> Xml:

@@ -16,6 +16,7 @@ from urllib.parse import quote
 from callfs import paths
 from callfs.fs.thumbnails.types import LARGE, MAX_SOURCE_BYTES, SQUARE
 from callfs.model import Inode
+from callfs.web.ui.assets import script_tags
 from callfs.web.ui.link_page import render_page, size_text
 from callfs.web.ui.ordering import Ordering
 
@@ -151,13 +152,13 @@ def file_page(options: Presentation, inode: Inode, trail: Trail | None) -> bytes
         source, *others = _view_queries(options, inode)
         fallback = f' data-original="{_ORIGINAL}"' * (_ORIGINAL in others)
         media = f'<img class="media" src="{source}"{fallback} alt="{escape(name)}">'
-        media += _script(options, PREVIEWS_SCRIPT) * bool(fallback)
+        media += script_tags(options.root, PREVIEWS_SCRIPT) * bool(fallback)
     elif options.shows_media and kind is not None:
         preload = "none" if options.note else "metadata"
         media = f'<{kind} class="media" src="?embedded=true" controls playsinline preload="{preload}"></{kind}>'
     elif options.shows_media and _has_thumbnail(options, inode):
         media = f'<img class="media document" src="?thumbnail={LARGE}" alt="The first page">'
-        media += _script(options, PREVIEWS_SCRIPT)
+        media += script_tags(options.root, PREVIEWS_SCRIPT)
     offer = '<a class="other" href="?preview=true">Show preview</a>' * options.offers_previews
     content = f"""{_navigation(options, trail)}
 <h1><bdi>{escape(name)}</bdi></h1>
@@ -196,7 +197,7 @@ def directory_page(options: Presentation, trail: Trail, batch: Batch) -> bytes:
 <a class="main" href="{here}?archive=zip&amp;download=true">Download all as ZIP</a>"""
     content = f"""{f'<p class="quiet">{escape(options.note)}</p>' if options.note else ""}
 {f'<ul class="folders" aria-label="Folders">{"".join(folders)}</ul>' if folders else ""}
-{f'<ul class="grid">{"".join(tiles)}</ul>{_script(options, PREVIEWS_SCRIPT)}' if tiles else ""}
+{f'<ul class="grid">{"".join(tiles)}</ul>{script_tags(options.root, PREVIEWS_SCRIPT)}' if tiles else ""}
 {table if rows else ""}
 {more if batch.next_parameters else ""}
 {_viewer(options) if has_media and options.shows_media else ""}"""
@@ -285,11 +286,7 @@ def _viewer(options: Presentation) -> str:
 <button class="tool" id="viewer-previous" aria-label="Previous">{_icon("previous")}</button>
 <button class="tool" id="viewer-next" aria-label="Next">{_icon("next")}</button>
 </dialog>
-{_script(options, VIEWER_SCRIPT)}"""
-
-
-def _script(options: Presentation, name: str) -> str:
-    return f'<script src="{options.root}page/{name}" type="module"></script>'
+{script_tags(options.root, VIEWER_SCRIPT)}"""
 
 
 def _query(options: Presentation, *parameters: str) -> str:

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from html import escape
 
+from callfs.web.ui.assets import asset_url, script_tags
+
 STYLE, SCRIPT, ICON = "link.css", "link.js", "icon.svg"
 
 _UNITS = ("bytes", "KB", "MB", "GB", "TB")
@@ -40,7 +42,7 @@ def upload_page(name: str, token: str) -> bytes:
 </form>
 <p class="quiet" id="state" role="status">or drop them here.</p>
 <ul id="sent"></ul>
-<script src="../page/{SCRIPT}" type="module"></script>""",
+{script_tags("../", SCRIPT)}""",
     )
 
 
@@ -76,7 +78,7 @@ def render_page(root: str, title: str, content: str, layout: str = "", header: s
     :param layout: the CSS class of the main element.
     :param header: the HTML content beside the logo, if any.
     """
-    logo = f'<img src="{root}page/{ICON}" alt="" width="48" height="48">'
+    logo = f'<img src="{asset_url(root, ICON)}" alt="" width="48" height="48">'
     return f"""<!doctype html>
 <html lang="en">
 <head>
@@ -85,8 +87,8 @@ def render_page(root: str, title: str, content: str, layout: str = "", header: s
 <meta name="color-scheme" content="light dark">
 <meta name="robots" content="noindex">
 <title>{escape(title)}</title>
-<link rel="icon" href="{root}page/{ICON}" type="image/svg+xml">
-<link rel="stylesheet" href="{root}page/{STYLE}">
+<link rel="icon" href="{asset_url(root, ICON)}" type="image/svg+xml">
+<link rel="stylesheet" href="{asset_url(root, STYLE)}">
 </head>
 <body>
 <main class="{layout}">

@@ -9,16 +9,18 @@ from klein import Klein
 from callfs.auth.browser_session import BrowserSessions
 from callfs.errors import NotFound, PermissionDenied
 from callfs.web import response_headers
+from callfs.web.compression import accepts_gzip
 from callfs.web.credentials import bearer_token, session_headers
 from callfs.web.messages import Audience, Policy, Request, Response
 from callfs.web.query import Parameter
 from callfs.web.routing import Access, Operation, route
 from callfs.web.semantics.conditional import ReadOutcome, evaluate_read
 from callfs.web.semantics.representation import JSON, prefers
-from callfs.web.ui import INDEX_FILE, PageFile
+from callfs.web.ui.assets import INDEX_FILE, PageFile, is_version, version
 
 HTML = "text/html"
 _NOT_FOUND_MESSAGE = "no resource at this URL; file paths begin with /v1/files/"
+_FOREVER = "max-age=31536000, immutable"
 _CALLBACK = tuple(
     Parameter(name, "Added by the OpenID Connect provider.", is_reserved=False)
     for name in (
@@ -62,18 +64,30 @@ class WebUIResource:
 
     @route(router, "/page/{directory}/{name}", methods=("GET", "HEAD"), access=Access.PUBLIC)
     async def nested_asset(self, request: Request) -> Response:
-        """Return a file in a subdirectory of the web UI."""
+        """Return a file in a subdirectory of the web UI, or a file at its versioned URL."""
         return self._file(request, f"{request.captured['directory']}/{request.captured['name']}")
 
+    @route(router, "/page/{version}/{directory}/{name}", methods=("GET", "HEAD"), access=Access.PUBLIC)
+    async def versioned_asset(self, request: Request) -> Response:
+        """Return a file in a subdirectory of the web UI at its versioned URL."""
+        return self._file(request, "{version}/{directory}/{name}".format_map(request.captured))
+
     def _file(self, request: Request, name: str) -> Response:
-        file = self._files.get(name)
+        first, _, rest = name.partition("/")
+        # A tab that was opened before an upgrade asks for another version. It gets today's file, but only once.
+        file = self._files.get(rest if is_version(first) else name)
         if file is None:
             raise NotFound(_NOT_FOUND_MESSAGE)
-        headers = {"ETag": file.etag, "Cache-Control": "no-cache", "Vary": "Accept"}
+        headers = {"Cache-Control": _FOREVER if first == version() else "no-cache"}
+        headers["Vary"] = "Accept, Accept-Encoding" if name == INDEX_FILE else "Accept-Encoding"
+        encoding = {}
+        if accepts_gzip(request.headers) and file.compressed is not None:
+            file, encoding = file.compressed, {"Content-Encoding": "gzip"}
+        headers["ETag"] = file.etag
         if evaluate_read(request.headers, file.etag, None) is ReadOutcome.NOT_MODIFIED:
             return Response(status=304, headers=headers, policy=Policy.PAGE, audience=Audience.ANYONE)
         return Response(
-            headers={"Content-Type": file.content_type, **headers},
+            headers={"Content-Type": file.content_type, **encoding, **headers},
             body=b"" if request.method == "HEAD" else file.content,
             content_length=len(file.content),
             policy=Policy.PAGE,

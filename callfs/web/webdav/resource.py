@@ -81,7 +81,7 @@ class WebdavResource:
         """List the server root, which contains only ``dav``. Windows and Linux file managers query it first."""
         return await listing.propfind_server_root(request, self._base_path)
 
-    @route(router, PATTERN, methods=("PROPFIND",))
+    @route(router, PATTERN, methods=("PROPFIND",), is_listing=True)
     async def propfind(self, request: Request) -> Response:
         """Return the properties of a file or directory and, depending on ``Depth``, of its contents."""
         inode = await self._resolver.require(request)

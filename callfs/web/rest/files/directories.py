@@ -131,6 +131,7 @@ class DirectoryResource:
         "/v1/directories/{path}",
         methods=("GET", "HEAD"),
         parameters=(_RECURSIVE, _MAX_DEPTH, ACTIONS, _DETAILS, LIMIT, CURSOR),
+        is_listing=True,
         hint="to create a directory, use POST /v1/files/<path>/ with a trailing slash; modify it at the same URL",
     )
     @Operation(

@@ -61,7 +61,7 @@ class RecentResource:
         self._filesystem = filesystem
         self._instance_id = instance_id
 
-    @route(router, "/v1/recent/{path}", parameters=(_LIMIT, _OTHER_HOMES, ACTIONS))
+    @route(router, "/v1/recent/{path}", parameters=(_LIMIT, _OTHER_HOMES, ACTIONS), is_listing=True)
     @Operation("listRecent", "directories", errors=(400, 403, 404))
     async def recent(self, request: Request) -> RecentFiles:
         """

@@ -31,6 +31,7 @@ from callfs.model import Inode, Preconditions
 from callfs.sharing import is_private
 from callfs.web import response_headers, write_options
 from callfs.web.bodies import reject_body
+from callfs.web.compression import compress_listing
 from callfs.web.messages import Request, Response
 from callfs.web.parameters import parse_boolean
 from callfs.web.query import Parameter
@@ -408,7 +409,8 @@ class FileResource:
         listing = await self._filesystem.session(request.principal).listing(request.path)
         conditional.evaluate_read(request.headers, None, None)
         headers = {"Content-Type": JSON} | common_headers(listing.first.directory)
-        return Response(headers=headers, body=json_array(listing, self._instance_id))
+        response = Response(headers=headers, body=json_array(listing, self._instance_id))
+        return compress_listing(request.headers, response)
 
 
 def _reject_share(request: Request) -> None:

@@ -81,7 +81,7 @@ class SearchResource:
         self._filesystem = filesystem
         self._instance_id = instance_id
 
-    @route(router, "/v1/search/{path}", parameters=PARAMETERS, headers={})
+    @route(router, "/v1/search/{path}", parameters=PARAMETERS, is_listing=True, headers={})
     @Operation("search", "directories", errors=(400, 403, 404))
     async def search(self, request: Request) -> SearchPage:
         """

@@ -5,7 +5,7 @@ import { firstFolder, isLimited, resume, session, signOut } from "./account/sess
 import { Invitation, returnFromProvider, SignIn } from "./account/sign-in.js";
 import { closeDialogs } from "./common/dialogs.js";
 import { useEvent, useLoad } from "./common/hooks.js";
-import { Icon } from "./common/icons.js";
+import { Icon, LOGO_URL } from "./common/icons.js";
 import { displayNames, loadDisplayNames, shortName } from "./common/people.js";
 import { html, render } from "./common/preact.js";
 import { hrefOf, navigate, route } from "./common/router.js";
@@ -54,7 +54,7 @@ function Menu({ me, places }) {
   `;
   return html`
     <nav id="menu" aria-label="Main">
-      <strong><img src="page/icon.svg" alt="" width="24" height="24" />CallFS</strong>
+      <strong><img src=${LOGO_URL} alt="" width="24" height="24" />CallFS</strong>
       ${folder({ path: places.home, label: "Files" }, { id: "files" })}
       ${item("recent", "clock", "Recent")}
       ${item("shared", "people", "Shared")}

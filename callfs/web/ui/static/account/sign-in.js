@@ -2,6 +2,7 @@
 
 import { call, get, request, urlOf } from "../common/api.js";
 import { useLoad, useTitle } from "../common/hooks.js";
+import { LOGO_URL } from "../common/icons.js";
 import { DisplayNameField } from "../common/people.js";
 import { html, useLayoutEffect, useState } from "../common/preact.js";
 import { navigate, route } from "../common/router.js";
@@ -51,7 +52,7 @@ function withNameHint(error, user) {
 
 const Card = ({ title, children }) => html`
   <main id="sign-in">
-    <p class="brand"><img src="page/icon.svg" alt="" width="40" height="40" /> CallFS</p>
+    <p class="brand"><img src=${LOGO_URL} alt="" width="40" height="40" /> CallFS</p>
     <div class="card"><h1>${title}</h1>${children}</div>
   </main>
 `;

@@ -2,6 +2,8 @@
 
 import { html } from "./preact.js";
 
+export const LOGO_URL = new URL("../icon.svg", import.meta.url).href;
+
 const PATHS = {
   folder: "M3 6a2 2 0 0 1 2-2h4l2 2.5h8a2 2 0 0 1 2 2V18a2 2 0 0 1-2 2H5a2 2 0 0 1-2-2z",
   file: "M6 3h8l5 5v13H6zM14 3v5h5",
