@@ -103,11 +103,13 @@ class Subject:
 
 
 @contextlib.contextmanager
-def subjects(directory: Path, others: Collection[str], *, secure: bool = False) -> Iterator[dict[str, Subject]]:
-    """Run CallFS, nginx and those of ``others`` that are installed, and yield them by name."""
+def subjects(
+    directory: Path, others: Collection[str], *, secure: bool = False, environment: Mapping[str, str] | None = None
+) -> Iterator[dict[str, Subject]]:
+    """Run CallFS with ``environment``, nginx and those of ``others`` that are installed, and yield them by name."""
     directory.mkdir()
     with contextlib.ExitStack() as stack:
-        node = Daemon(directory, NEW_CONFIGURATION, fresh=True, secure=secure)
+        node = Daemon(directory, NEW_CONFIGURATION, fresh=True, secure=secure, environment=environment)
         stack.callback(node.close)
         node.start()
         certificate = (node.cert_path, node.key_path) if secure else None

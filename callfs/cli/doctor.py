@@ -51,6 +51,7 @@ from callfs.model import Inode, Instance, LocalPlacement, S3Placement
 from callfs.paths import ROOT
 from callfs.runtime.quantities import count_text
 from callfs.sharing import is_explicit
+from callfs.storage.cluster_state import with_omitted_heartbeat
 from callfs.storage.context import MICROSECONDS
 from callfs.storage.finding_codes import Code, Kind, Subject, about
 from callfs.storage.finding_identity import identify
@@ -245,6 +246,7 @@ def check_node(config: Config, node: Instance, is_alone: bool, uses_tokens: bool
     skew_seconds = (report["at"] - wall_clock()) / MICROSECONDS
     if node.id != config.instance_discovery.instance_id:  # a stopped Raft member has outdated heartbeats
         return check_clock(node, skew_seconds)
+    node = with_omitted_heartbeat(node, report.get("omitted_heartbeat_at"))
     return check_responding(node, skew_seconds, wall_clock())
 
 

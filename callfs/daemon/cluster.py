@@ -29,6 +29,7 @@ from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
 from callfs.metadata.raft.state_files import current_state
 from callfs.metadata.raft.state_machine import MetadataState
 from callfs.metadata.raft.store import RecentStore, ReplicatedStore
+from callfs.metadata.sqlite.readers import Lookups
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.raft.types import MAX_LOG_BYTES
 from callfs.runtime.deferreds import returns_deferred
@@ -76,6 +77,7 @@ def build_membership(
     query_pool: ThreadPool,
     metrics: Metrics,
     *,
+    lookups: Lookups | None = None,
     now: Callable[[], int],
     internal_secrets: Callable[[], Sequence[bytes]],
     failed: Callable[[str], None],
@@ -97,6 +99,7 @@ def build_membership(
         reactor=reactor,
         pool=pool,
         query_pool=query_pool,
+        lookups=lookups,
         token_bytes=secrets.token_bytes,
         op_timeout_seconds=raft.apply_timeout,
         observer=metrics,

@@ -120,7 +120,14 @@ class NodeReports:
             found += context.alarms.findings()
         encoded = [EncodedFinding.of(each) for each in found]
         return SelfReport(
-            context.settings.instance_id, __version__, context.now(), encoded, self._machine, backups, catching_up
+            context.settings.instance_id,
+            __version__,
+            context.now(),
+            encoded,
+            self._machine,
+            backups,
+            catching_up,
+            context.omitted_heartbeat.at,
         )
 
     async def _recent(self, subject: Subject, check: Callable[[], Check], max_age_seconds: float) -> list[Finding]:

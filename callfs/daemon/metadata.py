@@ -27,9 +27,13 @@ from callfs.locks.shared import LocalWorkerLocks
 from callfs.metadata.features import Feature
 from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.sqlite.disk_waits import DiskWaits
+from callfs.metadata.sqlite.readers import Lookups
 from callfs.metadata.sqlite.store import SqliteStore
+from callfs.runtime.block_devices import is_on_hard_disk
 from callfs.runtime.disk_space import FreeSpaceGauge
 from callfs.runtime.failpoints import Failpoint, no_failpoint
+from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
@@ -67,11 +71,19 @@ def tool_store(config: Config, reactor: Any, pool: ThreadPool, read_only: bool) 
     return StandaloneRaftStore(membership)
 
 
+def build_lookups(config: Config, reactor: Any, pool: ThreadPool) -> Lookups | None:
+    """Return the means to keep the reactor from waiting for the database's disk, or ``None`` if there is none."""
+    if (path := config.metadata_path) is None:
+        return None
+    return Lookups(ThreadRunner(reactor, pool), DiskWaits(is_on_hard_disk(path), time.monotonic()))
+
+
 def build_store(
     config: Config,
     reactor: Any,
     pool: ThreadPool,
     observer: Metrics,
+    lookups: Lookups | None = None,
     failpoint: Failpoint = no_failpoint,
     read_only: bool = False,
     opened: Any = None,
@@ -120,6 +132,7 @@ def build_store(
         kind.sqlite_path,
         reactor=reactor,
         pool=pool,
+        lookups=lookups,
         token_bytes=secrets.token_bytes,
         op_timeout_seconds=timeout_seconds,
         read_only=read_only,

@@ -28,7 +28,14 @@ from callfs.daemon.bucket_checks import BucketChecks, NodeBucketReports
 from callfs.daemon.encryption import NodeKeys
 from callfs.daemon.health import NodeReports
 from callfs.daemon.listen import alternative_service
-from callfs.daemon.metadata import Locks, build_locks, build_store, extra_connection, inline_space_check
+from callfs.daemon.metadata import (
+    Locks,
+    build_locks,
+    build_lookups,
+    build_store,
+    extra_connection,
+    inline_space_check,
+)
 from callfs.daemon.process import CLOCK, node_budget, random_source, wall_clock
 from callfs.daemon.process_model import ProcessModel
 from callfs.daemon.rewinds import build_rewind_watch
@@ -193,6 +200,7 @@ if TYPE_CHECKING:
 # More threads could fsync more small files concurrently, but they would contend for the GIL.
 _DISK_THREADS = 8
 _QUERY_THREADS = 4
+_LOOKUP_THREADS = 4
 _SENDFILE_THREADS = 8
 _CLUSTER_THREADS = 4
 
@@ -242,23 +250,25 @@ class Pools:
 
     :param disk: blob reads, writes and fsyncs, which can occupy all of its threads.
     :param queries: long metadata queries and checks of the data directory, which must not wait behind an fsync.
+    :param lookups: short metadata queries that may wait for the disk, separate for the same reason.
     :param sendfile: ``sendfile`` calls for downloads, separate for the same reason.
     :param cluster: this node's copy of the Raft state, separate for the same reason.
     """
 
     disk: ThreadPool
     queries: ThreadPool
+    lookups: ThreadPool
     sendfile: ThreadPool
     cluster: ThreadPool
 
     def start(self) -> None:
         """Start all pools."""
-        for pool in (self.disk, self.queries, self.sendfile, self.cluster):
+        for pool in (self.disk, self.queries, self.lookups, self.sendfile, self.cluster):
             pool.start()
 
     def stop(self) -> None:
         """Stop all pools, blocking until the last job has finished."""
-        for pool in (self.disk, self.queries, self.sendfile, self.cluster):
+        for pool in (self.disk, self.queries, self.lookups, self.sendfile, self.cluster):
             if pool.started:
                 pool.stop()
 
@@ -359,6 +369,7 @@ def build(
     pools = Pools(
         disk=ResilientThreadPool(_DISK_THREADS, "callfs-disk"),
         queries=ResilientThreadPool(_QUERY_THREADS, "callfs-queries"),
+        lookups=ResilientThreadPool(_LOOKUP_THREADS, "callfs-lookups"),
         sendfile=ResilientThreadPool(_SENDFILE_THREADS, "callfs-sendfile"),
         cluster=ResilientThreadPool(_CLUSTER_THREADS, "callfs-cluster"),
     )
@@ -383,7 +394,8 @@ def build(
     }
     internal_secrets = encode_secrets(config.auth.internal_proxy_secret)
     membership = None
-    store_args = config, reactor, pools.queries, metrics
+    lookups = build_lookups(config, reactor, pools.lookups)
+    store_args = config, reactor, pools.queries, metrics, lookups
     raw_store = processes.store(*store_args)
     if raw_store is None and config.raft_metadata:
         from callfs.daemon.cluster import build_membership
@@ -394,6 +406,7 @@ def build(
             pools.cluster,
             pools.queries,
             metrics,
+            lookups=lookups,
             now=wall_clock,
             internal_secrets=lambda: internal_secrets,
             failed=failed,
@@ -490,6 +503,7 @@ def build(
         on_garbage_queued=processes.notifier("garbage", janitor.kick),
         on_replication_queued=processes.notifier("replication", reconciler.kick),
         has_disk=storage.has_disk,
+        omitted_heartbeat=storage.omitted_heartbeat,
         has_inline_space=inline_space_check(config, raw_store, reactor.seconds),
         free_inline_space=None if config.raft_metadata else space_requests.free_inline_space,
         free_allowance=space_requests.free_allowance,

@@ -16,6 +16,7 @@ from callfs.daemon.metadata import Locks
 from callfs.daemon.storage import LocalDisk, SharedBucket
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.sqlite.readers import Lookups
 from callfs.runtime.ipc import Procedure
 from callfs.storage.context import Semaphore
 from callfs.telemetry.metrics import Metrics
@@ -68,7 +69,9 @@ class ProcessModel:
         """Return this process's configuration, in which node-wide limits are replaced by its share."""
         return config
 
-    def store(self, config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics) -> IMetadataStore | None:
+    def store(
+        self, config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics, lookups: Lookups | None
+    ) -> IMetadataStore | None:
         """Build a worker's metadata store. Return ``None`` in the process that owns the node's store."""
         return None
 

@@ -59,6 +59,7 @@ from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.notifications.notifier import startup_problem
 from callfs.jobs.notifications.without_daemon import report_once
 from callfs.metadata.features import COMMAND_VERSION
+from callfs.metadata.sqlite.store import SqliteStore
 from callfs.metadata.storage.topology import NodeReport
 from callfs.runtime.clock import system_clock
 from callfs.runtime.deferreds import returns_deferred
@@ -384,6 +385,10 @@ class NodeService(Service):
         duplicates = DuplicateIdWatch(
             node.store, node.filesystem.context.alarms, node.instance_id, self._config.advertise_url
         )
+        # No other node can use an SQLite store. A diskless node relies on its own heartbeats; see StorageContext.
+        writer = (
+            node.raw_store.writer if isinstance(node.raw_store, SqliteStore) and node.disk is not None else None
+        )
         heartbeat = Heartbeat(
             metadata=node.store,
             instance_id=node.instance_id,
@@ -399,6 +404,8 @@ class NodeService(Service):
             report=report,
             saves_writes=self._config.raft_metadata and self._config.erasure.repair_delay >= ALIVE_SECONDS,
             may_be_behind=lambda: node.clock_watch.may_be_behind,
+            commit_count=None if writer is None else lambda: writer.commit_count,
+            on_omitted=node.filesystem.context.omitted_heartbeat.record,
             before_beat=duplicates.check if node.disk is None else None,
             on_return=self._confirm_keys if node.disk is None else None,
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from msgspec import UNSET
 from msgspec.structs import astuple
@@ -55,6 +56,9 @@ class Heartbeat(Service):
         The nodes then send theirs at the same times, and omit every second one while it has no news.
     :param may_be_behind: a function that returns whether a peer's clock may be ahead of this node's. No heartbeat
         is omitted then, because the peer judges their age by its own clock.
+    :param commit_count: for a node that is alone with its store, a function that returns how often the store has
+        changed. Heartbeats without news are then omitted until the next change, so that the disk can spin down.
+    :param on_omitted: called with the time of such a heartbeat.
     :param on_displaced: called with a message for the operator if another data directory has taken this node's ID.
     :param on_return: called after a heartbeat that ends a long silence, during which the node may have been
         forgotten. It is called again until it succeeds.
@@ -79,10 +83,16 @@ class Heartbeat(Service):
         interval_seconds: float = HEARTBEAT_SECONDS,
         saves_writes: bool = False,
         may_be_behind: Callable[[], bool] = lambda: False,
+        commit_count: Callable[[], int] | None = None,
+        on_omitted: Callable[[int], None] = lambda _: None,
         on_return: Callable[[], Awaitable[None]] | None = None,
         before_beat: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self._before_beat = before_beat
+        self._commit_count = commit_count
+        self._on_omitted = on_omitted
+        self._commits_at_beat: int | None = None
+        self._has_omitted = False
         self._on_return = on_return
         self._present_at = now()
         self._saves_writes = saves_writes
@@ -130,8 +140,11 @@ class Heartbeat(Service):
             report=report,
             initial_keep=self._initial_keep or UNSET,
         )
+        self._commits_at_beat = None
         await self._metadata.apply(command)
-        self._sent_at, self._published = command.at, report
+        self._sent_at, self._published, self._has_omitted = command.at, report, False
+        if self._commit_count is not None:
+            self._commits_at_beat = self._commit_count()
 
     def beat_soon(self) -> None:
         """Send a heartbeat ahead of schedule, because the report has changed."""
@@ -146,15 +159,23 @@ class Heartbeat(Service):
 
     @returns_deferred
     async def stopService(self) -> None:
-        """Stop the service and wait for any heartbeat in flight."""
+        """Stop the service and wait for any heartbeat in flight. The last one tells when this run ended."""
         if self.running:
             Service.stopService(self)
             await self._job.stop()
+            if self._has_omitted:
+                with suppress(CallFSError):  # the next start then overestimates the downtime, as after a crash
+                    await self.register()
 
     async def _beat(self) -> None:
         if self._has_data_directory is not None and not await self._has_data_directory():
             raise ServiceUnavailable("the data directory is missing; check that its disk is mounted")
         if self._saves_writes and not self._may_be_behind() and self._may_omit():
+            return
+        if self._is_idle():
+            await self._metadata.check()
+            self._has_omitted = True
+            self._on_omitted(self._now())
             return
         if self._before_beat is not None:
             await self._before_beat()
@@ -173,6 +194,11 @@ class Heartbeat(Service):
         if self._on_return is not None and abs(self._now() - self._present_at) > microseconds(ALIVE_SECONDS):
             await self._on_return()
         self._present_at = self._sent_at
+
+    def _is_idle(self) -> bool:
+        if self._commit_count is None or self._commit_count() != self._commits_at_beat:
+            return False
+        return _is_similar(self._report(), self._published)
 
     def _may_omit(self) -> bool:
         slot, sent_slot = round(self._now() / self._interval), round(self._sent_at / self._interval)

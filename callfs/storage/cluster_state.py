@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from msgspec import structs
 from twisted.internet.defer import Deferred, gatherResults, succeed
 
 from callfs.backends.interfaces import BlobMissing
@@ -36,6 +37,18 @@ async def read_root(context: StorageContext) -> Inode:
     root = await context.metadata.get(ROOT)
     assert root is not None
     return root
+
+
+def with_omitted_heartbeat(node: Instance, omitted_at: int | None) -> Instance:
+    """Return a node's registration as if it had stored the heartbeat that it omitted, if any."""
+    return structs.replace(node, last_seen_at=max(node.last_seen_at, omitted_at or 0))
+
+
+async def read_registrations(context: StorageContext) -> list[Instance]:
+    """Return the registered nodes for display. This node's last heartbeat counts even if it was not stored."""
+    own_id, omitted_at = context.settings.instance_id, context.omitted_heartbeat.at
+    registered = await context.metadata.instances()
+    return [with_omitted_heartbeat(node, omitted_at) if node.id == own_id else node for node in registered]
 
 
 async def read_policy(context: StorageContext, file: Inode) -> StoragePolicy:

@@ -104,6 +104,17 @@ class ClusterCache:
 
 
 @dataclass
+class OmittedHeartbeat:
+    """The last heartbeat that this node did not store because it was idle. Only the main process knows of it."""
+
+    at: int | None = None
+
+    def record(self, at: int) -> None:
+        """Record another one."""
+        self.at = at
+
+
+@dataclass
 class QuotaSettings:
     """
     :param protects_fresh_history: the current value of ``limits.protect_fresh_history``.
@@ -180,6 +191,7 @@ class StorageContext:
     has_disk: Callable[[], Deferred[bool]] = disk_is_present
     cache: ClusterCache = field(default_factory=ClusterCache)
     alarms: Alarms = field(default_factory=Alarms)
+    omitted_heartbeat: OmittedHeartbeat = field(default_factory=OmittedHeartbeat)
     quotas: QuotaSettings = field(default_factory=QuotaSettings)
     keys: Keyring = field(default_factory=Keyring)
     maintenance: LeaseState = field(default_factory=LeaseState)

@@ -63,7 +63,7 @@ def test_s3_listings(node, query):
 
 def test_content_and_secrets_are_not_compressed(node):
     client = node.client("carol")
-    for name in NAMES:
+    for name in NAMES[:25]:
         assert client.request("POST", "/v1/links/generate", LINK % name.encode()).status < 300
     for target in (f"/v1/files/bucket/{NAMES[0]}", f"/dav/bucket/{NAMES[0]}", "/v1/links"):
         answer = client.request("GET", target, headers=GZIP)

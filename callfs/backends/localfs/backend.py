@@ -40,7 +40,7 @@ from callfs.backends.localfs.reader import LocalBlobReader
 from callfs.backends.localfs.sidecar_files import delete_sidecar, read_sidecar, write_sidecar
 from callfs.backends.localfs.staged_file import Disk, StagedFile
 from callfs.backends.localfs.syncfs import SyncfsFlusher
-from callfs.backends.localfs.system_calls import READ_FLAGS, Allocator, CachedOpener
+from callfs.backends.localfs.system_calls import READ_FLAGS, Allocator, CachedOpener, open_blob
 from callfs.backends.localfs.upload import FLUSH_BYTES, LocalStagedBlob
 from callfs.backends.shared_digest import SharedDigest
 from callfs.backends.sidecars import CHUNK_BYTES
@@ -289,7 +289,7 @@ class LocalBackend:
 
     @returns_deferred
     async def _open(self, path: str) -> IBlobReader:
-        fd = await self._read_job("open", path, os.open, path, READ_FLAGS)
+        fd = await self._read_job("open", path, open_blob, path)
         return self._reader(path, fd)
 
     @returns_deferred

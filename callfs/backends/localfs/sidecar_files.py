@@ -8,7 +8,7 @@ import os
 from twisted.logger import Logger
 
 from callfs.backends.localfs.layout import BlobLayout
-from callfs.backends.localfs.system_calls import READ_FLAGS
+from callfs.backends.localfs.system_calls import open_blob
 from callfs.runtime.durable_files import make_directory
 
 _WRITE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
@@ -19,7 +19,7 @@ _log = Logger()
 def read_sidecar(layout: BlobLayout, blob_id: str) -> bytes | None:
     """Return a blob's sidecar, or ``None`` if it is missing or unreadable."""
     try:
-        with open(os.open(layout.sidecar_path(blob_id), READ_FLAGS), "rb", buffering=0) as file:
+        with open(open_blob(layout.sidecar_path(blob_id)), "rb", buffering=0) as file:
             return file.readall()
     except OSError:
         return None

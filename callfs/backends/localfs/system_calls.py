@@ -20,6 +20,8 @@ _SYNC_FILE_RANGE_WRITE = 2
 _SYNC_FILE_RANGE_WRITE_AND_WAIT = 7
 _BLOCK_BYTES = 512  # the unit of st_blocks, regardless of the file system's block size
 READ_FLAGS = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK  # a FIFO must not block the open
+_NO_ATIME = getattr(os, "O_NOATIME", 0)
+"""Keeps a read from becoming a write, which would wake the disk and can wait for its journal."""
 _NOT_SUPPORTED = frozenset({errno.ENOSYS, errno.EOPNOTSUPP, errno.EINVAL, errno.EPERM, errno.ENODEV})
 
 
@@ -36,6 +38,14 @@ def _libc_function(name: str) -> Any:
     return getattr(ctypes.CDLL(None, use_errno=True), name, None)
 
 
+def open_blob(path: str) -> int:
+    """Open a blob or a sidecar for reading. Its access time stays, unless it has another owner. This blocks."""
+    try:
+        return os.open(path, READ_FLAGS | _NO_ATIME)
+    except PermissionError:
+        return os.open(path, READ_FLAGS)
+
+
 class CachedOpener:
     """
     Opens files for reading if no disk access is needed, using ``openat2`` with ``RESOLVE_CACHED`` (Linux 5.12).
@@ -48,7 +58,7 @@ class CachedOpener:
 
     def __init__(self, enabled: bool = True) -> None:
         self._syscall = _libc_function("syscall") if enabled else None
-        self._how = ctypes.byref(_OpenHow(READ_FLAGS, 0, _RESOLVE_CACHED))
+        self._how = ctypes.byref(_OpenHow(READ_FLAGS | _NO_ATIME, 0, _RESOLVE_CACHED))
         self._how_size = ctypes.sizeof(_OpenHow)
 
     def open(self, path: str) -> int | None:
@@ -65,7 +75,7 @@ class CachedOpener:
         code = ctypes.get_errno()
         if code == errno.ENOENT:
             raise FileNotFoundError(code, os.strerror(code), path)
-        if code in _NOT_SUPPORTED:
+        if code in _NOT_SUPPORTED and code != errno.EPERM:  # that may concern only this file; see open_blob
             self._syscall = None
         return None
 

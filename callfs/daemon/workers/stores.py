@@ -18,6 +18,7 @@ from callfs.daemon.workers.channel import Channel
 from callfs.locks.interfaces import ILockService
 from callfs.locks.shared import WorkerLockHandler
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.sqlite.readers import Lookups
 from callfs.runtime.ipc import IpcHandlers
 from callfs.telemetry.metrics import Metrics
 
@@ -73,7 +74,7 @@ def uses_database_server(config: Config) -> bool:
 
 
 def replicated_store(
-    channel: Channel, config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics
+    channel: Channel, config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics, lookups: Lookups | None
 ) -> IMetadataStore:
     """Build the metadata store for a worker whose node is a member of a Raft cluster."""
     from callfs.metadata.raft.shared_store import SharedReplicatedStore, SharedState
@@ -85,6 +86,7 @@ def replicated_store(
             config.raft.data_dir / STATE_DIRECTORY,
             reactor=reactor,
             pool=pool,
+            lookups=lookups,
             op_timeout_seconds=config.raft.apply_timeout,
             observer=metrics,
         ),

@@ -48,6 +48,7 @@ from callfs.locks.shared import SharedLocks
 from callfs.metadata.commands import Command
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE
+from callfs.metadata.sqlite.readers import Lookups
 from callfs.metadata.sqlite.shared_store import SharedSqliteStore
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import no_failpoint
@@ -107,18 +108,21 @@ class WorkerProcessModel(ProcessModel):
         """See :class:`ProcessModel`."""
         return with_connections(config, self._shared.connections)
 
-    def store(self, config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics) -> IMetadataStore | None:
+    def store(
+        self, config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics, lookups: Lookups | None
+    ) -> IMetadataStore | None:
         """See :class:`ProcessModel`."""
         if uses_database_server(config):
             store = build_store(config, reactor, pool, metrics, opened=self._shared.opened)
             store.version = self._shared.version
             return store
         if config.raft_metadata:
-            return replicated_store(self._channel, config, reactor, pool, metrics)
+            return replicated_store(self._channel, config, reactor, pool, metrics, lookups)
         return SharedSqliteStore(
             config.metadata_store.sqlite_path,
             reactor=reactor,
             pool=pool,
+            lookups=lookups,
             token_bytes=secrets.token_bytes,
             op_timeout_seconds=config.server.metadata_op_timeout,
             observer=metrics,

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from callfs.runtime.block_devices import devices_of, read_attribute, whole_devices
 from callfs.runtime.copy_on_write import btrfs_of
 from callfs.runtime.mounts import mount_of
 from callfs.storage.finding_codes import Code, Kind, Subject, about
@@ -53,20 +54,7 @@ def _disks_of(path: Path, system: Path) -> set[str]:
         return set()
     if mount.kind == "zfs":
         return {mount.source.parts[0]}
-    links = [system / "sys/dev/block" / mount.device]
-    if mount.kind == "btrfs" and (btrfs := btrfs_of(path if path.is_dir() else path.parent)):
-        links += (system / "sys/fs/btrfs" / btrfs.uuid).glob("devices/*")
-    return {str(device) for link in links for device in _devices(link)}
-
-
-def _devices(link: Path) -> Iterator[Path]:
-    """Yield the whole block devices at and below a device, through partitions, LUKS, LVM and md."""
-    device = link.resolve()
-    if _read(device / "partition"):
-        device = device.parent
-    yield device
-    for lower in sorted(device.glob("slaves/*")):
-        yield from _devices(lower)
+    return set(map(str, devices_of(path, mount, system)))
 
 
 def check_btrfs(state: Path) -> Finding:
@@ -76,23 +64,23 @@ def check_btrfs(state: Path) -> Finding:
         return Finding(
             Code.ARRAY_NOT_VISIBLE, subject, "its state is not visible", "monitor it with btrfs device stats"
         )
-    if missing := sum(_read(each / "missing") == "1" for each in devices):
+    if missing := sum(read_attribute(each / "missing") == "1" for each in devices):
         step = "reconnect the disk or run btrfs replace, and then run btrfs scrub and btrfs balance"
         return _degraded(
             Code.ARRAY_DEGRADED, subject, f"degraded: {missing} of {len(devices)} devices missing", step
         )
     # A degraded mount creates unmirrored chunks. Even empty ones prevent a writable mount without their device.
-    used = [each for each in state.glob("allocation/*/*/total_bytes") if _read(each) != "0"]
+    used = [each for each in state.glob("allocation/*/*/total_bytes") if read_attribute(each) != "0"]
     profiles = {each.parent.name for each in used}
     mirrored = {each.parents[1].name for each in used if each.parent.name not in _UNMIRRORED_PROFILES}
     partial = None
     if mirrored & {"data", "mixed"} and profiles & _UNMIRRORED_PROFILES:
         step = "run btrfs scrub, and then btrfs balance with -dconvert and -mconvert"
         partial = _degraded(Code.ARRAY_PARTLY_MIRRORED, subject, "some of its chunks are on only one device", step)
-        if _read(state / "exclusive_operation") != "balance":
+        if read_attribute(state / "exclusive_operation") != "balance":
             return partial
     # A disk that fails while it is mounted does not count as missing.
-    counters = [line.split() for each in devices for line in _read(each / "error_stats").splitlines()]
+    counters = [line.split() for each in devices for line in read_attribute(each / "error_stats").splitlines()]
     if errors := sorted({name for name, count in counters if count != "0"}):
         step = "check the disks, run btrfs scrub, and reset the counters with btrfs device stats -z"
         # The counters outlast a repair and a reboot, so the array may be healthy.
@@ -107,7 +95,7 @@ def check_btrfs(state: Path) -> Finding:
 
 
 def _check_pool(pool: Path) -> Finding:
-    subject, state = about(Kind.ZFS_POOL, pool.name), _read(pool / "state")
+    subject, state = about(Kind.ZFS_POOL, pool.name), read_attribute(pool / "state")
     if not state:
         return Finding(Code.ARRAY_NOT_VISIBLE, subject, "its state is not visible", "monitor it with zpool status")
     if state == "ONLINE":
@@ -119,10 +107,10 @@ def _check_pool(pool: Path) -> Finding:
 
 def _check_device(link: Path) -> Iterator[Finding]:
     """Check the md arrays at and below a block device."""
-    for device in _devices(link):
-        if not (level := _read(device / "md/level")):
+    for device in whole_devices(link):
+        if not (level := read_attribute(device / "md/level")):
             continue
-        subject, missing = about(Kind.MD_ARRAY, device.name), _read(device / "md/degraded")
+        subject, missing = about(Kind.MD_ARRAY, device.name), read_attribute(device / "md/degraded")
         if not missing:
             yield Finding(Code.ARRAY_NOT_MIRRORED, subject, f"{level} has no redundancy")
         elif missing == "0":
@@ -136,10 +124,3 @@ def _check_device(link: Path) -> Iterator[Finding]:
 
 def _degraded(code: Code, subject: Subject, text: str, next_step: str) -> Finding:
     return Finding(code, subject, text, next_step, Verdict.AT_RISK, alarm="array")
-
-
-def _read(file: Path) -> str:
-    try:
-        return file.read_text().strip()
-    except OSError:
-        return ""

@@ -56,7 +56,7 @@ from callfs.jobs.shared_results import SharedResult
 from callfs.jobs.stored_alarms import CORRUPTION, CORRUPTION_SECONDS, read_alarm
 from callfs.model import Instance
 from callfs.runtime.deferreds import shielded, with_timeout
-from callfs.storage.cluster_state import probe_cluster
+from callfs.storage.cluster_state import probe_cluster, read_registrations
 from callfs.storage.context import MICROSECONDS, StorageContext
 from callfs.storage.finding_codes import Code, Kind, Subject, about
 from callfs.storage.finding_format import EncodedFinding
@@ -87,6 +87,7 @@ class SelfReport(msgspec.Struct, frozen=True):
     :param machine: see :func:`callfs.jobs.health.machine.machine_id`. Versions up to 0.3.0 do not send it.
     :param backups: its recorded backups, or ``None`` if they are unknown or it has no disk to record them on.
     :param is_catching_up: see :func:`callfs.jobs.health.planned.is_catching_up`.
+    :param omitted_heartbeat_at: the time of the last heartbeat that it did not store because it was idle.
     """
 
     instance_id: str
@@ -96,6 +97,7 @@ class SelfReport(msgspec.Struct, frozen=True):
     machine: str | None = None
     backups: Sequence[LastBackup] | None = None
     is_catching_up: bool = False
+    omitted_heartbeat_at: int | None = None
 
 
 @dataclass
@@ -423,7 +425,7 @@ class Inspector:
 
     async def nodes(self) -> list[dict[str, Any]]:
         """Probe the registered nodes, and describe each. ``last_seen_at`` is a timestamp."""
-        instances = {node.id: node for node in await self._context.metadata.instances()}
+        instances = {node.id: node for node in await read_registrations(self._context)}
         pending = {name: Deferred.fromCoroutine(self._version(node)) for name, node in instances.items()}
         cluster, raft = await probe_cluster(self._context), self._raft_status()
         return [

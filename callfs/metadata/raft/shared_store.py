@@ -28,7 +28,7 @@ from callfs.metadata.raft.store import ReplicatedStore, store_id
 from callfs.metadata.rolling_upgrade import LocalNode
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.errors import to_client_error
-from callfs.metadata.sqlite.readers import Readers
+from callfs.metadata.sqlite.readers import Lookups, Readers
 from callfs.metadata.sqlite.writer import report_fault
 from callfs.raft.membership import OLDEST_VERSION
 from callfs.runtime.deferreds import returns_deferred
@@ -138,6 +138,7 @@ class SharedState:
 
     :param directory: the directory that holds the state databases.
     :param pool: the thread pool for slow queries.
+    :param lookups: see :class:`callfs.metadata.sqlite.readers.Readers`.
     :ivar readers: the readers for the state that the main process most recently reported.
     """
 
@@ -152,7 +153,9 @@ class SharedState:
         pool: ThreadPool,
         op_timeout_seconds: float,
         observer: Metrics,
+        lookups: Lookups | None = None,
     ) -> None:
+        self._lookups = lookups
         self._send_request = send_request
         self._directory = directory
         self.reactor = reactor
@@ -296,6 +299,7 @@ class SharedState:
             reactor=self.reactor,
             clock=self.reactor,
             pool=self._pool,
+            lookups=self._lookups,
             op_timeout_seconds=self._op_timeout_seconds,
             observer=self._observer,
         )

@@ -40,7 +40,7 @@ from callfs.metadata.raft.state_files import STATE_DIRECTORY, StateDirectory, Sw
 from callfs.metadata.raft.writer import StateWriter, are_metadata
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.errors import is_damaged
-from callfs.metadata.sqlite.readers import Readers
+from callfs.metadata.sqlite.readers import Lookups, Readers
 from callfs.metadata.sqlite.writer import report_fault
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint, no_failpoint
@@ -69,7 +69,7 @@ class MetadataState:
     :param reactor: the reactor on whose thread all methods are called.
     :param pool: the thread pool for snapshot I/O. It must be separate from ``query_pool``.
     :param query_pool: the thread pool for slow queries.
-    :param op_timeout_seconds: the timeout for reads.
+    :param op_timeout_seconds: see :class:`callfs.metadata.sqlite.readers.Readers`, also for ``lookups``.
     :param retained_snapshots: the number of snapshots created for other nodes to retain.
     :param parts: the other parts of the replicated state, keyed by the first byte of their commands. They must be
         the same on all nodes.
@@ -94,6 +94,7 @@ class MetadataState:
         token_bytes: TokenBytes,
         op_timeout_seconds: float,
         observer: Metrics,
+        lookups: Lookups | None = None,
         retained_snapshots: int = 2,
         parts: Mapping[bytes, StatePart] | None = None,
         clock: IReactorTime | None = None,
@@ -104,6 +105,7 @@ class MetadataState:
         self._clock = IReactorTime(reactor) if clock is None else clock
         self._pool = pool
         self._query_pool = query_pool
+        self._lookups = lookups
         self._op_timeout_seconds = op_timeout_seconds
         self._observer = observer
         self._parts = dict(parts or {})
@@ -163,6 +165,7 @@ class MetadataState:
             reactor=self._reactor,
             clock=self._clock,
             pool=self._query_pool,
+            lookups=self._lookups,
             op_timeout_seconds=self._op_timeout_seconds,
             observer=self._observer,
         )

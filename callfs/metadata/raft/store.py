@@ -276,7 +276,7 @@ class ReplicatedStore(StoreReads):
     def _run_inline(self, _index: int, query: Callable[..., R], args: tuple[Any, ...]) -> R | Deferred[R]:
         """Run a short query. This hot path avoids a coroutine, which would cost as much as the query."""
         readers = self._state.readers
-        if readers is not None:
+        if readers is not None and not readers.may_wait_for_disk():
             # The error may be transient. If it is not, the retry below translates it.
             with suppress(sqlite3.Error, MetadataUnavailable):
                 return readers.run_sync(query, *args)

@@ -68,6 +68,7 @@ class GroupCommit:
     :param log_failure: called from an ``except`` clause for programming errors, with a log format and its fields.
     :param failpoint: called at the named steps of a commit.
     :ivar is_full: whether the disk was full at the last attempt.
+    :ivar count: the number of commits that have changed the database, or have tried to.
     """
 
     def __init__(
@@ -91,6 +92,7 @@ class GroupCommit:
         self._previous: Transaction | None = None
         self._data_version: object = None
         self.is_full = False
+        self.count = 0
 
     def begin(self) -> bool:
         """
@@ -211,6 +213,7 @@ class GroupCommit:
 
     def _count_commit(self) -> None:
         """Count this commit for :meth:`callfs.metadata.sqlite.database_file.DatabaseFile.check_log_belongs`."""
+        self.count += 1
         self._connection.execute(_INCREMENT_COMMIT_COUNTER)
         if not self._commits_since_checkpoint:
             # Force the unchanged header page into the log.

@@ -1,10 +1,12 @@
-"""Runs queries on dedicated read connections: one on the reactor thread, the others in a thread pool."""
+"""Runs queries on dedicated read connections: one on the reactor thread, the others in thread pools."""
 
 from __future__ import annotations
 
 import sqlite3
 import threading
+import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredList, fail, succeed
@@ -15,9 +17,11 @@ from twisted.python.failure import Failure
 from twisted.python.threadpool import ThreadPool
 
 from callfs.errors import MetadataUnavailable
+from callfs.metadata.sqlite.disk_waits import SPIN_UP_FACTOR, DiskWaits
 from callfs.metadata.sqlite.errors import is_contended, is_damaged, to_client_error
 from callfs.metadata.sqlite.writer import report_fault
 from callfs.runtime.deferreds import shielded, with_timeout
+from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.metrics import Metrics
 
 T = TypeVar("T")
@@ -28,14 +32,27 @@ INLINE_ROWS = 64
 """The largest page that is read on the reactor thread, where it costs less than a thread handoff."""
 
 
+@dataclass(frozen=True)
+class Lookups:
+    """
+    The means by which a daemon keeps short queries off its reactor while they may wait for the disk.
+
+    :param jobs: their own threads, so that they never wait for long queries.
+    """
+
+    jobs: ThreadRunner
+    waits: DiskWaits
+
+
 class Readers:
     """
     The read connections of one database. All methods must be called on the reactor thread.
 
     :param connect: opens a connection. Its argument says whether the connection may wait on a busy database.
     :param pool: runs slow queries. Each thread has exclusive use of a connection while it reads.
+    :param lookups: ``None`` to run all short queries on the reactor thread.
     :param clock: the clock used for timeouts.
-    :param op_timeout_seconds: the timeout for reads in the pool.
+    :param op_timeout_seconds: the store's timeout. A read in a thread may take ``SPIN_UP_FACTOR`` times as long.
     :param on_corruption: called when a query finds that the database is corrupt.
     """
 
@@ -50,13 +67,15 @@ class Readers:
         pool: ThreadPool,
         op_timeout_seconds: float,
         observer: Metrics,
+        lookups: Lookups | None = None,
         on_corruption: Callable[[], None] = lambda: None,
     ) -> None:
         self._connect = connect
         self._reactor = reactor
         self._clock = clock
         self._pool = pool
-        self._op_timeout_seconds = op_timeout_seconds
+        self._lookups = lookups
+        self._timeout_seconds = SPIN_UP_FACTOR * op_timeout_seconds
         self._observer = observer
         self._on_corruption = on_corruption
         self._inline = connect(False)
@@ -65,6 +84,10 @@ class Readers:
         self._busy: list[sqlite3.Connection] = []
         self._in_flight: list[Deferred[Any]] = []
         self._closed = False
+
+    def may_wait_for_disk(self) -> bool:
+        """Return whether the next short query belongs in a thread."""
+        return self._lookups is not None and self._lookups.waits.are_likely(time.monotonic())
 
     def run_sync(self, query: Query[T], *args: Any) -> T:
         """
@@ -75,10 +98,20 @@ class Readers:
         """
         if self._closed:
             raise _closed_error()
-        return query(self._inline, *args)
+        return self._run_timed(self._inline, query, *args)
+
+    def _run_timed(self, connection: sqlite3.Connection, query: Query[T], *args: Any) -> T:
+        started = time.monotonic()
+        result = query(connection, *args)
+        if self._lookups is not None:
+            self._lookups.waits.note_query(started, time.monotonic())
+        return result
 
     def inline(self, query: Query[T], *args: Any) -> Deferred[T]:
-        """Run a query that takes microseconds on the reactor thread, or in the pool if the database is busy."""
+        """Run a query that takes microseconds on the reactor thread, unless it may have to wait."""
+        if self._lookups is not None and self.may_wait_for_disk() and not self._closed:
+            self._lookups.waits.note_handoff(time.monotonic())
+            return self._track(self._lookups.jobs.run(self._run, self._run_timed, query, *args), limited=True)
         try:
             return succeed(self.run_sync(query, *args))
         except MetadataUnavailable as error:
@@ -112,13 +145,13 @@ class Readers:
         """
         if self._closed:
             return fail(_closed_error())
-        work: Deferred[T] = deferToThreadPool(self._reactor, self._pool, self._run, query, *args)
+        return self._track(deferToThreadPool(self._reactor, self._pool, self._run, query, *args), limited)
+
+    def _track(self, work: Deferred[T], limited: bool) -> Deferred[T]:
         self._in_flight.append(work)
         work.addBoth(self._on_finished, work)
         deferred = shielded(work)
-        return (
-            with_timeout(deferred, self._op_timeout_seconds, self._clock, _timeout_error) if limited else deferred
-        )
+        return with_timeout(deferred, self._timeout_seconds, self._clock, _timeout_error) if limited else deferred
 
     def _on_finished(self, result: T | Failure, work: Deferred[Any]) -> T | Failure:
         self._in_flight.remove(work)

@@ -29,7 +29,7 @@ from callfs.metadata.sqlite.activation import activate, is_activated
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE, DatabaseDisk, free_page_bytes, has_free_pages
 from callfs.metadata.sqlite.file_lock import FileLock
-from callfs.metadata.sqlite.readers import INLINE_ROWS, Readers
+from callfs.metadata.sqlite.readers import INLINE_ROWS, Lookups, Readers
 from callfs.metadata.sqlite.writer import CommandWriter
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import gather_all, returns_deferred
@@ -52,8 +52,9 @@ class SqliteStore(StoreReads):
         ``-lock`` and ``-reserve`` files are created next to it.
     :param reactor: the reactor on whose thread all methods are called and point reads run.
     :param pool: the thread pool for slower work. It must run from :meth:`open` until :meth:`close` has fired.
+    :param lookups: see :class:`callfs.metadata.sqlite.readers.Readers`.
     :param token_bytes: the source of randomness for the ID of a new store.
-    :param op_timeout_seconds: how long a command may wait for the writer, and how long a read may take.
+    :param op_timeout_seconds: how long an operation may wait for a lock. It may wait longer for the disk.
     :param clock: the clock used for timeouts. Defaults to the reactor.
     :param read_only: take no lock and reject all commands. Meant for tools that run alongside a daemon.
     :param log_may_be_torn: whether the write-ahead log was written without an fsync per commit, because another log
@@ -73,6 +74,7 @@ class SqliteStore(StoreReads):
         pool: ThreadPool,
         token_bytes: TokenBytes,
         op_timeout_seconds: float,
+        lookups: Lookups | None = None,
         clock: IReactorTime | None = None,
         read_only: bool = False,
         log_may_be_torn: bool = False,
@@ -83,6 +85,7 @@ class SqliteStore(StoreReads):
         self.was_empty = False
         self._reactor = reactor
         self._pool = pool
+        self._lookups = lookups
         self._token_bytes = token_bytes
         self._op_timeout_seconds = op_timeout_seconds
         self._clock = IReactorTime(reactor) if clock is None else clock
@@ -125,6 +128,7 @@ class SqliteStore(StoreReads):
             reactor=self._reactor,
             clock=self._clock,
             pool=self._pool,
+            lookups=self._lookups,
             op_timeout_seconds=self._op_timeout_seconds,
             observer=self._observer,
             on_corruption=self.stop_changes,

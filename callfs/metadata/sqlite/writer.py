@@ -14,7 +14,7 @@ A command is in one of three states, and one lock guards the transitions:
 - *completed*: its outcome has been delivered.
 
 The transaction begins before commands are taken, so they remain waiting while another process holds the database
-lock.
+lock. They time out then. Behind a commit that waits for the disk, they are given the time for it to spin up.
 
 Commands come from the reactor thread, or from the node's other processes through a :class:`CommandSource`. The
 writer thread reads from those sources and replies to them itself.
@@ -39,6 +39,7 @@ from twisted.python.failure import Failure
 from callfs.errors import CallFSError, MetadataUnavailable, OutcomeUnknown
 from callfs.metadata.commands import Command
 from callfs.metadata.sqlite.disk import DatabaseDisk
+from callfs.metadata.sqlite.disk_waits import SPIN_UP_FACTOR
 from callfs.metadata.sqlite.errors import damage_error, is_damaged
 from callfs.metadata.sqlite.group_commit import GroupCommit, Outcome
 from callfs.runtime.batching import Batcher
@@ -100,8 +101,9 @@ class CommandWriter:
     :param disk: the database's disk.
     :param reactor: delivers results to the reactor thread.
     :param clock: the clock used for timeouts.
-    :param op_timeout_seconds: how long a command may wait in the queue.
+    :param op_timeout_seconds: how long a command may wait in the queue while another process has the lock.
     :param failpoint: called on the writer thread at the named steps of a commit.
+    :ivar is_locked_out: whether another process had the lock at the last attempt to begin a transaction.
     """
 
     _log = Logger()
@@ -128,6 +130,7 @@ class CommandWriter:
         self._lock = threading.Lock()
         self._wake_input = self._wake_output = -1
         self._stopping = False
+        self.is_locked_out = False
         self._batcher = Batcher(reactor, self._queue, self._wake)
         self._batch_ready = False
         self._expiry: IDelayedCall | None = None
@@ -178,6 +181,11 @@ class CommandWriter:
             with suppress(BlockingIOError):  # a full pipe wakes the thread too
                 os.write(self._wake_output, b"x")
 
+    @property
+    def commit_count(self) -> int:
+        """The number of commits that have changed the database, or have tried to."""
+        return self._commits.count
+
     def stop_changes(self) -> None:
         """Reject all further changes because the database is corrupt. Safe to call from any thread."""
         self._rejection = damage_error()
@@ -219,14 +227,16 @@ class CommandWriter:
         self._expiry = None
         self._receive(self._sources)
         now = self._clock.seconds()
+        for_disk = (SPIN_UP_FACTOR - 1) * self._op_timeout_seconds
+        extension = 0 if self.is_locked_out else for_disk
         with self._lock:
-            expired = [each for each in self._queue if each.expires_at <= now]
+            expired = [each for each in self._queue if each.expires_at + extension <= now]
             for each in expired:
                 each.taken = True
                 self._queue.remove(each)
             if self._queue or self._sources:
-                deadlines = [each.expires_at - now for each in self._queue]
-                self._schedule_expiry(min(deadlines, default=self._op_timeout_seconds))
+                deadlines = [each.expires_at + more - now for each in self._queue for more in (0, for_disk)]
+                self._schedule_expiry(min([self._op_timeout_seconds, *(each for each in deadlines if each > 0)]))
         for _ in expired:
             self._observer.error("metadata", "timeout")
         error = MetadataUnavailable("the change timed out waiting for the metadata store; nothing was changed")
@@ -343,7 +353,8 @@ class CommandWriter:
             self._fail(self._take(), self._rejection)
             return
         try:
-            if not self._commits.begin():
+            self.is_locked_out = not self._commits.begin()
+            if self.is_locked_out:
                 return
         except sqlite3.Error as error:
             self._report(error)

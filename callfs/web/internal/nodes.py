@@ -19,7 +19,7 @@ from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.features import Feature, accepts_node_tokens
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobPlacement, LocalPlacement, S3Placement
-from callfs.storage.cluster_state import read_root
+from callfs.storage.cluster_state import read_registrations, read_root
 from callfs.storage.placement.cluster import Cluster
 from callfs.web.bodies import JsonBody
 from callfs.web.messages import Request, Response
@@ -106,7 +106,7 @@ class NodeResource:
                 "draining": node.id in draining,
                 **describe_disk(cluster, node.id),
             }
-            for node in sorted(await self._metadata.instances(), key=lambda node: node.id)
+            for node in sorted(await read_registrations(self._filesystem.context), key=lambda node: node.id)
         ]
         return json_response(request, {"nodes": nodes}, headers=NO_STORE)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from callfs.errors import Conflict, MetadataUnavailable
+from callfs.errors import Conflict, MetadataUnavailable, ServiceUnavailable
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.duplicate_id import DuplicateIdWatch
 from callfs.jobs.heartbeat import Heartbeat
@@ -67,6 +67,33 @@ class TestPresence(EngineCase):
             assert await alarms_after(False, False, True, True) == []
         assert await alarms_after(True, False) == [f"the nodes at {ENDPOINT} and other both run as {NODE}"]
         assert await alarms_after(False) == []
+
+    async def test_an_idle_node_that_is_alone_stores_only_news(self) -> None:
+        state, omitted = {"commits": 0, "free": 1000}, []
+        heartbeat = self.presence(
+            commit_count=lambda: state["commits"],
+            on_omitted=omitted.append,
+            report=lambda: NodeReport(state["free"]),
+        )
+        await heartbeat.register()
+
+        async def is_stored(**changes: int) -> bool:
+            state.update(changes)
+            await self.advance(10)
+            await heartbeat._beat()
+            assert (await self.seen_at() == self.now()) != (self.now() in omitted)
+            return self.now() not in omitted
+
+        steps = [{}, {"commits": 1}, {}, {"free": 999}, {"free": 900}, {}]
+        assert [await is_stored(**each) for each in steps] == [False, True, False, False, True, False]
+        self.has_root = False
+        await self.advance(10)
+        with pytest.raises(ServiceUnavailable):
+            await heartbeat._beat()
+        assert self.now() not in omitted
+        heartbeat.startService()
+        await heartbeat.stopService()
+        assert await self.seen_at() == self.now()
 
     async def seen_at(self) -> int:
         """When the node was last seen."""

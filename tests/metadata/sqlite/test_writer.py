@@ -134,6 +134,7 @@ class CommitTests(SqliteBinding, TestCase):
         """Locked out by another process, a command fails in time, and isn't applied when the lock is free."""
         user = self.locked()
         waiting = self.store.apply(self.make.create("/late"))
+        await self.until(lambda: self.store.writer.is_locked_out)
         self.clock.advance(TIMEOUT - 1)
         assert not waiting.called
         defer_write = self.store.apply(self.make.create("/in-time"))
@@ -143,6 +144,22 @@ class CommitTests(SqliteBinding, TestCase):
         assert await self.store.get("/") is not None
         user.end()
         await defer_write
+        assert await self.store.get("/late") is None
+
+    async def test_commands_wait_for_a_disk_that_spins_up(self) -> None:
+        """Behind a slow commit, a command has six times as long."""
+        self.gate.clear()
+        first = self.store.apply(self.make.create("/first"))
+        await self.until(lambda: "metadata.before_commit" in self.steps)
+        late = self.store.apply(self.make.create("/late"))
+        self.clock.advance(1)
+        in_time = self.store.apply(self.make.create("/in-time"))
+        self.clock.pump([1] * int(6 * TIMEOUT - 2))
+        assert not late.called
+        self.clock.advance(1)
+        await failure(late, MetadataUnavailable)
+        self.gate.set()
+        await gatherResults([first, in_time])
         assert await self.store.get("/late") is None
 
     async def test_a_command_that_the_writer_has_is_awaited(self) -> None:

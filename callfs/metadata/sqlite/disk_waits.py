@@ -1,0 +1,68 @@
+"""
+Decides whether a short query may run on the reactor thread, where a wait for the disk would stop every request.
+
+SQLite cannot tell in advance whether a query's pages are in memory, and a thread costs a small GET 40% more CPU
+time. Queries therefore go to a thread in three cases:
+
+- The disk rotates.
+- A query has recently waited for the disk.
+- There are few queries. The disk may have spun down then, and the threads cost little.
+"""
+
+from __future__ import annotations
+
+import math
+import resource
+import threading
+
+SPIN_UP_FACTOR = 6
+"""How many times its timeout an operation may wait for the disk, which can take 20 seconds to spin up."""
+
+_SLOW_SECONDS = 0.004
+"""Less than a seek, and more than a query takes on a solid-state disk."""
+_STALLED_SECONDS = 0.5
+"""A query this slow has waited for the disk, even if its file system does not count reads."""
+_DISTRUST_SECONDS = 60.0
+_SPARE_PER_SECOND = 50
+"""The rate at which queries go to a thread without a sign of a slow disk. They cost about 0.5% of a core."""
+_MAX_SPARE_SECONDS = 10.0
+"""The idle time for which that allowance accumulates."""
+_AWAKE_SECONDS = 30.0
+"""How long the disk is certainly awake after the database was opened."""
+
+
+class DiskWaits:
+    """
+    The decision for one database. Times are in seconds on a monotonic clock.
+
+    :param is_rotating: whether the database is known to be on a hard disk.
+    """
+
+    def __init__(self, is_rotating: bool, now: float) -> None:
+        self._slow_until = math.inf if is_rotating else -math.inf
+        self._spare_from = now + _AWAKE_SECONDS
+
+    def are_likely(self, now: float) -> bool:
+        """Return whether the next query must go to a thread."""
+        return now < self._slow_until or now >= self._spare_from
+
+    def note_handoff(self, now: float) -> None:
+        """Record that a query has gone to a thread."""
+        if now >= self._spare_from:
+            self._spare_from = max(self._spare_from, now - _MAX_SPARE_SECONDS) + 1 / _SPARE_PER_SECOND
+
+    def note_query(self, started: float, ended: float) -> None:
+        """Record the duration of a query. Call this on the thread that ran it."""
+        seconds = ended - started
+        if seconds > _SLOW_SECONDS and (_has_read_from_disk() or seconds > _STALLED_SECONDS):
+            self._slow_until = max(self._slow_until, ended + _DISTRUST_SECONDS)
+
+
+_blocks_read = threading.local()
+
+
+def _has_read_from_disk() -> bool:
+    """Return whether this thread has read from a disk since its last call. Otherwise it only lacked a core."""
+    before = getattr(_blocks_read, "count", 0)
+    count = _blocks_read.count = resource.getrusage(resource.RUSAGE_THREAD).ru_inblock
+    return count != before

@@ -1,0 +1,55 @@
+"""The decision whether a short query may run on the reactor thread."""
+
+from callfs.metadata.sqlite.disk_waits import DiskWaits
+from callfs.runtime.block_devices import is_on_hard_disk
+
+
+def handoffs(waits, start, seconds, per_second):
+    """Return how many evenly spaced queries go to a thread."""
+    count = 0
+    for number in range(int(seconds * per_second)):
+        if waits.are_likely(now := start + number / per_second):
+            waits.note_handoff(now)
+            count += 1
+    return count
+
+
+def test_a_hard_disk_is_never_read_on_the_reactor():
+    assert handoffs(DiskWaits(True, 0), 0, 10, 1000) == 10_000
+
+
+def test_few_queries_go_to_a_thread_and_many_do_not():
+    waits = DiskWaits(False, 0)
+    assert handoffs(waits, 0, 30, 10) == 0
+    assert handoffs(waits, 30, 600, 10) == 6000
+    assert handoffs(waits, 630, 0.1, 4000) == 400  # the first requests after idle time
+    assert handoffs(waits, 631, 20, 4000) < 0.02 * 20 * 4000
+
+
+def test_a_stalled_query_starts_a_minute_of_distrust():
+    waits = DiskWaits(False, 0)
+    waits.note_query(1, 1.001)
+    assert not waits.are_likely(2)
+    waits.note_query(2, 3)
+    assert handoffs(waits, 3, 60, 1000) == 60_000
+    assert handoffs(waits, 64, 10, 1000) < 1100
+
+
+def test_virtual_disks_do_not_count_as_rotating(tmp_path):
+    disks = {"sda": ("1", "ATA"), "sdb": ("0", "ATA"), "sdc": ("1", "QEMU  "), "vda": ("1", ""), "dm-0": ("1", "")}
+    for name, (rotates, vendor) in disks.items():
+        for file, text in (("queue/rotational", rotates), ("device/vendor", vendor)):
+            (path := tmp_path / "sys/block" / name / file).parent.mkdir(parents=True)
+            path.write_text(f"{text}\n")
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/self/mountinfo").write_text("1 0 8:0 / / rw - ext4 /dev/disk rw\n")
+    for directory in ("sys/dev/block", "sys/block/dm-0/slaves"):
+        (tmp_path / directory).mkdir(parents=True)
+
+    def is_hard(link, name):
+        (tmp_path / link).unlink(missing_ok=True)
+        (tmp_path / link).symlink_to(tmp_path / "sys/block" / name)
+        return is_on_hard_disk(tmp_path, tmp_path)
+
+    assert [is_hard("sys/dev/block/8:0", name) for name in disks] == [True, False, False, False, True]
+    assert [is_hard("sys/block/dm-0/slaves/lower", name) for name in ("sda", "vda")] == [True, False]
