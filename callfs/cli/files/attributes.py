@@ -6,15 +6,19 @@ import difflib
 import re
 import shlex
 from collections.abc import Callable, Iterator
+from functools import cache, partial
 from posixpath import normpath
+from typing import TypeVar
 
 import click
 
 from callfs.cli.files.common import json_option, print_json, printable
-from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
+from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, attempt_all, report_failures
 from callfs.cli.files.remote_paths import Servers
-from callfs.cli.files.remote_tree import RemoteTree
 from callfs.client import CallFSError, Client, Entry, NotAFile, NotFound, PermissionDenied
+from callfs.client.parallel import IN_FLIGHT
+
+R = TypeVar("R")
 
 _CLAUSE = re.compile(r"([ugoa]*)([-+=])([rwxX]*)")
 _CLASSES = {"u": 0o700, "g": 0o070, "o": 0o007, "a": 0o777}
@@ -36,13 +40,17 @@ def chmod(mode: str, paths: tuple[str, ...], recursive: bool) -> None:
     """
     with report_failures("chmod") as failures:
         new_mode = _parse_mode(mode)
-        for client, entry in _entries(paths, recursive, failures):
-            with failures.continuing(entry.path):
-                if new_mode(entry) != entry.mode:
-                    client.change(entry.path, mode=f"{new_mode(entry):04o}")
-                if not new_mode(entry) & 0o004 and (entry.is_directory or not (recursive or entry.is_private)):
-                    for warning in _privacy_warnings(client, entry):
-                        failures.note(f"warning: {warning}")
+
+        def change(client: Client, entry: Entry) -> list[str]:
+            if new_mode(entry) != entry.mode:
+                client.change(entry.path, mode=f"{new_mode(entry):04o}")
+            if not new_mode(entry) & 0o004 and (entry.is_directory or not (recursive or entry.is_private)):
+                return list(_privacy_warnings(client, entry))
+            return []
+
+        for warnings in _apply(change, paths, recursive, failures):
+            for warning in warnings:
+                failures.note(f"warning: {warning}")
 
 
 def _privacy_warnings(client: Client, entry: Entry) -> Iterator[str]:
@@ -97,14 +105,13 @@ def chown(user: str, paths: tuple[str, ...], recursive: bool) -> None:
     with report_failures("chown") as failures:
         if not user or "/" in user or ":" in user:
             raise UsageFailure(f"'{user}' is not a user; the first argument must be a user ID, without a group")
-        checked: set[Client] = set()
-        for client, entry in _entries(paths, recursive, failures):
-            if client not in checked:
-                checked.add(client)
-                _warn_if_unknown(client, user, failures)
-            with failures.continuing(entry.path):
-                if entry.owner != user:
-                    client.change(entry.path, owner=user)
+
+        def change(client: Client, entry: Entry) -> None:
+            if entry.owner != user:
+                client.change(entry.path, owner=user)
+
+        check = cache(partial(_warn_if_unknown, user=user, failures=failures))
+        list(_apply(change, paths, recursive, failures, check))
 
 
 def _warn_if_unknown(client: Client, user: str, failures: Failures) -> None:
@@ -142,16 +149,20 @@ def tag(
             raise UsageFailure("a key is given twice; a file has one value for each key")
         if not changes and (misplaced := next((each for each in paths if re.match(r"[^/:]+=", each)), None)):
             raise UsageFailure(f"to set a tag, use --set {shlex.quote(misplaced)}")
-        for client, entry in _entries(paths, recursive, failures):
-            with failures.continuing(entry.path):
-                if entry.is_directory and not recursive:
-                    raise NotAFile(f"{entry.path} is a directory; use -r for the files in it")
-                if entry.is_directory:
-                    continue
-                if changes:
-                    client.change(entry.path, tags=changes)
-                else:
-                    _print_tags(client.stat(entry.path) if recursive else entry, as_json)
+
+        def change_or_read(client: Client, entry: Entry) -> Entry | None:
+            if entry.is_directory and not recursive:
+                raise NotAFile(f"{entry.path} is a directory; use -r for the files in it")
+            if entry.is_directory:
+                return None
+            if changes:
+                client.change(entry.path, tags=changes)
+                return None
+            return client.stat(entry.path) if recursive else entry
+
+        for entry in _apply(change_or_read, paths, recursive, failures):
+            if entry is not None:
+                _print_tags(entry, as_json)
 
 
 def _print_tags(entry: Entry, as_json: bool) -> None:
@@ -162,14 +173,35 @@ def _print_tags(entry: Entry, as_json: bool) -> None:
         click.echo(printable(f"{entry.path}: {tags or '(no tags)'}"))
 
 
-def _entries(patterns: tuple[str, ...], recursive: bool, failures: Failures) -> Iterator[tuple[Client, Entry]]:
-    """Yield the entries to change, each directory before its contents."""
+def _apply(
+    function: Callable[[Client, Entry], R],
+    patterns: tuple[str, ...],
+    recursive: bool,
+    failures: Failures,
+    check: Callable[[Client], object] = lambda _: None,
+) -> Iterator[R]:
+    """
+    Call a function for the entries concurrently, each directory before its contents. Yield the results in order.
+
+    :param check: called before a server's entries are changed. Its errors end the command.
+    """
     servers = Servers()
-    for remote in servers.glob_all(patterns, failures):
-        tree = RemoteTree(servers.client(remote), remote.path)
-        with failures.continuing(remote.path):
-            root = tree.stat("")
-            for item in tree.walk(root, failures.add) if recursive else [root]:
+
+    def entries() -> Iterator[tuple[Client, Entry]]:
+        remotes = servers.glob_all(patterns, failures)
+        open_tree = partial(servers.open_tree, will_walk=recursive)
+        for _, (tree, root) in attempt_all(open_tree, remotes, failures.add):
+            check(tree.client)
+            for item in tree.walk(root, failures.add, IN_FLIGHT) if recursive else [root]:
                 # The server's root directory cannot be changed, but its contents can.
                 if item.entry is not None and not (recursive and normpath(item.entry.path) == "/"):
                     yield tree.client, item.entry
+
+    outcomes = attempt_all(
+        lambda each: function(*each),
+        entries(),
+        failures.add,
+        label=lambda each: each[1].path,
+        paths=lambda each: [normpath(each[1].path)],
+    )
+    return (result for _, result in outcomes)

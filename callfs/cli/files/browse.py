@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import chain, islice
 
 import click
 
 from callfs.cli.files.common import implied_option, json_option, long_line, print_entry, printable
-from callfs.cli.files.failures import STATUS_HELP, Failures, report_failures
+from callfs.cli.files.failures import STATUS_HELP, Failures, attempt_all, report_failures
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.trees import Item, walk
 from callfs.cli.output import count_text, size_text
 from callfs.client import Entry, NotADirectory
+from callfs.client.parallel import IN_FLIGHT, ReadAhead
 
+_AHEAD_BYTES = 256 * 1024
 _MIDDLE, _LAST, _LINE, _SPACE = "├── ", "└── ", "│   ", "    "
 
 
@@ -47,10 +50,16 @@ def ls(
     with report_failures("ls") as failures:
         servers = Servers()
         remotes = servers.glob_all(paths or ("/",), failures, unique=False)
-        for remote in remotes:
+
+        def look_up(remote: RemotePath) -> tuple[RemoteTree, Item, Iterator[Entry]]:
+            listed, root = servers.open_tree(remote, will_walk=recursive and len(remotes) > 1)
+            entries = listed.client.list(remote.path)
+            if root.is_directory and not recursive:
+                entries = chain(list(islice(entries, 1)), entries)  # requests the first page
+            return listed, root, entries
+
+        for remote, (listed, root, entries) in attempt_all(look_up, remotes, failures.add):
             with failures.continuing(remote.path):
-                listed = RemoteTree(servers.client(remote), remote.path)
-                root = listed.stat("")
                 assert root.entry is not None
                 if not root.is_directory:
                     show(root.entry, root.entry.path if len(remotes) > 1 else root.entry.name)
@@ -58,10 +67,10 @@ def ls(
                 if len(remotes) > 1 and not as_json:
                     click.echo(f"{printable(root.entry.path)}:")
                 if not recursive:
-                    for entry in listed.client.list(remote.path):
+                    for entry in entries:
                         show(entry, entry.name)
                     continue
-                for item in listed.walk(root, failures.add):
+                for item in listed.walk(root, failures.add, IN_FLIGHT):
                     if item.path and item.entry is not None:
                         show(item.entry, item.path)
 
@@ -83,6 +92,14 @@ class _Branch:
     @property
     def path(self) -> str:
         return self.item.path
+
+
+def _position(branch: _Branch) -> tuple[str, ...]:
+    return tuple(branch.path.split("/"))
+
+
+def _directories(branches: Sequence[_Branch]) -> list[_Branch]:
+    return [branch for branch in branches if branch.item.is_directory]
 
 
 @click.command(epilog=STATUS_HELP)
@@ -109,7 +126,8 @@ def tree(path: str, depth: int | None) -> None:
             failures.add(error, listed.locate(branch.path))
 
         directory_count = files = size = 0
-        for branch in walk(_Branch(root), children, on_error, key=lambda each: each.path.split("/")):
+        ahead = click.get_current_context().with_resource(ReadAhead(children, _directories, _position))
+        for branch in walk(_Branch(root), ahead.children, on_error, key=_position):
             item = branch.item
             if not item.path:
                 click.echo(printable(path))
@@ -132,9 +150,19 @@ def cat(paths: tuple[str, ...]) -> None:
         write_to_stdout(servers, servers.glob_all(paths, failures, unique=False), failures)
 
 
-def write_to_stdout(servers: Servers, remotes: Iterable[RemotePath], failures: Failures) -> None:
+def write_to_stdout(servers: Servers, remotes: Sequence[RemotePath], failures: Failures) -> None:
     """Write the content of files to standard output."""
-    for remote in remotes:
+
+    def read_if_small(remote: RemotePath) -> bytes | None:
+        # A large download is not left waiting for its turn, because the server would time out.
+        with servers.client(remote).open(remote.path) as file:
+            return file.readall() if file.entry.size <= _AHEAD_BYTES else None
+
+    read_ahead = read_if_small if len(remotes) > 1 else lambda _: None
+    for remote, content in attempt_all(read_ahead, remotes, failures.add):
+        if content is not None:
+            sys.stdout.buffer.write(content)
+            continue
         with failures.continuing(remote.path), servers.client(remote).open(remote.path) as file:
             sys.stdout.buffer.writelines(iter(file.read1, b""))
     sys.stdout.buffer.flush()

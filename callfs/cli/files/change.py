@@ -4,20 +4,38 @@ from __future__ import annotations
 
 import os
 from contextlib import AbstractContextManager, suppress
+from itertools import groupby
 from posixpath import normpath
 
 import click
 
 from callfs.cli.files.common import implied_option, jobs_option
 from callfs.cli.files.copiers import RemoteCopier
-from callfs.cli.files.failures import FORCE_HINT, STATUS_HELP, Failures, UsageFailure, hint, report_failures
+from callfs.cli.files.failures import (
+    FORCE_HINT,
+    STATUS_HELP,
+    Failures,
+    UsageFailure,
+    attempt_all,
+    hint,
+    report_failures,
+)
 from callfs.cli.files.grants import parse_grant
 from callfs.cli.files.home_hint import suggest_home_if_denied
-from callfs.cli.files.remote_paths import RemotePath, Servers, check_unique_names, is_remote, parse, require_target
+from callfs.cli.files.remote_paths import (
+    RemotePath,
+    Servers,
+    check_unique_names,
+    is_pattern,
+    is_remote,
+    parse,
+    require_target,
+)
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.server_copies import copy_on_server
 from callfs.cli.files.sync import Synchronizer, SyncOptions
 from callfs.cli.files.transfer_pool import TransferPool
+from callfs.cli.files.trees import Item
 from callfs.cli.files.undo import quoted, removal_hints
 from callfs.cli.interrupt import exit_on_signals
 from callfs.client import (
@@ -45,7 +63,9 @@ from callfs.client import (
     "source closes the file that it replaces.",
 )
 @jobs_option
-def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: bool, share: bool, jobs: int) -> None:
+def cp(
+    sources: tuple[str, ...], target: str | None, recursive: bool, force: bool, share: bool, jobs: int | None
+) -> None:
     """
     Copy files on a server, or from one server to another.
 
@@ -57,22 +77,28 @@ def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: boo
     with report_failures("cp") as failures:
         servers = Servers()
         pairs = _pairs(servers, sources, require_target("cp", sources, target, "/archive/"), failures)
+
+        def look_up(source: RemotePath) -> tuple[RemoteTree, Item, str | None]:
+            with _hint_if_local(source, sources):
+                tree, root = servers.open_tree(source)
+            is_needed = not (share or root.is_directory)
+            return tree, root, servers.copy_intent(source, pairs[source]) if is_needed else None
+
         with TransferPool(jobs, failures) as pool:
-            for source, destination in pairs:
+            for source, (tree, root, inherited) in attempt_all(look_up, pairs, pool.report_error, jobs=pool.jobs):
+                destination = pairs[source]
                 with pool.continuing(source.path):
-                    tree = RemoteTree(servers.client(source), source.path)
-                    with _hint_if_local(source, sources):
-                        root = tree.stat("")
                     if root.is_directory and not recursive:
                         raise UsageFailure(f"{source.path} is a directory; use -r to copy it")
                     if root.is_directory and _is_inside(servers, destination, source):
                         raise UsageFailure(f"cannot copy {source.path} into itself")
                     result = None
                     if root.is_directory:
-                        result = copy_on_server(servers, source, destination, pool, share=share, jobs=jobs)
+                        result = copy_on_server(servers, source, destination, pool, share=share)
                     if result is not None and not result.is_unfinished:
                         continue
-                    inherited = None if share else servers.copy_intent(source, destination)
+                    if root.is_directory and not share:
+                        inherited = servers.copy_intent(source, destination)
                     copier = RemoteCopier(tree, servers.target_tree(destination), force, share)
                     if result is not None:
                         copier.target.new_private_directories.update(result.private)
@@ -111,19 +137,19 @@ def mv(sources: tuple[str, ...], target: str | None, force: bool) -> None:
     """
     with report_failures("mv") as failures:
         servers = Servers()
-        for source, destination in _pairs(
-            servers, sources, require_target("mv", sources, target, "/archive/"), failures
-        ):
-            with failures.continuing(source.path):
-                if source.server != destination.server:
-                    raise UsageFailure(
-                        "source and target must be on the same server; use 'callfs cp' and then 'rm'"
-                    )
-                if normpath(source.path) == normpath(destination.path):
-                    raise UsageFailure(f"{source.path} is already there; choose another target")
-                with hint(() if force else FileAlreadyExists, FORCE_HINT), _hint_if_local(source, sources):
-                    moved = servers.client(source).move_and_report(source.path, destination.path, overwrite=force)
-                _note_access(destination.path, moved, failures)
+        pairs = _pairs(servers, sources, require_target("mv", sources, target, "/archive/"), failures)
+
+        def move(source: RemotePath) -> Moved:
+            destination = pairs[source]
+            if source.server != destination.server:
+                raise UsageFailure("source and target must be on the same server; use 'callfs cp' and then 'rm'")
+            if normpath(source.path) == normpath(destination.path):
+                raise UsageFailure(f"{source.path} is already there; choose another target")
+            with hint(() if force else FileAlreadyExists, FORCE_HINT), _hint_if_local(source, sources):
+                return servers.client(source).move_and_report(source.path, destination.path, overwrite=force)
+
+        for source, moved in attempt_all(move, pairs, failures.add, paths=lambda each: [each.key, pairs[each].key]):
+            _note_access(pairs[source].path, moved, failures)
 
 
 def _note_access(path: str, moved: Moved, failures: Failures) -> None:
@@ -137,35 +163,49 @@ def _note_access(path: str, moved: Moved, failures: Failures) -> None:
 
 def _note_local_paths(servers: Servers, sources: tuple[str, ...], target: str, failures: Failures) -> None:
     """Print a note for each argument that is read as a path on the server but looks like a local one."""
-    for text in sources:
-        if is_remote(text) or not os.path.lexists(text) or not text.strip("/"):
-            continue
-        if text.startswith("/") and not is_remote(target):
-            continue
+
+    def is_on_server(text: str) -> bool:
         remote = parse(text)
         try:
             servers.client(remote).stat(remote.path)
         except (FileNotFound, NotADirectory, PermissionDenied, InvalidPath):
-            continue  # the command itself reports it
-        failures.note(f"using {quoted(remote)} on the server, not the local {text}; to upload, use 'callfs put'")
+            return False  # the command itself reports it
+        return True
+
+    def fail(error: Exception, _label: str) -> None:
+        raise error
+
+    local = [
+        text
+        for text in sources
+        if not is_remote(text)
+        and os.path.lexists(text)
+        and text.strip("/")
+        and (is_remote(target) or not text.startswith("/"))
+    ]
+    for text, is_ambiguous in attempt_all(is_on_server, local, fail, label=str):
+        if is_ambiguous:
+            failures.note(
+                f"using {quoted(parse(text))} on the server, not the local {text}; to upload, use 'callfs put'"
+            )
     if target.partition("/")[0] in (".", ".."):
         failures.note(f"the target is {quoted(parse(target))} on the server, not local; 'callfs get' downloads")
 
 
 def _pairs(
     servers: Servers, sources: tuple[str, ...], last: str, failures: Failures
-) -> list[tuple[RemotePath, RemotePath]]:
-    """Pair each source with its destination path."""
+) -> dict[RemotePath, RemotePath]:
+    """Return the destination path of each source."""
     target = parse(last)
     suggest_home_if_denied(failures, servers, target)
     _note_local_paths(servers, sources, last, failures)
     matches = servers.glob_all(sources, failures)
     if servers.is_directory(target):
         check_unique_names(each.name for each in matches)
-        return [(each, RemotePath(target.server, target.join(each.name))) for each in matches]
+        return {each: RemotePath(target.server, target.join(each.name)) for each in matches}
     if len(matches) > 1 or len(set(sources)) > 1:
         raise UsageFailure(f"{target.path} is not a directory; multiple sources require a directory as the target")
-    return [(each, target) for each in matches]
+    return dict.fromkeys(matches, target)
 
 
 @click.command(epilog=STATUS_HELP)
@@ -184,18 +224,31 @@ def rm(paths: tuple[str, ...], recursive: bool, force: bool, permanent: bool) ->
     retained: list[tuple[RemotePath, Retention]] = []
     with report_failures("rm") as failures:
         servers = Servers()
+
+        def remove(remote: RemotePath) -> None:
+            with suppress(*ignored), hint(DirectoryNotEmpty, "use -r to delete it with its contents"):
+                if retention := servers.client(remote).remove(
+                    remote.path, recursive=recursive, permanent=permanent
+                ):
+                    retained.append((remote, retention))
+
+        def remove_all(remotes: list[RemotePath]) -> None:
+            start, order = len(retained), {remote: number for number, remote in enumerate(remotes)}
+            try:
+                list(attempt_all(remove, remotes, failures.add, paths=lambda each: [each.key]))
+            finally:
+                retained[start:] = sorted(retained[start:], key=lambda each: order[each[0]])
+
         try:
-            for pattern in [parse(text) for text in paths]:
-                with failures.continuing(), suppress(*ignored):
-                    for remote in list(servers.glob(pattern)):
-                        with (
-                            failures.continuing(remote.path),
-                            suppress(*ignored),
-                            hint(DirectoryNotEmpty, "use -r to delete it with its contents"),
-                        ):
-                            client = servers.client(remote)
-                            if retention := client.remove(remote.path, recursive=recursive, permanent=permanent):
-                                retained.append((remote, retention))
+            for has_wildcards, group in groupby(
+                [parse(text) for text in paths], lambda each: is_pattern(each.path)
+            ):
+                if not has_wildcards:
+                    remove_all(list(group))
+                    continue
+                for pattern in group:  # each matches only what the earlier arguments have left
+                    with failures.continuing(), suppress(*ignored):
+                        remove_all(list(servers.glob(pattern)))
         finally:
             for text in removal_hints(retained):
                 click.echo(text, err=True)
@@ -222,9 +275,11 @@ def mkdir(paths: tuple[str, ...], share_with: tuple[str, ...]) -> None:
         servers = Servers()
         remotes = [parse(text) for text in paths]
         suggest_home_if_denied(failures, servers, *remotes)
-        for remote in remotes:
-            with failures.continuing(remote.path):
-                if grants:
-                    servers.client(remote).create_share(remote.path, grants)
-                else:
-                    servers.client(remote).mkdir(remote.path)
+
+        def create(remote: RemotePath) -> None:
+            if grants:
+                servers.client(remote).create_share(remote.path, grants)
+            else:
+                servers.client(remote).mkdir(remote.path)
+
+        list(attempt_all(create, remotes, failures.add, paths=lambda each: [each.key]))

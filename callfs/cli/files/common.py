@@ -11,8 +11,12 @@ import click
 
 from callfs.cli.output import size_text
 from callfs.client import Entry
+from callfs.client.parallel import IN_FLIGHT
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+LARGE_JOBS = 4
+"""The default number of concurrent transfers of large files. More would only compete for the link and the disk."""
 
 
 def json_option(function: F) -> F:
@@ -21,14 +25,12 @@ def json_option(function: F) -> F:
 
 
 def jobs_option(function: F) -> F:
-    """Add the ``--jobs`` option to a command."""
+    """Add the ``--jobs`` option to a command. Its default is ``None``."""
     return click.option(
         "-j",
         "--jobs",
         type=click.IntRange(1, 64),
-        default=4,
-        show_default=True,
-        help="Number of files to transfer in parallel.",
+        help=f"Number of files to transfer in parallel. Default: {IN_FLIGHT}, of which {LARGE_JOBS} can be large.",
     )(function)
 
 

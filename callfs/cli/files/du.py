@@ -8,7 +8,7 @@ from dataclasses import asdict, replace
 import click
 
 from callfs.cli.files.common import implied_option, json_option, print_json, printable
-from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
+from callfs.cli.files.failures import STATUS_HELP, UsageFailure, attempt_all, report_failures
 from callfs.cli.files.quotas import quota_text
 from callfs.cli.files.remote_paths import Servers, parse
 from callfs.cli.output import count_text, size_text
@@ -67,9 +67,12 @@ def du(
     with report_failures("du") as failures:
         servers = Servers()
         if not (me or users or all_users):
-            for remote in servers.glob_all(paths or ("/",), failures, unique=False):
+            for remote, usage in attempt_all(
+                lambda each: servers.client(each).usage(each.path, history=not no_history),
+                servers.glob_all(paths or ("/",), failures, unique=False),
+                failures.add,
+            ):
                 with failures.continuing(remote.path):
-                    usage = servers.client(remote).usage(remote.path, history=not no_history)
                     show(
                         "path",
                         f"{remote.server}:{remote.path}" if remote.server and not as_json else remote.path,

@@ -5,11 +5,13 @@ from __future__ import annotations
 import errno
 import ssl
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from typing import NoReturn
+from operator import attrgetter
+from typing import NoReturn, TypeVar
 
 import click
+from click.globals import pop_context, push_context
 
 from callfs.cli.files.common import printable
 from callfs.cli.json_report import record_error
@@ -32,7 +34,11 @@ from callfs.client import (
 )
 from callfs.client.downloads import DownloadStalled
 from callfs.client.errors import is_local_error
+from callfs.client.parallel import FEW_AHEAD, IN_FLIGHT, run_all
 from callfs.client.retries import GATEWAY_STATUSES
+
+T = TypeVar("T")
+R = TypeVar("R")
 
 FAILURE_STATUS = 1
 USAGE_STATUS = 2
@@ -122,6 +128,40 @@ def continuing(report: Callable[[Exception, str], object], label: str = "") -> I
         if is_fatal(error):
             raise
         report(error, label)
+
+
+def attempt_all(
+    function: Callable[[T], R],
+    items: Iterable[T],
+    report: Callable[[Exception, str], object],
+    *,
+    label: Callable[[T], str] = attrgetter("path"),
+    paths: Callable[[T], Iterable[str]] = lambda _: (),
+    jobs: int = IN_FLIGHT,
+) -> Iterator[tuple[T, R]]:
+    """
+    Call a function for each item concurrently, and yield the items that succeed with their results, in order.
+
+    An error is reported in its turn, unless it is fatal. See :func:`callfs.client.parallel.run_all`.
+    """
+    context = click.get_current_context()
+
+    def attempt(item: T) -> tuple[T, R | Exception]:
+        push_context(context)
+        try:
+            return item, function(item)
+        except EXPECTED_ERRORS as error:
+            if is_fatal(error):
+                raise
+            return item, error
+        finally:
+            pop_context()
+
+    for item, outcome in run_all(attempt, items, paths=paths, jobs=jobs, max_ahead=FEW_AHEAD):
+        if isinstance(outcome, Exception):
+            report(outcome, label(item))
+        else:
+            yield item, outcome
 
 
 def exit_status_for(error: Exception) -> int:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from datetime import datetime
+from itertools import chain, islice
 
 import click
 
 from callfs.cli.files.common import json_option, long_line, print_entry, printable
-from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
-from callfs.cli.files.remote_paths import Servers
+from callfs.cli.files.failures import STATUS_HELP, UsageFailure, attempt_all, report_failures
+from callfs.cli.files.remote_paths import RemotePath, Servers
 from callfs.cli.quantities import Size, Time
+from callfs.client import Entry
 
 
 @click.command(epilog=STATUS_HELP)
@@ -63,21 +66,26 @@ def find(
         if ignore_accents and name is None:
             raise UsageFailure("--ignore-accents applies only to --name; add a pattern such as --name '*resume*'")
         servers = Servers()
-        for remote in servers.glob_all(paths or ("/",), failures):
+
+        def search(remote: RemotePath) -> Iterator[Entry]:
+            entries = servers.client(remote).find(
+                remote.path,
+                query=query,
+                words=words,
+                name=name,
+                ignore_accents=ignore_accents,
+                is_directory=None if kind is None else kind.startswith("d"),
+                min_size=min_size,
+                max_size=max_size,
+                modified_after=newer,
+                modified_before=older,
+                tags=required,
+            )
+            return chain(list(islice(entries, 1)), entries)  # requests the first page
+
+        for remote, entries in attempt_all(search, servers.glob_all(paths or ("/",), failures), failures.add):
             with failures.continuing(remote.path):
-                for entry in servers.client(remote).find(
-                    remote.path,
-                    query=query,
-                    words=words,
-                    name=name,
-                    ignore_accents=ignore_accents,
-                    is_directory=None if kind is None else kind.startswith("d"),
-                    min_size=min_size,
-                    max_size=max_size,
-                    modified_after=newer,
-                    modified_before=older,
-                    tags=required,
-                ):
+                for entry in entries:
                     path = printable(f"{remote.server}:{entry.path}" if remote.server else entry.path)
                     if as_json:
                         print_entry(entry, tags=entry.tags, metadata=entry.metadata)

@@ -6,15 +6,17 @@ import os
 import posixpath
 import re
 import shlex
+import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 
 import click
 
 from callfs.cli.files.failures import Failures, UsageFailure
 from callfs.cli.files.remote_tree import RemoteTree
+from callfs.cli.files.trees import Item
 from callfs.cli.options import selected_server
 from callfs.client import (
     Client,
@@ -25,6 +27,7 @@ from callfs.client import (
     PermissionDenied,
     servers,
 )
+from callfs.client.parallel import run_all
 from callfs.client.readers import KEEP, PRIVATE
 
 
@@ -45,6 +48,11 @@ class RemotePath:
         """The last segment of the path. It is empty for the root, ``.`` and ``..``, which have no name to copy."""
         name = self.path.rstrip("/").rpartition("/")[2]
         return "" if name in (".", "..") else name
+
+    @property
+    def key(self) -> str:
+        """A form of the path that is the same for all its spellings. Two server names can mean one server."""
+        return posixpath.normpath(self.path)
 
     def join(self, relative: str) -> str:
         """Return the path of a descendant."""
@@ -115,6 +123,7 @@ class Servers:
 
     def __init__(self) -> None:
         self._clients: dict[str, Client] = {}
+        self._lock = threading.Lock()
         self._is_private: dict[RemotePath, bool] = {}
 
     def client(self, remote: RemotePath) -> Client:
@@ -123,10 +132,23 @@ class Servers:
 
         :raises UsageFailure: the server is unknown.
         """
-        if remote.server not in self._clients:
-            client = servers.find_server(remote.server or selected_server(), os.environ).client()
-            self._clients[remote.server] = click.get_current_context().with_resource(client)
-        return self._clients[remote.server]
+        with self._lock:
+            if remote.server not in self._clients:
+                client = servers.find_server(remote.server or selected_server(), os.environ).client()
+                self._clients[remote.server] = click.get_current_context().with_resource(client)
+            return self._clients[remote.server]
+
+    def open_tree(self, remote: RemotePath, will_walk: bool = False) -> tuple[RemoteTree, Item]:
+        """
+        Return an existing tree and its root.
+
+        :param will_walk: whether to request the start of its listing too.
+        """
+        tree = RemoteTree(self.client(remote), remote.path)
+        root = tree.stat("")
+        if will_walk:
+            tree.list_ahead(root)
+        return tree, root
 
     def is_directory(self, remote: RemotePath) -> bool:
         """Return whether a path ends with a slash or is an existing directory."""
@@ -196,37 +218,44 @@ class Servers:
 
         :raises FileNotFound: nothing matches.
         """
-        if not _is_pattern(remote.path):
+        if not is_pattern(remote.path):
             yield remote
             return
         client = self.client(remote)
         found = False
-        for path in _expand(client, "/", [part for part in remote.path.split("/") if part]):
+        for path in _expand(client, [part for part in remote.path.split("/") if part]):
             found = True
             yield RemotePath(remote.server, path + ("/" if remote.path.endswith("/") else ""))
         if not found:
             raise FileNotFound(f"no match for {remote.path}", code=FileNotFound.code)
 
 
-def _is_pattern(text: str) -> bool:
+def is_pattern(text: str) -> bool:
+    """Return whether a path or a name contains a wildcard."""
     return "*" in text or "?" in text
 
 
-def _expand(client: Client, directory: str, parts: list[str]) -> Iterator[str]:
-    part, *rest = parts
-    names = [part]
-    if _is_pattern(part):
-        entries = list(_entries(client, directory))
-        pattern = re.compile(re.escape(part).replace(r"\*", ".*").replace(r"\?", "."), re.DOTALL)
-        names = [entry.name for entry in entries if entry.name == part] or [
-            entry.name for entry in entries if pattern.fullmatch(entry.name) and (entry.is_directory or not rest)
-        ]
-    for name in names:
-        path = f"{directory.rstrip('/')}/{name}"
-        if rest:
-            yield from _expand(client, path, rest)
-        elif _is_pattern(part) or _exists(client, path):
-            yield path
+def _expand(client: Client, parts: list[str]) -> list[str]:
+    """Return the existing paths that match the segments of a pattern."""
+    paths = [""]
+    for number, part in enumerate(parts, 1):
+        if is_pattern(part):
+            matches = run_all(partial(_matches, client, part, number == len(parts)), paths)
+            paths = [path for found in matches for path in found]
+        else:
+            paths = [f"{path}/{part}" for path in paths]
+    if is_pattern(parts[-1]):
+        return paths
+    return [path for path, exists in zip(paths, run_all(client.exists, paths), strict=True) if exists]
+
+
+def _matches(client: Client, part: str, is_last: bool, directory: str) -> list[str]:
+    entries = list(_entries(client, directory or "/"))
+    pattern = re.compile(re.escape(part).replace(r"\*", ".*").replace(r"\?", "."), re.DOTALL)
+    names = [entry.name for entry in entries if entry.name == part] or [
+        entry.name for entry in entries if pattern.fullmatch(entry.name) and (entry.is_directory or is_last)
+    ]
+    return [f"{directory}/{name}" for name in names]
 
 
 def _entries(client: Client, directory: str) -> Iterator[Entry]:
@@ -234,11 +263,3 @@ def _entries(client: Client, directory: str) -> Iterator[Entry]:
         yield from client.list(directory)
     except (FileNotFound, NotADirectory):
         return
-
-
-def _exists(client: Client, path: str) -> bool:
-    try:
-        client.stat(path)
-    except (FileNotFound, NotADirectory):
-        return False
-    return True

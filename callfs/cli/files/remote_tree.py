@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Collection, Iterable, Sequence
-from concurrent.futures import Executor
 from contextlib import suppress
 from functools import cache
 from itertools import islice
 from typing import Any
 
-from callfs.cli.files.failures import ChangedSinceListing, is_fatal
+from callfs.cli.files.failures import ChangedSinceListing, continuing, is_fatal
 from callfs.cli.files.trees import Item, Kind, Tree, join, parent
 from callfs.client import (
     ApiError,
@@ -25,6 +24,7 @@ from callfs.client import (
 )
 from callfs.client.base import PAGE_ENTRIES
 from callfs.client.files import MAX_DEPTH
+from callfs.client.parallel import run_all
 from callfs.client.readers import EXPLICIT, directory_of
 from callfs.client.values import from_microseconds, to_microseconds
 
@@ -135,6 +135,12 @@ class RemoteTree(Tree):
     def stat(self, path: str) -> Item:
         return self._item(path, self.client.stat(self.locate(path)))
 
+    def list_ahead(self, directory: Item) -> None:
+        """Make the first request of a coming call of :meth:`children`, which reports an error that is not fatal."""
+        if directory.is_directory:
+            with continuing(lambda _error, _label: None):
+                self._prefetch(directory.path)
+
     def children(self, directory: Item) -> Sequence[Item]:
         if not directory.is_directory:
             return []
@@ -150,9 +156,9 @@ class RemoteTree(Tree):
         found = (self._looked_up.pop(path) if path in self._looked_up else self._look_up(path) for path in paths)
         return [item for item in found if item is not None]
 
-    def look_up_ahead(self, paths: Sequence[str], executor: Executor) -> None:
+    def look_up_ahead(self, paths: Sequence[str], jobs: int) -> None:
         """Make the requests of the coming calls of :meth:`lookup` concurrently."""
-        self._looked_up = dict(zip(paths, executor.map(self._look_up, paths), strict=True))
+        self._looked_up = dict(zip(paths, run_all(self._look_up, paths, jobs=jobs), strict=True))
 
     def _look_up(self, path: str) -> Item | None:
         try:

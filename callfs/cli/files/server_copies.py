@@ -16,7 +16,7 @@ from callfs.client.tree_copies import Result, TreeCopy
 
 
 def copy_on_server(
-    servers: Servers, source: RemotePath, target: RemotePath, pool: TransferPool, *, share: bool, jobs: int
+    servers: Servers, source: RemotePath, target: RemotePath, pool: TransferPool, *, share: bool
 ) -> Result | None:
     """Copy a directory. Return ``None`` if the server cannot, for example because the target exists."""
     client, directory = servers.client(source), directory_of(target.path)
@@ -24,7 +24,7 @@ def copy_on_server(
         return None
     leaves_home_or_share = not share and client._copy_intent(source.path, target.path) == SOURCE
     copy = TreeCopy(client, source.path, target.path)
-    start = partial(copy.start, KEEP if share else SOURCE, stop_on_error=False, jobs=jobs)
+    start = partial(copy.start, KEEP if share else SOURCE, stop_on_error=False, jobs=pool.jobs)
     try:
         is_started = start()
     except FileNotFound:

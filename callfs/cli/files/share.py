@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from posixpath import normpath
 
 import click
 from click.core import ParameterSource
 
 from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
-from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
+from callfs.cli.files.failures import STATUS_HELP, UsageFailure, attempt_all, report_failures
 from callfs.cli.files.prompts import read_secret
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.undo import quoted
 from callfs.cli.quantities import Duration
 from callfs.client import CallFSError, Client, LinkNotFound, OwnLink
+from callfs.client.parallel import run_all
 
 _UNLIMITED = 0
 _CREATION_OPTIONS = {
@@ -92,16 +94,13 @@ def share(
         client = Servers().client(remote)
         if listed or end:
             links = _select(client, remote.path, link_id, all_users)
-            for own in links:
-                if end:
-                    # Continue with the rest if a link has been used up in the meantime.
-                    with suppress(LinkNotFound):
-                        client.unshare(own.id)
-                url = None
-                if addresses and own.deleted_path is None:
-                    with failures.continuing(own.path or own.id):
-                        url = client.link_address(own.id)
-                _show(own, as_json, all_users, url)
+            wanted = [own for own in links if addresses and own.deleted_path is None]
+            found = attempt_all(
+                lambda own: client.link_address(own.id), wanted, failures.add, label=lambda own: own.path or own.id
+            )
+            urls = {own.id: url for own, url in found}
+            for own in run_all(partial(_revoke, client), links) if end else links:
+                _show(own, as_json, all_users, urls.get(own.id))
             if end and links and not all_users and link_id is None and _has_links(client, remote.path):
                 failures.note(f"warning: other links remain; 'callfs access {quoted(remote)}' lists them")
             if end and not links:
@@ -160,6 +159,13 @@ def _check_options(has_path: bool, listed: bool, end: bool, has_id: bool, all_us
     for name, option in _CREATION_OPTIONS.items():
         if (listed or end) and context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
             raise UsageFailure(f"{option} applies only to a new link and cannot be combined with --list or --end")
+
+
+def _revoke(client: Client, link: OwnLink) -> OwnLink:
+    # Continue with the rest if a link has been used up in the meantime.
+    with suppress(LinkNotFound):
+        client.unshare(link.id)
+    return link
 
 
 def _select(client: Client, path: str, link_id: str | None, all_users: bool) -> list[OwnLink]:

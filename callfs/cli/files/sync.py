@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Callable, Sequence, Set
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -14,16 +15,17 @@ from typing import NoReturn
 from callfs.cli.files.copiers import Copier
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import ChangedSinceListing, NameCollision, Skipped, UsageFailure, is_fatal
-from callfs.cli.files.local_tree import RENAME_NAME
+from callfs.cli.files.local_tree import RENAME_NAME, fold
 from callfs.cli.files.pairing import Pair, pair_entries
 from callfs.cli.files.private_copies import PrivateCopies
 from callfs.cli.files.selection import MAX_PATHS, Selection
 from callfs.cli.files.transfer_pool import TransferPool
-from callfs.cli.files.trees import Item, Kind, Tree, lineage, parent, walk
+from callfs.cli.files.trees import Item, Kind, Tree, lineage, parent, path_bytes, walk
 from callfs.client import ApiError, FileNotFound
 from callfs.client.bodies import Progress
 from callfs.client.errors import is_local_error
 from callfs.client.local_files import PARTIAL_NAME
+from callfs.client.parallel import ReadAhead, run_all
 from callfs.client.readers import CLOSED, DIRECTORY, KEEP, LOCAL, PRIVATE
 
 Report = Callable[[str, Item], object]
@@ -106,6 +108,8 @@ class Synchronizer:
     entry that was not copied may be the new location of one that would be deleted. A skipped entry does not. Only
     an entry with a conflicting type is deleted before its replacement is copied.
 
+    Several directories are visited at once, each after its parent. Their changes are reported in path order.
+
     :param report: called for each change, or ``None`` for no reports.
     """
 
@@ -140,6 +144,10 @@ class Synchronizer:
         self.error_paths: dict[Exception, str] = {}
         """With a selection, the entries that the errors of the comparison and of the transfers concern."""
         self.totals = SyncTotals()
+        self._held: dict[str, list[Callable[[], object]]] = {}
+        """The steps that the visit of each source path has left for its turn in the walk."""
+        self._visiting = threading.local()
+        """Its ``steps`` are the list in :attr:`_held` of the visit that the current thread makes, if any."""
 
     def run(
         self, source: Item, destination: str = "", *, inherited: str | None = None, merge: bool = False
@@ -152,19 +160,33 @@ class Synchronizer:
         :param inherited: the intent that the user or a private ancestor of the source gives the copy, if any.
         :param merge: whether only the contents of the source are copied, so that the target keeps its mode.
         """
+        self.prepare(source, destination, inherited=inherited, merge=merge)()
+
+    def prepare(
+        self,
+        source: Item,
+        destination: str = "",
+        *,
+        inherited: str | None = None,
+        merge: bool = False,
+        is_new: bool = False,
+    ) -> Callable[[], None]:
+        """
+        Make the requests of :meth:`run` for the root, in any thread. Return a function that does the rest.
+
+        :param is_new: whether the caller has just found that the root's counterpart does not exist.
+        """
         if not source.is_directory:
             existing = None
             if source.private and self._options.keep_readers and self._target.is_in_private(destination):
                 with suppress(FileNotFound):
                     existing = self._target.stat(destination)
-            self._copy(Pair(source, existing, destination, inherited=inherited), is_new=False)
-            return
+            return partial(self._copy, Pair(source, existing, destination, inherited=inherited), is_new=False)
         try:
-            target = self._target.stat(destination)
+            target = None if is_new else self._target.stat(destination)
         except (FileNotFound, FileNotFoundError):
             target = None
-        top = Pair(source, target, destination, inherited=inherited)
-        self._walk(top, lambda pair: self._visit(pair, keeps_mode=merge and pair is top))
+        return self._start_walk(Pair(source, target, destination, inherited=inherited), keeps_mode=merge)
 
     def deletions(self) -> list[str]:
         """Return the paths that :meth:`delete` would delete or replace, without their descendants."""
@@ -200,13 +222,24 @@ class Synchronizer:
         remaining = self._remove_all(self._replaced)
         for pair in self._type_conflicts:
             if pair.destination not in remaining:
-                self._walk(replace(pair, target=None), self._visit)
+                self._start_walk(replace(pair, target=None))()
         self._pool.drain()
         if self._removals and self._pool.has_errors:
             raise UsageFailure("nothing else was deleted because an entry could not be replaced; fix the errors")
         self._remove_all(self._removals)
 
     # Copying
+
+    def _start_walk(self, top: Pair, keeps_mode: bool = False) -> Callable[[], None]:
+        """Visit an entry. Return a function that reports the result and visits the descendants."""
+        outcome: Future[Sequence[Pair]] = Future()
+        try:
+            outcome.set_result(self._visit_out_of_turn(top, keeps_mode))
+        except Exception as error:
+            outcome.set_exception(error)
+        return partial(
+            self._walk, top, lambda pair: outcome.result() if pair is top else self._visit_out_of_turn(pair)
+        )
 
     def _walk(self, top: Pair, visit: Callable[[Pair], Sequence[Pair]]) -> None:
         def on_error(error: Exception, pair: Pair) -> None:
@@ -216,9 +249,36 @@ class Synchronizer:
             if self._options.mirror and self._is_source_private(pair) and not isinstance(error, Skipped):
                 self._hide(pair)
 
-        for _ in walk(top, visit, on_error):
-            if self._pool.is_aborted:
-                return
+        def children(pair: Pair) -> Sequence[Pair]:
+            try:
+                return ahead.children(pair)
+            finally:
+                for step in self._held.pop(pair.path, ()):
+                    step()
+
+        with ReadAhead(visit, _independent_directories, path_bytes, self._pool.jobs) as ahead:
+            for _ in walk(top, children, on_error):
+                if self._pool.is_aborted:
+                    return
+
+    def _visit_out_of_turn(self, pair: Pair, keeps_mode: bool = False) -> Sequence[Pair]:
+        """Like :meth:`_visit`, but hold back the steps of a directory whose order matters."""
+        if not pair.source.is_directory:
+            return self._visit(pair)
+        if self._pool.is_aborted:
+            return []
+        self._visiting.steps = self._held[pair.path] = []
+        try:
+            return self._visit(pair, keeps_mode)
+        finally:
+            del self._visiting.steps
+
+    def _in_turn(self, step: Callable[[], object]) -> None:
+        """Take a step now, or when the walk reaches the directory that this thread is visiting."""
+        if hasattr(self._visiting, "steps"):
+            self._visiting.steps.append(step)
+        else:
+            step()
 
     def _hide(self, pair: Pair) -> None:
         """Make the counterpart of a private entry private, although the entry could not be read."""
@@ -229,7 +289,8 @@ class Synchronizer:
     def _visit(self, pair: Pair, keeps_mode: bool = False) -> Sequence[Pair]:
         """Synchronize one entry, and return its children."""
         source, target = pair.source, pair.target
-        self._has_files |= source.kind is Kind.FILE
+        if source.kind is Kind.FILE:
+            self._has_files = True
         if pair.collides:
             raise NameCollision
         if source.kind is Kind.UNKNOWN:
@@ -294,9 +355,8 @@ class Synchronizer:
         else:
             targets = [] if pair.target is None else self._target.children(pair.target)
         pairs, extraneous = pair_entries(sources, targets, self._target, pair.destination)
-        for item in extraneous if self._options.delete else ():
-            if self._may_delete(item):
-                self._removals |= self._list_removable(item)
+        if self._options.delete and extraneous:
+            self._in_turn(partial(self._plan_removals, extraneous))
         inherited = None
         if is_exposed:
             inherited = intent or PRIVATE
@@ -311,11 +371,11 @@ class Synchronizer:
         new = [child for child in children if child.target is None]
         is_merged = self._options.may_be_download and pair.target is not None and inherited is None
         if is_exposed and (is_shared or admitted) and new:
-            self._note_merge(new[0], WITHHELD_NOTE, admitted)
+            self._in_turn(partial(self._note_merge, new[0], WITHHELD_NOTE, admitted))
         elif is_merged and (is_wanted or parent(pair.destination) in self._merged):
             self._merged.add(pair.destination)
             if readable := next((child for child in new if not child.source.private), None):
-                self._note_merge(readable, PUBLISHED_NOTE)
+                self._in_turn(partial(self._note_merge, readable, PUBLISHED_NOTE))
         return children
 
     def _check_protection(self, pair: Pair, is_restricted: bool) -> Sequence[str]:
@@ -512,17 +572,19 @@ class Synchronizer:
         if self._options.mirror:
             self._warn_if_unshared(path)
         elif not self._options.dry_run and (readers := self._target.other_readers(path)):
-            self._private_copies.add(self._target.locate(path), ", ".join(readers), was_shared)
+            self._in_turn(
+                partial(self._private_copies.add, self._target.locate(path), ", ".join(readers), was_shared)
+            )
 
     def _note_shared(self, path: str) -> None:
         """Report a copy that others can read, although its source is private or in a private directory."""
         if not self._options.dry_run and (readers := self._target.other_readers(path)):
-            self._private_copies.add_shared(self._target.locate(path), ", ".join(readers))
+            self._in_turn(partial(self._private_copies.add_shared, self._target.locate(path), ", ".join(readers)))
 
     def _warn_if_unshared(self, path: str) -> None:
         """Report a private copy if it keeps out users who have a grant on its directory."""
         if not self._options.dry_run and (readers := self._target.excluded_readers(path)):
-            self._private_copies.add(self._target.locate(path), ", ".join(readers))
+            self._in_turn(partial(self._private_copies.add, self._target.locate(path), ", ".join(readers)))
 
     def _restrict(self, item: Item) -> bool:
         """Make a target entry private. Return whether it is private now."""
@@ -547,9 +609,17 @@ class Synchronizer:
 
     def _report(self, action: str, item: Item) -> None:
         if (item.path or self._options.report_root) and (report := self._on_change):
-            self._pool.meter.print_above(lambda: report(action, item))
+            self._in_turn(partial(self._pool.meter.print_above, partial(report, action, item)))
 
     # Deleting
+
+    def _plan_removals(self, extraneous: Sequence[Item]) -> None:
+        """Plan the deletion of the entries of a directory that exist only in the target."""
+        items = [item for item in extraneous if self._may_delete(item)]
+        # A file needs no request unless it is private.
+        jobs = self._pool.jobs if any(item.is_directory or item.private for item in items) else 1
+        for removable in run_all(self._list_removable, items, jobs=jobs):
+            self._removals |= removable
 
     def _plan_replacement(self, pair: Pair, target: Item) -> None:
         """Handle a path that is a file in one tree and a directory in the other."""
@@ -573,7 +643,8 @@ class Synchronizer:
                 self._about(item.path, error), self._source.locate(item.path)
             ),
         ):
-            self._has_files |= item.kind is Kind.FILE
+            if item.kind is Kind.FILE:
+                self._has_files = True
         self._replaced |= removable
         self._type_conflicts.append(pair)
 
@@ -631,13 +702,33 @@ class Synchronizer:
                 self._pool.submit(self._target.locate(item.path), 0, partial(remove, item))
         self._pool.drain()
         remaining: set[str] = set()
-        for item in reversed(items.values()):
-            if item.is_directory and item.path not in remaining:
+        for item in items.values():
+            if not item.is_directory and item.path not in removed:
+                _add_with_ancestors(remaining, item.path)
+
+        def remove_directory(item: Item) -> None:
+            if item.path not in remaining:
                 self._pool.run(self._target.locate(item.path), partial(remove, item))
             if item.path not in removed:
-                _add_with_ancestors(remaining, item.path)
+                remaining.update(lineage(item.path))
+
+        directories = [item for item in reversed(items.values()) if item.is_directory]
+        list(run_all(remove_directory, directories, paths=lambda item: [item.path], jobs=self._pool.jobs))
         self.totals.counts["deleted"] += sum(item.path in removed for item in tops)
         return remaining
+
+
+def _independent_directories(siblings: Sequence[Pair]) -> list[Pair]:
+    """Return the directories whose visits cannot interfere with those of their siblings."""
+    directories = [
+        pair
+        for pair in siblings
+        if pair.source.is_directory
+        and (pair.target is None or (pair.target.is_directory and pair.target.path == pair.destination))
+    ]
+    # The target may treat similar names as one. The first of them must then win.
+    names = Counter(fold(pair.source.name) for pair in siblings) if directories else Counter()
+    return [pair for pair in directories if names[fold(pair.source.name)] == 1]
 
 
 def _are_equal_digests(first: bytes | None, second: bytes | None) -> bool:

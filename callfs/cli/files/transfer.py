@@ -5,6 +5,8 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import click
@@ -13,7 +15,7 @@ from callfs.cli.files.browse import write_to_stdout
 from callfs.cli.files.common import F, implied_option, jobs_option, printable
 from callfs.cli.files.copiers import Downloader, Uploader
 from callfs.cli.files.excludes import Excludes
-from callfs.cli.files.failures import STATUS_HELP, NameCollision, UsageFailure, hint, report_failures
+from callfs.cli.files.failures import STATUS_HELP, NameCollision, UsageFailure, attempt_all, hint, report_failures
 from callfs.cli.files.home_hint import home_instead_of, suggest_home_if_denied
 from callfs.cli.files.local_tree import LocalTree, fold
 from callfs.cli.files.local_writes import LocalWrites
@@ -31,6 +33,7 @@ from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item, Tree
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import is_recording, json_report, record_item
+from callfs.client.older_servers import find
 from callfs.client.readers import PRIVATE
 from callfs.runtime.disk_check import require_disk
 
@@ -66,7 +69,9 @@ def default_modes_option(function: F) -> F:
 @_recursive_option
 @jobs_option
 @json_report("changes")
-def get(sources: tuple[str, ...], excludes: tuple[str, ...], dry_run: bool, default_modes: bool, jobs: int) -> None:
+def get(
+    sources: tuple[str, ...], excludes: tuple[str, ...], dry_run: bool, default_modes: bool, jobs: int | None
+) -> None:
     """
     Download files and directories from a server.
 
@@ -109,14 +114,15 @@ def get(sources: tuple[str, ...], excludes: tuple[str, ...], dry_run: bool, defa
         similar: dict[str, list[str]] = {}
         writes = LocalWrites()
         with TransferPool(jobs, failures) as pool:
-            for remote in remotes:
+            open_tree = partial(servers.open_tree, will_walk=has_several)
+            for remote, (source, root) in attempt_all(open_tree, remotes, pool.report_error, jobs=pool.jobs):
                 with pool.continuing(remote.path):
                     earlier = similar.setdefault(fold(remote.name), [])
                     if earlier:
                         pool.drain()
                         _check_distinct(destination, remote.name, earlier)
                     earlier.append(remote.name)
-                    _get(servers, remote, destination, target_is_directory, pool, options, writes)
+                    _get(servers, remote, source, root, destination, target_is_directory, pool, options, writes)
 
 
 def _check_distinct(directory: str, name: str, earlier: list[str]) -> None:
@@ -128,15 +134,16 @@ def _check_distinct(directory: str, name: str, earlier: list[str]) -> None:
 def _get(
     servers: Servers,
     remote: RemotePath,
+    source: RemoteTree,
+    root: Item,
     destination: str,
     target_is_directory: bool,
     pool: TransferPool,
     options: SyncOptions,
     writes: LocalWrites,
 ) -> None:
-    source = RemoteTree(servers.client(remote), remote.path)
-    root = source.stat("")
-    if _skip_if_excluded(remote.path, remote.name, root, pool, options):
+    if _is_excluded(remote.name, root, options):
+        _note_excluded(remote.path, pool)
         return
     into = target_is_directory and not (root.is_directory and _has_same_name(destination, remote.name))
     directory = Path(destination) if into else Path(destination).parent
@@ -153,11 +160,13 @@ def _get(
     )
 
 
-def _skip_if_excluded(source: str, name: str, root: Item, pool: TransferPool, options: SyncOptions) -> bool:
-    """Return whether a source's name, as the user wrote it, matches ``--exclude``. If so, print a note."""
-    if is_excluded := name != ".." and options.excludes.matches_name(name, root.is_directory):
-        pool.note(f"skipped {source} because its name matches --exclude")
-    return is_excluded
+def _is_excluded(name: str, root: Item, options: SyncOptions) -> bool:
+    """Return whether a source's name, as the user wrote it, matches ``--exclude``."""
+    return name != ".." and options.excludes.matches_name(name, root.is_directory)
+
+
+def _note_excluded(source: str, pool: TransferPool) -> None:
+    pool.note(f"skipped {source} because its name matches --exclude")
 
 
 def _reporter(source: Tree, options: SyncOptions) -> Report | None:
@@ -197,7 +206,7 @@ def put(
     excludes: tuple[str, ...],
     dry_run: bool,
     default_modes: bool,
-    jobs: int,
+    jobs: int | None,
 ) -> None:
     """
     Upload local files and directories to a server.
@@ -222,7 +231,9 @@ def put(
         servers = Servers()
         suggest_home_if_denied(failures, servers, remote)
         client = servers.client(remote)
-        target_is_directory = servers.is_directory(remote)
+        existing = None if remote.path.endswith("/") else find(client, remote.path)
+        target_is_directory = remote.path.endswith("/") or (existing is not None and existing.is_directory)
+        is_new = existing is None and not target_is_directory
         if len(sources) > 1 and not target_is_directory:
             raise UsageFailure(
                 f"{remote.path} is not a directory; multiple sources require a directory as the target"
@@ -245,35 +256,39 @@ def put(
             excludes=Excludes(excludes),
         )
         with TransferPool(jobs, failures) as pool:
-            for path, source in names.items():
-                if source == STDIO:
-                    if_private = servers.target_tree(remote).private_above("")
-                    client.write(
-                        remote.path,
-                        sys.stdin.buffer,
-                        content_type=content_type,
-                        private=private,
-                        if_private=if_private,
-                        progress=pool.meter.add_bytes,
-                    )
-                    record_item("changes", action="copy", path=STDIO, type="file", size=None)
-                    continue
-                with pool.continuing(source):
-                    require_disk(source)
-                    tree = LocalTree(source, is_source=True)
-                    with hint(FileNotFoundError if is_remote(source) else (), "SOURCE must be a local path"):
-                        root = tree.stat("")
-                    if _skip_if_excluded(source, Path(source).name, root, pool, options):
-                        continue
-                    into = target_is_directory and not (
-                        root.is_directory and _has_same_name(remote.path, path.name)
-                    )
-                    destination = servers.target_tree(
-                        RemotePath(remote.server, remote.join(path.name)) if into else remote
-                    )
-                    uploader = Uploader(tree, destination, pool.note, content_type)
-                    synchronizer = Synchronizer(uploader, pool, options, _reporter(tree, options))
-                    synchronizer.run(root, inherited=PRIVATE if private else None)
+            if STDIO in sources:
+                client.write(
+                    remote.path,
+                    sys.stdin.buffer,
+                    content_type=content_type,
+                    private=private,
+                    if_private=servers.target_tree(remote).private_above(""),
+                    progress=pool.meter.add_bytes,
+                )
+                record_item("changes", action="copy", path=STDIO, type="file", size=None)
+                return
+
+            def prepare(path: Path) -> Callable[[], None]:
+                source = names[path]
+                require_disk(source)
+                tree = LocalTree(source, is_source=True)
+                with hint(FileNotFoundError if is_remote(source) else (), "SOURCE must be a local path"):
+                    root = tree.stat("")
+                if _is_excluded(Path(source).name, root, options):
+                    return partial(_note_excluded, source, pool)
+                into = target_is_directory and not (root.is_directory and _has_same_name(remote.path, path.name))
+                destination = servers.target_tree(
+                    RemotePath(remote.server, remote.join(path.name)) if into else remote
+                )
+                uploader = Uploader(tree, destination, pool.note, content_type)
+                synchronizer = Synchronizer(uploader, pool, options, _reporter(tree, options))
+                return synchronizer.prepare(root, inherited=PRIVATE if private else None, is_new=is_new)
+
+            for path, run in attempt_all(
+                prepare, names, pool.report_error, label=names.__getitem__, jobs=pool.jobs
+            ):
+                with pool.continuing(names[path]):
+                    run()
 
 
 def check_not_empty(*paths: str) -> None:

@@ -5,20 +5,25 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
 from types import TracebackType
 from typing import Self
 
+from callfs.cli.files.common import LARGE_JOBS
 from callfs.cli.files.failures import Failures, Skipped, continuing, is_fatal
 from callfs.cli.files.progress import ProgressMeter
 from callfs.client.bodies import Progress
+from callfs.client.parallel import IN_FLIGHT, Pool
 
 MAX_QUEUED_TRANSFERS = 2000
 """The maximum number of queued transfers: enough for a useful progress bar, but few enough to bound memory."""
 
 MAX_SMALL_BYTES = 64 * 1024
 """The maximum size of a transfer that spends more time in the interpreter than on hashing and encryption."""
+
+MIN_LARGE_BYTES = 4 * 1024 * 1024
+"""The minimum size of a transfer that spends more time on its data than on round trips."""
 
 
 class _CoreAffinity:
@@ -50,17 +55,19 @@ class TransferPool:
 
     After an error that would affect every transfer, such as an unreachable server, the remaining ones are skipped.
 
-    :param jobs: the number of concurrent transfers.
+    :param jobs: the number of concurrent transfers, or ``None`` for the default, which depends on their sizes.
     :param max_queued: the length of the queue, by default :data:`MAX_QUEUED_TRANSFERS`.
     :ivar has_errors: whether anything has failed. Skipped entries do not count.
     """
 
-    def __init__(self, jobs: int, failures: Failures, max_queued: int | None = None) -> None:
+    def __init__(self, jobs: int | None, failures: Failures, max_queued: int | None = None) -> None:
+        self.jobs = jobs or IN_FLIGHT
         self._max_queued = max_queued or MAX_QUEUED_TRANSFERS
         self._failures = failures
         self.has_errors = False
         self.meter = ProgressMeter()
-        self._executor = ThreadPoolExecutor(jobs, thread_name_prefix="callfs-transfer")
+        self._threads = Pool(self.jobs)
+        self._large_slots = threading.Semaphore(jobs or LARGE_JOBS)
         self._slots = threading.Semaphore(self._max_queued)
         self._aborted = threading.Event()
         self._affinity = _CoreAffinity()
@@ -77,7 +84,7 @@ class TransferPool:
             self._aborted.set()
         self.meter.complete = True
         self._affinity.adapt(0)
-        self._executor.shutdown()
+        self._threads.close()
         try:
             for callback in self._at_end:
                 callback()
@@ -98,7 +105,7 @@ class TransferPool:
         self._affinity.adapt(size)
         self._slots.acquire()
         self.meter.add_file(size)
-        self._executor.submit(self._run_transfer, label, size, transfer)
+        self._threads.submit(partial(self._run_transfer, label, size, transfer))
 
     def drain(self) -> None:
         """Wait for the queued transfers to finish."""
@@ -147,7 +154,8 @@ class TransferPool:
     def _run_transfer(self, label: str, size: int, transfer: Callable[[Progress], object]) -> None:
         try:
             self._affinity.adapt(size)
-            self.run(label, transfer)
+            with self._large_slots if size >= MIN_LARGE_BYTES else nullcontext():
+                self.run(label, transfer)
         finally:
             self.meter.finish_file()
             self._slots.release()

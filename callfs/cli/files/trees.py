@@ -12,6 +12,7 @@ from typing import Any, Protocol, TypeVar
 
 from callfs.cli.files.failures import EXPECTED_ERRORS, is_fatal
 from callfs.client import Entry
+from callfs.client.parallel import ReadAhead
 
 
 class Kind(Enum):
@@ -102,7 +103,8 @@ class Node(Protocol):
 N = TypeVar("N", bound=Node)
 
 
-def _path_bytes(node: Node) -> bytes:
+def path_bytes(node: Node) -> bytes:
+    """Return a node's position in bytewise path order."""
     return node.path.encode("utf-8", "surrogateescape")
 
 
@@ -110,7 +112,7 @@ def walk(
     top: N,
     children: Callable[[N], Iterable[N]],
     on_error: Callable[[Exception, N], object],
-    key: Callable[[N], Any] = _path_bytes,
+    key: Callable[[N], Any] = path_bytes,
 ) -> Iterator[N]:
     """
     Yield a node and all its descendants, by default in bytewise path order.
@@ -231,10 +233,16 @@ class Tree(ABC):
     def flush(self) -> None:
         """Make the completed changes durable."""
 
-    def walk(self, top: Item, on_error: Callable[[Exception, str], object]) -> Iterator[Item]:
+    def walk(self, top: Item, on_error: Callable[[Exception, str], object], jobs: int = 1) -> Iterator[Item]:
         """
         Yield an entry and all its descendants.
 
         :param on_error: called with the error and the full path of each directory that cannot be listed.
+        :param jobs: the number of directories to list concurrently.
         """
-        return walk(top, self.children, lambda error, item: on_error(error, self.locate(item.path)))
+        with ReadAhead(self.children, _directories, path_bytes, jobs) as ahead:
+            yield from walk(top, ahead.children, lambda error, item: on_error(error, self.locate(item.path)))
+
+
+def _directories(items: Sequence[Item]) -> list[Item]:
+    return [item for item in items if item.is_directory]

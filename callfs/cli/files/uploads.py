@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from callfs.cli.files.common import F, json_option, local_time, print_json, utc_time
-from callfs.cli.files.failures import STATUS_HELP, hint, report_failures
+from callfs.cli.files.failures import STATUS_HELP, attempt_all, hint, report_failures
 from callfs.cli.files.remote_paths import RemotePath, Servers
 from callfs.cli.options import selected_server, server_option
 from callfs.cli.output import size_text, table
@@ -82,6 +82,9 @@ def delete(ids: tuple[str, ...], name: str) -> None:
     """Delete unfinished uploads and their data. Administrators can delete any user's."""
     with report_failures("upload delete") as failures:
         client = _client(name)
-        for upload_id in ids:
-            with failures.continuing(upload_id), hint(NotFound, "'callfs upload list' shows the IDs"):
+
+        def delete_one(upload_id: str) -> None:
+            with hint(NotFound, "'callfs upload list' shows the IDs"):
                 client.delete_upload(upload_id)
+
+        list(attempt_all(delete_one, ids, failures.add, label=str, paths=lambda each: [each]))

@@ -10,7 +10,6 @@ from typing import Any
 import click
 
 from callfs import paths
-from callfs.cli.files.common import jobs_option
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.prompts import read_secret
@@ -44,7 +43,14 @@ from callfs.errors import InvalidPath
 )
 @click.option("--checksum", is_flag=True, help="Compare the content of all files, and repair damaged copies.")
 @click.option("--ca-file", metavar="FILE", help="CA certificate of the source's server.")
-@jobs_option
+@click.option(
+    "-j",
+    "--jobs",
+    type=click.IntRange(1, 64),
+    default=4,
+    show_default=True,
+    help="Number of files to transfer in parallel.",
+)
 @click.argument("source")
 @click.argument("destination")
 @json_report()

@@ -71,7 +71,7 @@ def sync(
     dry_run: bool,
     verbose: bool,
     as_json: bool,
-    jobs: int,
+    jobs: int | None,
 ) -> None:
     """
     Synchronize the directory TARGET with SOURCE.
@@ -146,7 +146,7 @@ def _upload(
     source: str,
     remote: RemotePath,
     options: SyncOptions,
-    jobs: int,
+    jobs: int | None,
     report: Report | None,
     failures: Failures,
 ) -> SyncTotals:

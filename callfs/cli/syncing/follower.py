@@ -6,7 +6,6 @@ import hashlib
 import json
 import time
 from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from typing import NoReturn
@@ -95,7 +94,6 @@ class Follower:
         self._position = session.state
         """The cursor up to which :attr:`_changes` has the changes, and the store that it belongs to."""
         self._changes = Changes(task, self._prepare, self._save, self._has_unread_change)
-        self._lookups = ThreadPoolExecutor(task.jobs, thread_name_prefix="callfs-lookup")
         self._notes: set[str] = set()
         self._problem = ""
         """The first error of the paths that wait for a retry."""
@@ -222,7 +220,7 @@ class Follower:
         try:
             with TransferPool(self._task.jobs, collected, _MAX_QUEUED) as pool:
                 target = self._task.target_tree()
-                synchronizer = self._task.start(target, pool, selection, self._lookups)
+                synchronizer = self._task.start(target, pool, selection)
                 pool.drain()
                 target.flush()  # the next read can save the position
                 collected.raise_fatal()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
@@ -24,7 +23,7 @@ class Task:
     A sync from a server.
 
     :param target: a path on a server, or a local directory.
-    :param jobs: the number of concurrent transfers.
+    :param jobs: the number of concurrent transfers, or ``None`` for the default.
     :param share: whether an existing target keeps its readers, although the source as a whole is private.
     """
 
@@ -32,7 +31,7 @@ class Task:
     source: RemotePath
     target: RemotePath | str
     options: SyncOptions
-    jobs: int
+    jobs: int | None
     report: Report | None
     share: bool = False
 
@@ -75,13 +74,8 @@ class Task:
         target: RemoteTree | LocalTree,
         pool: TransferPool,
         selection: Selection | None = None,
-        lookups: Executor | None = None,
     ) -> Synchronizer:
-        """
-        Compare the trees and start the transfers. The caller finishes with :meth:`Synchronizer.delete`.
-
-        :param lookups: the threads that look up the selected paths in the source, which may be far away.
-        """
+        """Compare the trees and start the transfers. The caller finishes with :meth:`Synchronizer.delete`."""
         source = self.source_tree()
         root = source.stat("")
         if not root.is_directory:
@@ -89,8 +83,8 @@ class Task:
             raise UsageFailure(
                 f"{self.source.server}:{self.source.path} is not a directory; use 'callfs {command}' to copy a file"
             )
-        if selection is not None and lookups is not None:
-            source.look_up_ahead(selection.lookups(), lookups)
+        if selection is not None:
+            source.look_up_ahead(selection.lookups(), pool.jobs)
         copier: Copier = (
             Downloader(source, target)
             if isinstance(target, LocalTree)
