@@ -81,8 +81,30 @@ class Body:
             self._progress(count)
 
 
-Rest = Callable[[int, Progress | None], Body]
-"""A function that returns a repeatable body with the content of a file from an offset on."""
+class RangedBody(Body):
+    """
+    A repeatable body of which any range can be read, so that it can be sent in several requests.
+
+    :param read: returns the chunks of the range that has an offset and a size.
+    """
+
+    size: int
+
+    def __init__(
+        self,
+        read: Callable[[int, int], Iterable[bytes]],
+        size: int,
+        progress: Progress | None = None,
+        sha256: bytes | None = None,
+    ) -> None:
+        super().__init__(lambda: read(0, size), size, progress=progress, sha256=sha256)
+        self._read = read
+        self.progress = progress
+
+    def part(self, offset: int, size: int, progress: Progress) -> Body:
+        """Return a body with one range of the content."""
+        return Body(lambda: self._read(offset, size), size, progress=progress)
+
 
 EMPTY = Body(lambda: (), 0)
 
@@ -96,7 +118,7 @@ def body_of(content: Content, progress: Progress | None = None) -> Body:
     """
     if isinstance(content, bytes | bytearray | memoryview):
         view = memoryview(content).cast("B")
-        return Body(lambda: _split(view), len(view), progress=progress)
+        return RangedBody(lambda offset, size: _split(view[offset : offset + size]), len(view), progress)
     untyped: object = content
     if isinstance(untyped, str | io.TextIOBase):
         raise TypeError("the content must be bytes: encode the text, or open the file in binary mode")
@@ -116,9 +138,9 @@ def body_of(content: Content, progress: Progress | None = None) -> Body:
     return part_of(file, start, size, progress)
 
 
-def part_of(file: BinaryIO, start: int, size: int, progress: Progress | None = None) -> Body:
+def part_of(file: BinaryIO, start: int, size: int, progress: Progress | None = None) -> RangedBody:
     """Create a body from a byte range of a seekable file."""
-    return Body(lambda: _read_range(file, start, size), size, progress=progress)
+    return RangedBody(lambda offset, count: _read_range(file, start + offset, count), size, progress)
 
 
 def _split(view: memoryview) -> Iterator[bytes]:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterator, Mapping
-from functools import partial
+from collections.abc import Callable, Iterator, Mapping
 
 from callfs.client import older_servers
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import path_target
-from callfs.client.bodies import CHUNK_BYTES, Body, Progress, content_type_of
+from callfs.client.bodies import CHUNK_BYTES, Progress, RangedBody, content_type_of
 from callfs.client.connections import Request
 from callfs.client.errors import CallFSError, ConnectionFailed, ContentChanged, FileNotFound, PreconditionFailed
 from callfs.client.files import FileMethods, parse_stored, private_headers
@@ -66,17 +65,20 @@ class CopyMethods(WriteMethods):
         stored = self._with_readers(send(path, {}), readers)
         return older_servers.ensure_shared(self, original, stored) if share else stored
 
-    def _is_copy_private(self, source: Entry, target: str | None) -> bool:
+    def _is_copy_private(
+        self, source: Entry, target: str | None, stat: Callable[[str], Entry] | None = None
+    ) -> bool:
         """
         Return whether a source is private or its copy leaves a private directory, if no server can decide that.
 
         :param target: the path of the copy, or ``None`` if it leaves the server.
+        :param stat: looks up an ancestor instead of :meth:`stat`.
         """
         directory = source.path.rstrip("/")
         while not source.is_private and (directory := directory.rpartition("/")[0]):
             if target is not None and target.startswith(f"{directory}/"):
                 break
-            source = self.stat(directory)
+            source = (stat or self.stat)(directory)
         return source.is_private
 
     def copy_from(
@@ -105,30 +107,28 @@ class CopyMethods(WriteMethods):
         with server.open(source) as download:
             entry, unread = download.entry, [download]
 
-            def chunks(offset: int) -> Iterator[bytes]:
-                if offset == entry.size:
+            def chunks(offset: int, size: int) -> Iterator[bytes]:
+                if not size:
                     return
                 try:
-                    is_first = unread and not offset
-                    with unread.pop() if is_first else server._open(source, None, offset, None, entry.etag) as file:
-                        yield from iter(lambda: file.read(min(entry.size, CHUNK_BYTES)), b"")
+                    is_first = unread and size == entry.size
+                    end = None if offset + size == entry.size else offset + size
+                    with unread.pop() if is_first else server._open(source, None, offset, end, entry.etag) as file:
+                        yield from iter(lambda: file.read(min(size, CHUNK_BYTES)), b"")
                 except (FileNotFound, PreconditionFailed) as error:
                     raise ContentChanged(f"{source} was replaced or deleted while it was being copied") from error
                 except ConnectionFailed as error:
                     # The download has used up its own retries. This is also how a server reports a damaged file.
                     raise CallFSError(f"the download failed: {error}") from error
 
-            def rest(offset: int, progress: Progress | None) -> Body:
-                digest = None if offset else entry.sha256
-                return Body(partial(chunks, offset), entry.size - offset, progress=progress, sha256=digest)
-
+            body = RangedBody(chunks, entry.size, progress, entry.sha256)
             headers = self._attribute_headers(entry.tags, entry.metadata) | private_headers(if_private)
             headers |= encode_stored_headers(entry.headers)
             media_type, mtime = entry.content_type or content_type_of(path), entry.mtime if keep_mtime else None
 
             def send(path: str, conditions: Mapping[str, str]) -> Stored:
                 all_headers = {**conditions, **headers}
-                return self._send_file(server.url + source, rest, path, media_type, all_headers, mtime, progress)
+                return self._send_file(server.url + source, body, path, media_type, all_headers, mtime)
 
             conditions = write_conditions(overwrite, None)
             if entry.is_private if private is None else private:

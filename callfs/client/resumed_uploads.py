@@ -18,14 +18,25 @@ from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import unquote
 
-from callfs.client.bodies import Progress, Rest
+from callfs.client import calls
+from callfs.client.bodies import RangedBody
 from callfs.client.connections import Request, Response
-from callfs.client.errors import ApiError, CallFSError, ChecksumMismatch, ConnectionFailed, NotFound
+from callfs.client.errors import (
+    ApiError,
+    CallFSError,
+    ChecksumMismatch,
+    ConnectionFailed,
+    NotFound,
+    PreconditionFailed,
+)
 from callfs.client.retries import GATEWAY_STATUSES, Retries
 from callfs.client.values import READERS_HEADER, Stored
 
 MIN_RESUMABLE_BYTES = 32 * 1024 * 1024
 """The minimum size for a resumable upload. A smaller file is sent in one request and restarted on failure."""
+
+MAX_REQUEST_BYTES = 90 * 1024 * 1024
+"""The maximum size of a body. Some proxies refuse more than 100 MB, and each request costs a round trip."""
 
 UPLOADS = "/v1/uploads"
 _STATE_TTL_SECONDS = 7 * 24 * 3600.0
@@ -43,17 +54,15 @@ class Uploader:
     :param send_once: sends one request and raises the exception for an error response.
     """
 
-    def __init__(self, url: str, send_once: SendOnce, retries: Retries, progress: Progress | None) -> None:
+    def __init__(self, url: str, send_once: SendOnce, retries: Retries) -> None:
         self._url = url
         self._send_once = send_once
         self._retries = retries
-        self._progress = progress or (lambda _: None)
 
     def send(
         self,
-        source: str,
-        rest: Rest,
-        size: int,
+        source: str | None,
+        body: RangedBody,
         target: str,
         metadata: Mapping[str, str],
         conditions: Mapping[str, str],
@@ -61,8 +70,8 @@ class Uploader:
         """
         Upload a file, resuming an earlier upload if there is one.
 
-        :param source: the absolute path or the URL of the file.
-        :param size: the number of bytes to upload. Data that is appended to the file later is ignored.
+        :param source: the absolute path or the URL of the file. Without one, no later call can resume the upload,
+            so a failure deletes it.
         :param target: the request target of the file.
         :param metadata: the upload metadata.
         :param conditions: the headers for the write's preconditions, tags and user metadata.
@@ -71,24 +80,25 @@ class Uploader:
         replaces = self._retries.run(lambda: etag_of(self._send_once, target), is_transient) is not None
         # Identify the upload by digest. The content can change while the size and mtime stay the same, and the
         # server verifies the digest that it was given when the upload was created.
-        digest = b64encode(rest(0, None).digest()).decode()
+        digest = b64encode(body.digest()).decode()
         headers = {
             **conditions,
-            "Upload-Length": str(size),
+            "Upload-Length": str(body.size),
             "Upload-Metadata": encode_metadata(metadata),
             "Repr-Digest": f"sha-256=:{digest}:",
         }
         attributes = [
             f"{name}: {value}" for name, value in conditions.items() if not name.startswith(("If-", "X-CallFS-If-"))
         ]
-        with _open_state((self._url, source, digest, *metadata.values(), *attributes)) as state:
-            upload = _Upload(self._send_once, self._retries, rest, size, headers, state, self._progress)
+        identity = (self._url, source or "", digest, *metadata.values(), *attributes)
+        with self._unsaved_state() if source is None else _open_state(identity) as state:
+            upload = _Upload(self._send_once, self._retries, body, headers, state)
             try:
                 if state.url:
                     self._retries.run(lambda: self._discard_if_replaced(state, target), is_transient)
                 response = upload.run()
-            except NotFound:
-                upload.set_offset(0)  # Reset the progress, since the caller falls back to a single request.
+            except (NotFound, PreconditionFailed):
+                upload.set_offset(0)  # Reset the progress, since the caller may fall back to a single request.
                 raise
             state.clear()
         return Stored(
@@ -97,6 +107,17 @@ class Uploader:
             not replaces,
             response.headers.get(READERS_HEADER),
         )
+
+    @contextmanager
+    def _unsaved_state(self) -> Iterator[_UploadState]:
+        """Yield the state of an upload that is deleted unless the block completes it."""
+        state = _UploadState(None)
+        try:
+            yield state
+        finally:
+            if state.url:
+                with calls.shielded(), suppress(CallFSError):
+                    self._send_once(Request(method="DELETE", target=state.url)).read()
 
     def _discard_if_replaced(self, state: _UploadState, target: str) -> None:
         """Discard an upload that an earlier run completed if the file has since been replaced or deleted."""
@@ -109,13 +130,14 @@ def etag_of(send_once: SendOnce, target: str) -> str | None:
     """
     Return the entity tag of a file, or of the file that an upload produced.
 
-    :return: an empty string if the upload is unfinished, or ``None`` if the target does not exist.
+    :return: an empty string if the upload is unfinished, or ``None`` if the target does not exist or cannot
+        be read.
     """
     try:
         response = send_once(Request(method="HEAD", target=target))
         response.read()
     except ApiError as error:
-        if error.status in (HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST):
+        if error.status in (HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN):
             return None
         raise
     return response.headers.get("ETag", "")
@@ -191,19 +213,16 @@ class _Upload:
         self,
         send_once: SendOnce,
         retries: Retries,
-        rest: Rest,
-        size: int,
+        body: RangedBody,
         headers: Mapping[str, str],
         state: _UploadState,
-        progress: Progress,
     ) -> None:
         self._send_once = send_once
         self._retries = retries
-        self._rest = rest
-        self._size = size
+        self._body = body
         self._headers = headers
         self._state = state
-        self._progress = progress
+        self._progress = body.progress or (lambda _: None)
         self._reported = 0
         self._offset = 0
 
@@ -228,12 +247,14 @@ class _Upload:
         if not self._state.url:
             response = self._create()
         self.set_offset(int(response.headers["Upload-Offset"]))
-        if self._offset == self._size and "ETag" in response.headers:
-            return response
-        headers = {"Content-Type": "application/offset+octet-stream", "Upload-Offset": str(self._offset)}
-        body = self._rest(self._offset, self._report)
-        response = self._execute(Request(method="PATCH", target=self._state.url, headers=headers, body=body))
-        self.set_offset(self._size)
+        is_stored = self._offset == self._body.size and "ETag" in response.headers
+        while not is_stored:
+            end = min(self._offset + MAX_REQUEST_BYTES, self._body.size)
+            headers = {"Content-Type": "application/offset+octet-stream", "Upload-Offset": str(self._offset)}
+            part = self._body.part(self._offset, end - self._offset, self._report)
+            response = self._execute(Request(method="PATCH", target=self._state.url, headers=headers, body=part))
+            self.set_offset(end)
+            is_stored = end == self._body.size
         return response
 
     def _create(self) -> Response:

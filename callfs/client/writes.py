@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 from typing import BinaryIO
 from urllib.parse import quote, urlencode
@@ -24,7 +25,7 @@ from callfs.client.bodies import (
     Body,
     Content,
     Progress,
-    Rest,
+    RangedBody,
     body_of,
     content_type_of,
     part_of,
@@ -33,6 +34,7 @@ from callfs.client.bodies import (
 from callfs.client.connections import Request
 from callfs.client.downloads import Download
 from callfs.client.errors import (
+    ApiError,
     CallFSError,
     ContentDamaged,
     NotFound,
@@ -95,8 +97,9 @@ class WriteMethods(FileMethods):
         :param tags: the file's tags. They replace those of an existing file, as ``metadata`` does.
         :param metadata: the file's user metadata. Keys and values must be ASCII.
         :param headers: response headers to serve with the file: ``Cache-Control``, ``Content-Disposition``,
-            ``Content-Encoding`` and ``Content-Language``. A resumable upload, which is used for streams from 16 MiB
-            and local files from 32 MiB, sets them just after the content, and then needs the level ``write``.
+            ``Content-Encoding`` and ``Content-Language``. Servers up to 0.5.0 get them just after the content of a
+            resumable upload, which then needs the level ``write``. That concerns streams from 16 MiB, local files
+            from 32 MiB and other content above 90 MiB.
         :param progress: called with the number of bytes just sent.
         """
         path = path_text(path)
@@ -135,9 +138,28 @@ class WriteMethods(FileMethods):
     def _write(
         self, path: str, body: Body, media_type: str, conditions: Mapping[str, str], mtime: datetime | None = None
     ) -> Stored:
+        """Send content in one request if a proxy would accept that, and otherwise in parts."""
+        if not (isinstance(body, RangedBody) and body.size > resumed_uploads.MAX_REQUEST_BYTES):
+            return self._put(path, body, media_type, conditions, mtime)
+        try:
+            return self._send_in_parts(None, body, path, media_type, conditions, mtime)
+        except (NotFound, PreconditionFailed) as error:
+            # The server has no resumable uploads, or a conflict, for which they have only one status.
+            refusal = error
+        try:
+            return self._put(path, body, media_type, conditions, mtime)
+        except ApiError as error:
+            if not error.code and error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+                raise refusal from None
+            raise
+
+    def _put(
+        self, path: str, body: Body, media_type: str, conditions: Mapping[str, str], mtime: datetime | None
+    ) -> Stored:
+        """Send content in one request, unless it is a long stream."""
         headers = {**conditions, _SET_MTIME: mtime.isoformat()} if mtime else dict(conditions)
         if not body.repeatable:
-            metadata = {"path": path, "filetype": media_type, "overwrite": "true"}
+            metadata = {"path": path, "filetype": media_type, "overwrite": "true", **_header_metadata(headers)}
             sent = piped_uploads.send(self._send_once, self._retries, body, path_target(path), metadata, headers)
             if isinstance(sent, Stored):
                 stored = self._ensure_headers(self._verify(path, sent, body), headers)
@@ -162,17 +184,29 @@ class WriteMethods(FileMethods):
         return stored
 
     def _ensure_headers(self, stored: Stored, sent: Mapping[str, str]) -> Stored:
-        """Set the stored headers after a resumable upload, for which the server ignores them."""
-        if headers := {name: header_text(value) for name, value in sent.items() if name in STORED_HEADERS}:
+        """Set the stored headers after a resumable upload, if the server has ignored them."""
+        headers = {name: header_text(value) for name, value in sent.items() if name in STORED_HEADERS}
+        if headers and not self._has_headers(stored, headers):
             outcome = f"{stored.path} was written, but its headers could not be set"
             try:
                 self.change(stored.path, headers=headers, if_match=stored.etag)
-            except PreconditionFailed as error:  # to the caller, this error would mean that nothing was written
+            except (
+                PreconditionFailed,
+                NotFound,
+            ) as error:  # to the caller, these would mean that nothing was written
                 raise CallFSError(f"{outcome}, because it has since been replaced, moved or deleted") from error
             except CallFSError as error:
                 error.add_note(outcome)
                 raise
         return stored
+
+    def _has_headers(self, stored: Stored, headers: Mapping[str, str]) -> bool:
+        try:
+            entry = self.stat(stored.path)
+        except CallFSError:
+            return False
+        found = {name.lower(): value for name, value in entry.headers.items()}
+        return entry.etag == stored.etag and all(found.get(name, "") == headers[name].strip() for name in headers)
 
     def _store(
         self,
@@ -252,37 +286,44 @@ class WriteMethods(FileMethods):
         if not (stat.S_ISREG(status.st_mode) and status.st_size):
             body = body_of(iter(lambda: file.read(CHUNK_BYTES), b""), progress)
             return self._write(path, body, media_type, conditions, mtime)
-
-        def rest(offset: int, progress: Progress | None) -> Body:
-            return part_of(file, offset, status.st_size - offset, progress)
-
         source = os.path.abspath(os.fsdecode(file.name))
-        return self._send_file(source, rest, path, media_type, conditions, mtime, progress)
+        return self._send_file(
+            source, part_of(file, 0, status.st_size, progress), path, media_type, conditions, mtime
+        )
 
     def _send_file(
         self,
         source: str,
-        rest: Rest,
+        body: RangedBody,
         path: str,
         media_type: str,
         conditions: Mapping[str, str],
         mtime: datetime | None,
-        progress: Progress | None,
     ) -> Stored:
-        """Send a file of a known size. See :meth:`callfs.client.resumed_uploads.Uploader.send`."""
-        body = rest(0, progress)
-        if (size := body.size or 0) >= resumed_uploads.MIN_RESUMABLE_BYTES:
-            overwrite = "false" if "If-None-Match" in conditions else "true"
-            metadata = {"path": path, "overwrite": overwrite, "filetype": media_type}
-            metadata |= {"mtime": mtime.isoformat()} if mtime else {}
-            uploader = resumed_uploads.Uploader(self.url, self._send_once, self._retries, progress)
-            try:
-                stored = uploader.send(source, rest, size, path_target(path), metadata, conditions)
-            except NotFound:
-                pass  # the server does not support resumable uploads, so fall back to a single request
-            else:
-                return self._ensure_headers(stored, conditions)
-        return self._write(path, body, media_type, conditions, mtime)
+        """Send a file. If it is large, a later call with the same ``source`` can resume the upload."""
+        if body.size >= resumed_uploads.MIN_RESUMABLE_BYTES:
+            with suppress(NotFound):  # the server does not support resumable uploads
+                return self._send_in_parts(source, body, path, media_type, conditions, mtime)
+        return self._put(path, body, media_type, conditions, mtime)
+
+    def _send_in_parts(
+        self,
+        source: str | None,
+        body: RangedBody,
+        path: str,
+        media_type: str,
+        conditions: Mapping[str, str],
+        mtime: datetime | None,
+    ) -> Stored:
+        """See :meth:`callfs.client.resumed_uploads.Uploader.send`."""
+        overwrite = "false" if "If-None-Match" in conditions else "true"
+        metadata = {"path": path, "overwrite": overwrite, "filetype": media_type}
+        metadata |= {"mtime": mtime.isoformat()} if mtime else {}
+        metadata |= _header_metadata(conditions)
+        uploader = resumed_uploads.Uploader(self.url, self._send_once, self._retries)
+        return self._ensure_headers(
+            uploader.send(source, body, path_target(path), metadata, conditions), conditions
+        )
 
     def _verify(self, path: str, stored: Stored, body: Body) -> Stored:
         entry = self.stat(path)
@@ -325,6 +366,11 @@ def encode_stored_headers(headers: Mapping[str, str]) -> dict[str, str]:
         if not isinstance(value, str):
             raise TypeError(f"the header {name!r} must be a string, not {type(value).__name__}")
     return {name.lower(): value.encode().decode("latin-1") for name, value in headers.items()}
+
+
+def _header_metadata(headers: Mapping[str, str]) -> dict[str, str]:
+    """Return the metadata with which a resumable upload stores the stored headers among a request's."""
+    return {f"callfs-{name}": header_text(value) for name, value in headers.items() if name in STORED_HEADERS}
 
 
 def write_conditions(overwrite: bool, etag: str | None) -> dict[str, str]:

@@ -130,6 +130,7 @@ from callfs.web.internal.nodes import NodeResource
 from callfs.web.internal.redundancy import RedundancyResource
 from callfs.web.internal.repair import RepairResource
 from callfs.web.links.browse import BrowseResource
+from callfs.web.links.chunks import LinkChunkResource
 from callfs.web.links.download import DownloadResource
 from callfs.web.links.guard import LinkLimits, embedded_limit
 from callfs.web.links.public import PublicResource
@@ -824,11 +825,13 @@ def _resources(
     max_bytes = config.server.max_upload_bytes
     uploads = LocalUploads(filesystem, max_bytes, secrets.token_bytes, base_path)
     forwarder = PeerRequestForwarder(peer_clients.peers, config.server.file_op_timeout)
+    remote_uploads = RemoteUploads(filesystem, forwarder)
+    link_uploads = LinkUploadResource(filesystem, limits=link_limits, metrics=metrics, max_upload_bytes=max_bytes)
     filesystem.links.lifetime.max_seconds = int(config.limits.max_link_expiry)
     filesystem.accounts.restricts_new_users = config.auth.restrict_new_users
     resources: list[object] = [
         files,
-        UploadResource(uploads, RemoteUploads(filesystem, forwarder), has_disk=disk is not None),
+        UploadResource(uploads, remote_uploads, has_disk=disk is not None),
         InternalUploadResource(uploads, filesystem),
         ShardResource(filesystem),
         DirectoryResource(filesystem, instance_id),
@@ -840,7 +843,10 @@ def _resources(
         DownloadResource(filesystem, limits=link_limits, metrics=metrics, base_path=base_path),
         # This comes second, because its pattern also matches a URL without a path.
         BrowseResource(filesystem, limits=link_limits, metrics=metrics, base_path=base_path),
-        LinkUploadResource(filesystem, limits=link_limits, metrics=metrics, max_upload_bytes=max_bytes),
+        link_uploads,
+        LinkChunkResource(
+            filesystem, link_uploads, uploads, remote_uploads, max_upload_bytes=max_bytes, has_disk=disk is not None
+        ),
         SessionResource(keys.sessions, CLOCK.for_credentials, base_path),
         UserResource(filesystem, lambda user: keys.counts[user]),
         GroupResource(filesystem),

@@ -135,6 +135,11 @@ class Session(msgspec.Struct, frozen=True):
         """Create a file, with a number in its name if that is in use. The specification needs ``create_only``."""
         return Write(FreeNamePublisher(self._context, self.principal, path, spec, self.recheck)).store(source)
 
+    async def check_write(self, path: str, spec: WriteSpec, under_free_name: bool) -> None:
+        """Raise the error with which a write would be refused before its content is read."""
+        publisher = FreeNamePublisher if under_free_name else Publisher
+        await Write(publisher(self._context, self.principal, path, spec, self.recheck)).check()
+
     async def save(self, path: str, spec: WriteSpec, source: Source) -> Written:
         """Like :meth:`write`, but succeed a file that the user's editor has deleted or renamed."""
         return await self.write(path, await as_save(self._context, self.principal, path, spec), source)

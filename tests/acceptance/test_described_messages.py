@@ -104,6 +104,7 @@ def test_links_and_uploads(api):
     api("redeemLink", 410, token=token)
     api("unlockBelowLink", 200, b"password=p", token=link(path="/d", kind="download", password="p"), path="f")
     api("uploadByLink", 201, b"x", token=link(path="/d", kind="upload"), path="g")
+    api("uploadChunkByLink", 400, b"x", token=link(path="/d", kind="upload"), path="h")
 
 
 def test_tokens(api):

@@ -1,6 +1,7 @@
 """The pages that the recipient of a link sees. ``test_link_gallery.py`` covers previews."""
 
 import json
+from importlib import resources
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -30,6 +31,31 @@ def test_upload_link_replaces_nothing(blank, daemon, alice, home):
     blank.set_input_files("#files", [{"name": "a.txt", "mimeType": "text/plain", "buffer": b"theirs"}])
     blank.wait_for_selector("text=1 file sent.")
     assert (alice.content(f"{home}/a.txt"), alice.content(f"{home}/a (2).txt")) == (b"mine", b"theirs")
+
+
+def test_a_large_upload_is_sent_in_chunks_and_survives_a_timeout(blank, admin):
+    admin.write("/inbox/film", b"mine")
+    script = (resources.files("callfs.web.ui") / "link/link.js").read_text().replace("64 * 1024 * 1024", "4")
+    blank.route("**/link.js*", lambda route: route.fulfill(body=script, content_type="text/javascript"))
+    chunks = []
+
+    def limit(route):
+        if (offset := route.request.headers.get("upload-offset")) is None:
+            return route.continue_()
+        chunks.append(offset)
+        if len(chunks) == 2:
+            return route.fulfill(status=504, headers={"Retry-After": "0.01"})
+        return route.continue_()
+
+    blank.route("**/film?*", limit)
+    blank.goto(admin.share("/inbox", upload=True).url)
+    blank.set_input_files("#files", [{"name": "film", "mimeType": "video/mp4", "buffer": b"0123456789"}])
+    blank.wait_for_selector("text=1 file sent.")
+    assert chunks == ["0", "4", "4", "8"]
+    assert (admin.read("/inbox/film (2)"), admin.stat("/inbox/film (2)").content_type) == (
+        b"0123456789",
+        "video/mp4",
+    )
 
 
 def test_directory_link(blank, admin):

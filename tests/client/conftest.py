@@ -8,11 +8,11 @@ import pytest
 
 from callfs.client import Client, policies
 from callfs.client.connections import ConnectionPool
-from tests.acceptance.conftest import alice, daemon, daemon_share, home, secure_share, worker_share
+from tests.acceptance.conftest import alice, daemon, daemon_share, home, secure_share, start_daemon, worker_share
 from tests.support.daemon import Daemon
 from tests.support.tcpswitch import TcpSwitch
 
-__all__ = ["alice", "daemon", "daemon_share", "home", "secure_share", "worker_share"]
+__all__ = ["alice", "daemon", "daemon_share", "home", "secure_share", "start_daemon", "worker_share"]
 
 
 @pytest.fixture(params=["http", "tls"])

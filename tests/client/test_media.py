@@ -140,14 +140,22 @@ def test_invalid_headers_write_nothing(files, home, resumable, headers):
     assert not files.exists(f"{home}/f")
 
 
-def test_headers_that_cannot_be_set_are_reported(files, home, resumable):
+@pytest.fixture
+def ignored_headers(monkeypatch):
+    """Make the daemon look like one that stores no headers for a resumable upload."""
+    monkeypatch.setattr("callfs.client.writes._header_metadata", lambda _: {})
+
+
+def test_headers_that_cannot_be_set_are_reported(files, home, resumable, ignored_headers):
     key = files.create_key(level="append")
     with Client(files.url, key.key) as limited, pytest.raises(PermissionDenied, match="was written, but"):
         limited.write(f"{home}/f", iter([b"resumable"]), headers=HEADERS)
     files.revoke_key(key.id)
 
 
-def test_a_write_that_took_effect_reports_no_failed_precondition(files, home, resumable, monkeypatch):
+def test_a_write_that_took_effect_reports_no_failed_precondition(
+    files, home, resumable, ignored_headers, monkeypatch
+):
     old, change = files.write(f"{home}/f", b"old"), files.change
 
     def change_after_another_write(path, **options):

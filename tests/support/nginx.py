@@ -6,6 +6,7 @@ import subprocess
 from contextlib import contextmanager
 
 from tests.support.forking import die_with_parent
+from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
 _CONFIG = """
@@ -39,3 +40,14 @@ def running_nginx(directory, http, modules=""):
             yield
         finally:
             process.terminate()
+
+
+@contextmanager
+def limiting_nginx(directory, origin, max_bytes):
+    """Yield the URL of a proxy for an origin. It refuses a request with a larger body."""
+    port = free_port()
+    location = f"location / {{ proxy_pass {origin}; proxy_http_version 1.1; proxy_set_header Host $http_host; }}"
+    with running_nginx(
+        directory, f"server {{ listen 127.0.0.1:{port}; client_max_body_size {max_bytes}; {location} }}"
+    ):
+        yield f"http://127.0.0.1:{port}"

@@ -23,7 +23,8 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
     :param user: the user who created the upload. No other user can append to it.
     :param account: the :meth:`~callfs.fs.users.Users.account_id` of that user, if it is a stored user.
     :param key_id: the stored key that created the upload.
-    :param sub: the ``sub`` of the token that created the upload, or ``None`` if the key was used directly.
+    :param sub: the ``sub`` of the token that created the upload, or ``None`` if the key was used directly. For
+        a part, it identifies the upload link whose visitor sends the data.
     :param length: the total size in bytes, or the maximum size if ``deferred`` is true.
     :param deferred: whether the client has yet to declare the length.
     :param path: the path of the new file, or empty for a part that will be concatenated with others.
@@ -61,6 +62,11 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
         return not self.path
 
     @property
+    def is_through_link(self) -> bool:
+        """Whether a link's visitor sends this part in the name of the link's creator."""
+        return self.is_part and self.sub is not None
+
+    @property
     def is_final(self) -> bool:
         """Whether this is a concatenation of parts."""
         return bool(self.concat) and not self.is_part
@@ -78,6 +84,8 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
 
         :param account: the principal's :attr:`account`.
         """
+        if self.is_through_link and account is None:  # a link can act without a key
+            account = self.account
         if (self.user, self.account) != (principal.user, account):
             return False
         if (token := principal.token) is not None:

@@ -40,6 +40,8 @@ async def admit_upload(context: FileContext, principal: Principal, plan: UploadP
     plan = replace(plan, account=await account_of(context, principal), key_id=principal.key_id)
     if principal.token is not None:
         plan = replace(plan, sub=principal.token.sub)
+    if plan.is_through_link and context.users.configured(principal.user) is None:
+        plan = replace(plan, account=await context.users.account_id(principal.user))
     if plan.is_part:
         return plan
     publisher = Publisher(context, principal, plan.path, replace(plan, size=None if plan.deferred else plan.length))

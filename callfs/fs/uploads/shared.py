@@ -337,10 +337,14 @@ class SharedUploads:
         try:
             return await self._publish_concatenation(principal, plan, parts)
         finally:
-            for part in parts:
-                if part.blob_id:
-                    blob = BlobRef(part.blob_id, part.size, b"", LocalPlacement(part.instance_id))
-                    await discard(self._context, blob)
+            await self._discard_blobs(parts)
+
+    async def _discard_blobs(self, parts: Sequence[Part]) -> None:
+        for part in parts:
+            if part.blob_id:
+                await discard(
+                    self._context, BlobRef(part.blob_id, part.size, b"", LocalPlacement(part.instance_id))
+                )
 
     async def _publish_concatenation(
         self, principal: Principal, plan: UploadPlan, parts: Sequence[Part]
@@ -370,6 +374,16 @@ class SharedUploads:
             raise
         context.on_garbage_queued()
         return await self.peek(principal, upload.id)
+
+    async def read_part(self, principal: Principal, part: Part) -> AsyncGenerator[bytes, None]:
+        """Yield the content of a finished part. A part that is a blob is deleted afterwards."""
+        stored = {} if part.blob_id else {part.id: await self._stored_parts(principal, part.id)}
+        try:
+            async with aclosing(self._read_all([part], stored)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+        finally:
+            await self._discard_blobs([part])
 
     async def _stored_parts(self, principal: Principal, upload_id: str) -> list[Inode]:
         upload = await self._find(principal, upload_id)

@@ -8,7 +8,7 @@ unknown, the next request for the upload's offset resolves it. An upload that is
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -402,7 +402,7 @@ class UnfinishedUploads:
             try:
                 upload = self._open[progress.id]
                 for part in parts:
-                    async for chunk in self._read_part(principal, part):
+                    async for chunk in self.read_part(principal, part):
                         await upload.content.write(chunk)
                 await upload.content.checkpoint()
                 progress = await self._publish_and_wait(principal, upload)
@@ -416,7 +416,8 @@ class UnfinishedUploads:
                 await self._remove_part(principal, part)
         return progress
 
-    async def _read_part(self, principal: Principal, part: Part) -> AsyncIterator[bytes]:
+    async def read_part(self, principal: Principal, part: Part) -> AsyncGenerator[bytes, None]:
+        """Yield the content of a finished part."""
         if not part.blob_id:
             async for chunk in iter_chunks(await self._part(principal, part.id)):
                 yield chunk

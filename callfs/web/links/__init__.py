@@ -8,6 +8,7 @@ Routes for share links: ``/v1/links`` manages them, and ``/download`` serves the
 - ``gate``: the token, the password and the error pages of those routes
 - ``transfers``: their files and archives, and the counting of uses
 - ``upload``: uploads through a link
+- ``chunks``: such uploads in several requests
 - ``public``: ``/public``, the directories that are granted to ``anyone``
 - ``guard``: rate limits, and the masking of errors
 """

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 
 from klein import Klein
@@ -18,6 +20,8 @@ from callfs.errors import (
     ResourceLocked,
 )
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.types import FoundLink
+from callfs.fs.write.spec import Source, WriteSpec
 from callfs.model import LinkKind
 from callfs.telemetry.metrics import Metrics
 from callfs.web import write_options
@@ -28,6 +32,8 @@ from callfs.web.parameters import parse_boolean
 from callfs.web.query import Parameter
 from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import BYTES
+
+RENAME = Parameter("rename", "true: if the name is taken, add a number to the new file's name.", bool)
 
 
 class LinkUpload(Struct):
@@ -73,7 +79,7 @@ class LinkUploadResource:
         methods=("PUT",),
         access=Access.PUBLIC,
         status=201,
-        parameters=(Parameter("rename", "true: if the name is taken, add a number to the new file's name.", bool),),
+        parameters=(RENAME,),
     )
     @Operation(
         "uploadByLink",
@@ -88,12 +94,13 @@ class LinkUploadResource:
     async def store(self, request: Request) -> LinkUpload:
         """Store a new file under this name in the link's directory."""
         with masked_errors():
-            return await self._store(request)
+            found = await self.admit(request)
+            return await self.publish(request, found, write_options.source_of(request, self._max_upload_bytes))
 
-    async def _store(self, request: Request) -> LinkUpload:
+    async def admit(self, request: Request) -> FoundLink:
+        """Return a request's link, if the visitor may upload through it."""
         found = await admit(request, self._filesystem, self._limits)
-        directory = "" if found.inode.path == paths.ROOT else found.inode.path
-        request.audit.path, request.audit.link_of = directory + request.path, found.link.created_by
+        request.audit.path, request.audit.link_of = _path_of(request, found), found.link.created_by
         if found.link.terms.kind is not LinkKind.UPLOAD:
             raise PermissionDenied("this is a download link; it does not accept uploads")
         if not self._links.is_unlocked(found, link_cookie(request)):
@@ -102,32 +109,55 @@ class LinkUploadResource:
             )
         if request.directory_expected:
             raise BadRequest("append a slash and the file name to the link's URL")
+        return found
+
+    def target_of(self, request: Request, found: FoundLink) -> tuple[WriteSpec, str]:
+        """Return the specification and the path of a request's file."""
         spec = write_options.LINK.parse(request.headers)
         spec = replace(spec, create_only=True, preconditions=replace(spec.preconditions, inside=found.inode.id))
-        source = write_options.source_of(request, self._max_upload_bytes)
+        return spec, paths.canonical(_path_of(request, found))
+
+    async def publish(self, request: Request, found: FoundLink, source: Source) -> LinkUpload:
+        """Store the file of an admitted request, and count the use of its link."""
+        spec, path = self.target_of(request, found)
         session = self._filesystem.session(found.creator, partial(self._links.check_creator, found))
         use = await self._links.begin_use(found)
         stored = False
         try:
-            path = paths.canonical(directory + request.path)
-            if parse_boolean("rename", request.query("rename")):
-                inode = (await session.write_under_free_name(path, spec, source)).inode
-                request.audit.path = inode.path
-            else:
-                inode = (await session.write(path, spec, source)).inode
+            with masked_conflicts():
+                if wants_rename(request):
+                    inode = (await session.write_under_free_name(path, spec, source)).inode
+                    request.audit.path = inode.path
+                else:
+                    inode = (await session.write(path, spec, source)).inode
             stored = True
-        except FileAlreadyExists:
-            # Omit the details that authenticated users get, so that the file's location is not revealed.
-            raise FileAlreadyExists("a file with this name already exists") from None
-        except ResourceLocked as error:
-            raise ResourceLocked("the directory is temporarily locked", error.retry_after_seconds) from None
-        except (PermissionDenied, ParentNotADirectory):
-            raise PermissionDenied("a file with this name cannot be stored here") from None
-        except Conflict:
-            raise Conflict("the directory changed during the upload; send the file again") from None
         finally:
             if use is not None:
                 use.end(completed=stored)
         self._metrics.link_consumed("success")
         name = paths.name(inode.path)
         return LinkUpload(name, paths.join(paths.parent(request.path), name), inode.size)
+
+
+def _path_of(request: Request, found: FoundLink) -> str:
+    return ("" if found.inode.path == paths.ROOT else found.inode.path) + request.path
+
+
+def wants_rename(request: Request) -> bool:
+    """Return whether a file whose name is taken gets a numbered one."""
+    return parse_boolean("rename", request.query("rename"))
+
+
+@contextmanager
+def masked_conflicts() -> Iterator[None]:
+    """Omit the details of a refused write that authenticated users get, so that its location is not revealed."""
+    try:
+        yield
+    except FileAlreadyExists:
+        raise FileAlreadyExists("a file with this name already exists") from None
+    except ResourceLocked as error:
+        raise ResourceLocked("the directory is temporarily locked", error.retry_after_seconds) from None
+    except (PermissionDenied, ParentNotADirectory):
+        raise PermissionDenied("a file with this name cannot be stored here") from None
+    except Conflict:
+        raise Conflict("the directory changed during the upload; send the file again") from None

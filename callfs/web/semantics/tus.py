@@ -11,14 +11,27 @@ from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.write.spec import ExpectedDigest
 from callfs.web.semantics.dates import is_representable, parse_rfc3339
+from callfs.web.semantics.representation import STORED_HEADERS, header_value
 
 VERSION = "1.0.0"
 EXTENSIONS = "creation,creation-defer-length,creation-with-upload,expiration,termination,checksum,concatenation"
 CHECKSUMS = ("sha1", "sha256", "sha512")
 CONTENT_TYPE = "application/offset+octet-stream"
 
+_HEADER_KEYS = {f"callfs-{name.lower()}": name.lower() for name in STORED_HEADERS}
 _TEXT_KEYS = frozenset(
-    ("path", "directory", "relativePath", "filename", "name", "mtime", "filetype", "type", "overwrite")
+    (
+        "path",
+        "directory",
+        "relativePath",
+        "filename",
+        "name",
+        "mtime",
+        "filetype",
+        "type",
+        "overwrite",
+        *_HEADER_KEYS,
+    )
 )
 """The metadata keys that the server reads. Other keys may have binary values."""
 
@@ -103,6 +116,11 @@ def parse_metadata(text: str | None) -> dict[str, str]:
         if decoded:
             found[key] = decoded
     return found
+
+
+def header_fields(fields: Mapping[str, str]) -> dict[str, str]:
+    """Return the file's stored headers as a PUT would have them. A tus request's own describe the request."""
+    return {name: header_value(fields[key]) for key, name in _HEADER_KEYS.items() if key in fields}
 
 
 def destination_path(fields: Mapping[str, str]) -> str:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
 from typing import Literal, Protocol
 from urllib.parse import quote, urlsplit
 
@@ -33,7 +34,7 @@ from callfs.web.parameters import parse_boolean
 from callfs.web.schemas import OCTET_STREAM, DateTime
 from callfs.web.semantics import conditional, tus
 from callfs.web.semantics.dates import http_date, rfc3339
-from callfs.web.semantics.representation import content_type_to_store, readers_header
+from callfs.web.semantics.representation import content_type_to_store, readers_header, stored_headers
 
 COLLECTION = "/v1/uploads"
 BLOB_HEADER = "X-CallFS-Blob"
@@ -147,6 +148,25 @@ class LocalUploads:
             Upload(each.id, each.path, each.item.owner, each.size, None, rfc3339(each.expires_at), "s3")
             for each in await self._filesystem.buckets.unfinished.list(principal, of_everyone)
         ]
+
+    async def plans(self, principal: Principal) -> list[UploadPlan]:
+        """Return the plans of the principal's unfinished uploads of the kind that this node creates."""
+        service = self._shared if self._creates_shared else self._uploads
+        return [progress.plan for progress in await service.unfinished(principal)]
+
+    async def begin(self, principal: Principal, plan: UploadPlan) -> str:
+        """Create an upload with a new content ID, and return the last segment of its URL."""
+        service = self._shared if self._creates_shared else self._uploads
+        plan = replace(plan, content_id=new_content_id(self._token_bytes))
+        return self._name_of((await service.create(principal, plan)).id)
+
+    async def read_part(self, request: Request, upload: str, remote: RemoteParts) -> AsyncGenerator[bytes, None]:
+        """Yield the content of a completed partial upload on any node."""
+        part = await self._resolve_part(request, upload, remote)
+        service = self._shared if part.blob_id or _is_shared(part.id) else self._uploads
+        async with aclosing(service.read_part(request.principal, part)) as chunks:
+            async for chunk in chunks:
+                yield chunk
 
     async def _remove_multipart(self, request: Request, upload_id: str) -> Response:
         """Abort a multipart upload of the S3 API, or a shared upload."""
@@ -282,6 +302,7 @@ class LocalUploads:
             spec = write_options.TUS.parse(request.headers, request.parameters)
         spec = replace(
             spec,
+            headers=(stored_headers(tus.header_fields(metadata)) or {}) | (spec.headers or {}) or None,
             preconditions=_preconditions(spec.preconditions, metadata),
             content_type=content_type_to_store(metadata.get("filetype") or metadata.get("type")),
             mtime=tus.parse_mtime(metadata.get("mtime")) if spec.mtime is None else spec.mtime,

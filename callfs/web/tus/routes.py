@@ -51,7 +51,9 @@ _CREATE_HEADERS = (
     Parameter("Upload-Concat", "partial, or final; followed by the space-separated URLs of the partial uploads."),
     Parameter(
         "Upload-Metadata",
-        "Base64-encoded values for path (or directory and filename), filetype, mtime and overwrite.",
+        "Base64-encoded values for path (or directory and filename), filetype, mtime and overwrite. "
+        "callfs-cache-control, callfs-content-disposition, callfs-content-encoding and callfs-content-language are "
+        "stored as those headers.",
     ),
     *write_options.TUS.honors,
 )

@@ -1,10 +1,13 @@
-// Uploads files to a link's folder, one at a time.
+// Uploads files to a link's folder, a few at a time. A large file is sent in chunks, because proxies limit a request.
 
 const form = document.getElementById("upload");
 const state = document.getElementById("state");
 const waiting = [];
 const MAX_FAILURES = 20;
-let sending = false;
+const CHUNK_BYTES = 64 * 1024 * 1024;
+// A browser has six HTTP/1.1 connections per host.
+const MAX_SENDERS = 4;
+let sending = 0;
 let sent = 0;
 
 /** Queue files, each with its destination path within the folder. */
@@ -18,7 +21,7 @@ function add(files) {
     document.getElementById("sent").append(row);
     waiting.push({ file, path, row, result });
   }
-  if (!sending) sendAll();
+  while (waiting.length && sending < MAX_SENDERS) sendAll();
 }
 
 /** Return all files in a dropped entry, descending into folders. */
@@ -37,7 +40,7 @@ async function filesIn(entry, prefix = "") {
 }
 
 async function sendAll() {
-  sending = true;
+  sending += 1;
   while (waiting.length) {
     const { file, path, row, result } = waiting.shift();
     state.textContent = `Sending ${path}…`;
@@ -46,39 +49,92 @@ async function sendAll() {
     row.classList.toggle("failed", Boolean(problem));
     sent += problem ? 0 : 1;
   }
-  sending = false;
-  state.textContent = sent === 1 ? "1 file sent." : `${sent} files sent.`;
+  sending -= 1;
+  if (!sending) state.textContent = sent === 1 ? "1 file sent." : `${sent} files sent.`;
 }
 
 /** Retry a file until it is stored or rejected. Return the error message, if any. */
 async function sendWithRetries(path, file, row, result) {
+  const bar = document.createElement("progress");
+  const url = `${form.dataset.token}/${path.split("/").map(encodeURIComponent).join("/")}?rename=true`;
+  const item = { file, url, offset: 0, inChunks: file.size > CHUNK_BYTES, key: `callfs-upload ${url} ${file.size} ${file.lastModified}` };
+  item.show = (bytes) => {
+    bar.max = file.size || 1;
+    bar.value = bytes;
+    result.textContent = `${Math.floor((100 * bytes) / bar.max)} %`;
+  };
   for (let failures = 0; ; ) {
-    const { status, message, wait } = await send(path, file, row, result);
-    failures += status ? 0 : 1;
-    if ((status || failures === MAX_FAILURES) && status !== 429 && status !== 423 && status !== 503) return message;
+    const before = item.offset;
+    row.append(bar);
+    const { status, message, wait } = await send(item);
+    bar.remove();
+    // A proxy's timeout can end a chunk, of which the server keeps the start.
+    const isCut = !status || (item.inChunks && [408, 409, 499, 502, 504].includes(status));
+    failures = item.offset > before ? 0 : failures + Number(isCut);
+    if ((!isCut || failures === MAX_FAILURES) && status !== 429 && status !== 423 && status !== 503) return message;
     result.textContent = "waiting";
     await new Promise((resolve) => setTimeout(resolve, wait * 1000));
   }
 }
 
-function send(path, file, row, result) {
-  const bar = document.createElement("progress");
+async function send(item) {
+  const type = item.file.type ? { "Content-Type": item.file.type } : {};
+  const outcome = item.inChunks && (await sendChunks(item, type));
+  if (outcome) return outcome;
+  item.inChunks = false;
+  const whole = await transmit("PUT", item.url, type, item.file, item.show);
+  // A proxy's limit hides the server's reason.
+  return whole.status === 413 && item.refusal ? item.refusal : whole;
+}
+
+/** Continue or begin an upload in chunks. Return undefined if the server refuses to begin one. */
+async function sendChunks(item, type) {
+  const { file, url } = item;
+  const patch = (headers, ...body) => transmit("PATCH", `${url}&upload=${encodeURIComponent(item.upload)}`, headers, ...body);
+  item.upload ??= saved((storage) => storage.getItem(item.key));
+  // A request without an offset stores the file if it is complete.
+  let outcome = item.upload ? await patch(type) : { status: 404 };
+  if (outcome.status === 404) {
+    outcome = await transmit("PATCH", url, { ...type, "Upload-Length": file.size });
+    item.refusal = outcome.message && outcome;
+    if (outcome.message) return [0, 423, 429, 502, 503, 504].includes(outcome.status) ? outcome : undefined;
+    item.upload = outcome.upload;
+    saved((storage) => storage.setItem(item.key, item.upload));
+  }
+  while (!outcome.message && !outcome.file) {
+    const start = (item.offset = outcome.offset);
+    const headers = { "Content-Type": "application/offset+octet-stream", "Upload-Offset": start };
+    outcome = await (start < file.size ? patch(headers, file.slice(start, start + CHUNK_BYTES), (bytes) => item.show(start + bytes)) : patch(type));
+  }
+  if (outcome.file) saved((storage) => storage.removeItem(item.key));
+  return outcome;
+}
+
+/** Use the tab's storage, which lets an upload continue after a reload. A browser can forbid it. */
+function saved(use) {
+  try {
+    return use(sessionStorage);
+  } catch {
+    return null;
+  }
+}
+
+/** Send one request. Resolve to its status, and to its error message or the fields of its response. */
+function transmit(method, url, headers, body, show) {
   const request = new XMLHttpRequest();
-  row.append(bar);
   return new Promise((resolve) => {
-    request.upload.onprogress = ({ loaded, total }) => {
-      bar.max = total || 1;
-      bar.value = loaded;
-      result.textContent = `${Math.floor((100 * loaded) / (total || 1))} %`;
-    };
+    request.upload.onprogress = ({ loaded }) => show?.(loaded);
     request.onloadend = () => {
-      bar.remove();
-      resolve({ status: request.status, message: problemOf(request), wait: Number(request.getResponseHeader("Retry-After")) || 3 });
+      const fields = { status: request.status, message: problemOf(request), wait: Number(request.getResponseHeader("Retry-After")) || 3 };
+      try {
+        resolve({ ...(!fields.message && JSON.parse(request.responseText)), ...fields });
+      } catch {
+        resolve({ ...fields, message: "the response did not come from the server" });
+      }
     };
-    request.open("PUT", `${form.dataset.token}/${path.split("/").map(encodeURIComponent).join("/")}?rename=true`);
-    request.setRequestHeader("Accept", "application/json");
-    if (file.type) request.setRequestHeader("Content-Type", file.type);
-    request.send(file);
+    request.open(method, url);
+    for (const [name, value] of Object.entries({ Accept: "application/json", ...headers })) request.setRequestHeader(name, value);
+    request.send(body);
   });
 }
 

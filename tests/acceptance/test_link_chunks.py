@@ -1,0 +1,112 @@
+"""Uploads through a link in several requests."""
+
+import json
+from contextlib import closing
+
+import pytest
+
+from callfs.client import Client
+from tests.support import tus
+from tests.support.cluster import running_cluster
+
+
+def new_link(client, path, **terms):
+    order = {"path": path, "expiry_seconds": 600, "kind": "upload", **terms}
+    return "/download/" + client.request("POST", "/v1/links/generate", json.dumps(order).encode()).json()["token"]
+
+
+def begin(visitor, url, length):
+    return visitor.request("PATCH", url, b"", {"Upload-Length": str(length)})
+
+
+def begun(visitor, url, length):
+    """Begin an upload, and return the URL that continues it."""
+    answer = begin(visitor, url, length)
+    assert answer.status == 200, answer.body
+    return f"{url}{'&' if '?' in url else '?'}upload={answer.json()['upload']}"
+
+
+def add(visitor, url, offset, chunk):
+    return visitor.request("PATCH", url, chunk, {**tus.BYTES, "Upload-Offset": str(offset)})
+
+
+def finish(visitor, url, headers=None):
+    return visitor.request("PATCH", url, b"", headers)
+
+
+def test_the_file_appears_at_the_end_and_replaces_nothing(alice, nobody, home):
+    link = new_link(alice, home, max_uses=1)
+    url = begun(nobody, f"{link}/f.txt?rename=true", 6)
+    assert add(nobody, url, 0, b"abc").json()["offset"] == 3
+    assert add(nobody, url, 0, b"abc").status == 409
+    assert add(nobody, url, 3, b"defg").status == 413
+    assert (finish(nobody, url).json()["offset"], alice.names(home)) == (3, [])
+    assert add(nobody, url, 3, b"def").json()["file"] is None
+    alice.stored(f"{home}/f.txt", b"mine")
+    assert finish(nobody, url, {"Content-Type": "text/csv"}).json()["file"]["name"] == "f (2).txt"
+    assert (alice.content(f"{home}/f.txt"), alice.content(f"{home}/f (2).txt")) == (b"mine", b"abcdef")
+    assert url.partition("upload=")[2] not in alice.request("GET", tus.UPLOADS).body.decode()
+    assert begin(nobody, f"{link}/second", 1).status in (404, 410)
+
+
+def test_the_uses_of_a_link_limit_its_uploads(alice, nobody, home):
+    link = new_link(alice, home, max_uses=1)
+    urls = [begun(nobody, f"{link}/{name}", 1) for name in "abc"]
+    assert begin(nobody, f"{link}/d", 1).status == 409
+    assert [add(nobody, url, 0, b"x").status for url in urls] == [200] * 3
+    assert [finish(nobody, url).status == 200 for url in urls] == [True, False, False]
+    assert alice.names(home) == ["a"]
+
+
+def test_a_link_reaches_only_its_own_uploads(alice, nobody, home):
+    link, other = new_link(alice, home), new_link(alice, home)
+    of_other_link = begun(nobody, f"{other}/f", 1).partition("upload=")[2]
+    of_creator = tus.begun(alice, 1, {"Upload-Concat": "partial"}).rpartition("/")[2]
+    for upload in (of_other_link, of_creator, "unknown.node"):
+        assert add(nobody, f"{link}/f?upload={upload}", 0, b"x").status == 404
+        assert finish(nobody, f"{link}/f?upload={upload}").status == 404
+
+
+@pytest.mark.parametrize("terms", [{"kind": "download"}, {"password": "secret"}])
+def test_the_link_must_accept_uploads(alice, nobody, home, terms):
+    assert begin(nobody, f"{new_link(alice, home, **terms)}/f", 1).status == 403
+
+
+def test_a_refusal_comes_before_the_content(daemon, alice, nobody, home):
+    alice.stored(f"{home}/taken", b"")
+    link = new_link(alice, home)
+    refused = begin(nobody, f"{link}/taken", 1)
+    assert (refused.status, home.encode() in refused.body) == (409, False)
+    with Client(daemon.origin, daemon.keys["carol"]) as admin:
+        admin.set_policy(home, quota={"bytes": 100})
+    begun(nobody, f"{link}/a", 60)
+    assert begin(nobody, f"{link}/b", 60).code == "QUOTA_EXCEEDED"
+
+
+def test_a_wrong_digest_stores_nothing(alice, nobody, home):
+    url = begun(nobody, f"{new_link(alice, home)}/f", 1)
+    add(nobody, url, 0, b"x")
+    assert finish(nobody, url, {"Repr-Digest": f"sha-256=:{'A' * 43}=:"}).code == "CHECKSUM_MISMATCH"
+    assert (finish(nobody, url).status, alice.names(home)) == (404, [])
+
+
+@pytest.mark.redis
+def test_any_node_continues_the_upload_of_a_stored_user(tmp_path):
+    with running_cluster(tmp_path, "redis", nodes=2) as cluster:
+        first, second = cluster.nodes
+        with Client(first.origin, first.keys["carol"]) as admin:
+            admin.add_user("dora", restricted=False)
+            key = admin.create_key(user="dora").key
+        with (
+            Client(first.origin, key) as dora,
+            closing(first.client(None)) as one,
+            closing(second.client(None)) as two,
+        ):
+            dora.mkdir("/inbox")
+            url = begun(
+                one, f"/download/{dora.share('/inbox', seconds=600, upload=True).url.rpartition('/')[2]}/f", 2
+            )
+            assert (add(two, url, 0, b"a").status, add(one, url, 1, b"b").status) == (200, 200)
+            assert len(dora.uploads()) == 1
+            assert finish(two, url).json()["file"]["size"] == 2
+            assert (dora.read("/inbox/f"), dora.uploads()) == (b"ab", [])
