@@ -11,12 +11,13 @@ import errno
 import logging
 import os
 import stat
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
-from functools import partial
+from functools import cache, partial
 from glob import escape, has_magic
-from typing import Any
+from typing import Any, TypeVar
+from unicodedata import normalize
 
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK
@@ -28,6 +29,7 @@ from callfs.client.appends import append
 from callfs.client.bodies import Content, body_of
 from callfs.client.client import Client
 from callfs.client.errors import (
+    ApiError,
     ContentChanged,
     FileAlreadyExists,
     FileNotFound,
@@ -36,14 +38,18 @@ from callfs.client.errors import (
     PreconditionFailed,
     RangeNotSatisfiable,
 )
+from callfs.client.fsspec_batches import Planner, descendants
 from callfs.client.fsspec_files import Appender, CompressingWriter, Reader, Writer
 from callfs.client.older_servers import find
+from callfs.client.parallel import IN_FLIGHT, ReadAhead, run_all
 from callfs.client.readers import DIRECTORY, EXPLICIT, KEEP, LOCAL, PRIVATE, SOURCE, directory_of
 from callfs.client.servers import DEFAULT_NAME, NAME, Server, find_login
 from callfs.client.tree_copies import TreeCopy
 from callfs.client.values import Entry
 
 Info = dict[str, Any]
+T = TypeVar("T")
+R = TypeVar("R")
 
 _log = logging.getLogger("callfs.client")
 
@@ -66,6 +72,8 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     Paths are not percent-encoded. A path with ``*``, ``?`` or ``[`` is a pattern, except for the part that names an
     existing entry. A recursive operation fails at an unreadable directory.
+
+    An operation on many entries works on 16 at once. After an error it starts no further entry.
 
     Between two servers, copies work but moves do not. Copies get their readers as with ``callfs cp``, and the
     logger ``callfs.client`` has the notices. A pickled instance contains no key, so each Dask worker needs a login.
@@ -104,6 +112,16 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if server not in self._clients:
             self._clients.setdefault(server, server.client(**self._timeouts))
         return self._clients[server], f"/{rest}"
+
+    def _key(self, path: str) -> str:
+        """Return the form of a path that orders concurrent changes. Two names can mean the same server."""
+        return f"/{self._strip_protocol(path).partition('/')[2]}"
+
+    def _run_all(
+        self, function: Callable[[T], R], items: Sequence[T], paths: Callable[[T], Iterable[str]] = lambda _: ()
+    ) -> Iterator[R]:
+        """See :func:`callfs.client.parallel.run_all`. A transaction must record its files in order."""
+        return run_all(function, items, paths=paths, jobs=1 if self._intrans else IN_FLIGHT)
 
     def _stat(self, path: str) -> Entry:
         client, remote = self._locate(path)
@@ -150,8 +168,26 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Return the modification time."""
         return self._stat(path).mtime
 
-    def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
-        """List a directory, or a file by itself."""
+    def sizes(self, paths: Iterable[str]) -> list[int]:
+        """Return the sizes of files."""
+        return list(self._run_all(self.size, list(paths)))
+
+    def du(
+        self, path: str, total: bool = True, maxdepth: int | None = None, withdirs: bool = False, **options: Any
+    ) -> Any:
+        """Return the total size of a tree's files, or the size of each."""
+        found = self.find(path, maxdepth, withdirs, detail=True, **options)
+        sizes = {name: (info or self.info(name))["size"] for name, info in found.items()}
+        return sum(sizes.values()) if total else sizes
+
+    def ls(self, path: str, detail: bool = True, _ahead: ReadAhead[Info] | None = None, **_: Any) -> list[Any]:
+        """
+        List a directory, or a file by itself.
+
+        :param _ahead: the listings of the :meth:`walk` that makes this call.
+        """
+        if _ahead is not None:
+            return list(_ahead.children({"name": path}))
         client, remote = self._locate(path)
         try:
             found = [self._describe(path, entry) for entry in client.list(remote)]
@@ -161,7 +197,38 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def walk(self, path: str, maxdepth: int | None = None, topdown: bool = True, **options: Any) -> Any:
         """Walk a tree. By default only a missing directory is omitted, so that no result is silently incomplete."""
-        return super().walk(path, maxdepth, topdown, **{"on_error": _raise_unless_missing, **options})
+        options = {"on_error": _raise_unless_missing, **options}
+        if "_ahead" in options:  # fsspec calls this method for each subdirectory
+            yield from super().walk(path, maxdepth, topdown, **options)
+            return
+        end = None if maxdepth is None else self._strip_protocol(path).count("/") + maxdepth
+
+        def directories(listing: Sequence[Info]) -> list[Info]:
+            found = [each for each in listing if each["type"] == "directory"]
+            return [each for each in found if end is None or each["name"].count("/") < end]
+
+        with ReadAhead(
+            lambda each: self.ls(each["name"]), directories, lambda each: tuple(each["name"].split("/"))
+        ) as ahead:
+            yield from super().walk(path, maxdepth, topdown, _ahead=ahead, **options)
+
+    def find(
+        self, path: str, maxdepth: int | None = None, withdirs: bool = False, detail: bool = False, **options: Any
+    ) -> Any:
+        """List the files of a tree, with one request for every 1,000 entries and for each empty directory."""
+        if "on_error" in options or (maxdepth is not None and maxdepth < 1):
+            return super().find(path, maxdepth, withdirs, detail, **options)
+        path = self._strip_protocol(path)
+        client, remote = self._locate(path)
+        entries = descendants(client, remote, maxdepth)
+        infos = (self._describe(path, entry) for entry in entries if withdirs or not entry.is_directory)
+        found = {info["name"]: info for info in infos}
+        if withdirs or not found:
+            with suppress(FileNotFound):
+                top = self.info(path)
+                if withdirs or top["type"] == "file":
+                    found[top["name"]] = top
+        return dict(sorted(found.items())) if detail else sorted(found)
 
     def mkdir(self, path: str, create_parents: bool = True, *, private: bool = False, mode: int = 0o777) -> None:
         """Create a directory that does not exist yet. A mode that does not let others read makes it private."""
@@ -193,11 +260,17 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Delete files or trees. The server deletes a tree in one step, so that it can be restored in one."""
-        if not recursive or maxdepth is not None:
-            super().rm(path, recursive, maxdepth)
-            return
-        for client, remote in map(self._locate, _outermost(self.expand_path(path))):
-            client.remove(remote, recursive=True)
+        is_whole_tree = recursive and maxdepth is None
+
+        def remove(each: str) -> None:
+            client, remote = self._locate(each)
+            client.remove(remote, recursive=is_whole_tree)
+
+        if is_whole_tree:
+            paths = _outermost(self.expand_path(path))
+        else:
+            paths = self.expand_path(path, recursive, maxdepth)[::-1]
+        list(self._run_all(remove, paths, lambda each: [self._key(each)]))
 
     def touch(self, path: str, truncate: bool = True, **options: Any) -> None:
         """Create an empty file, or set the modification time of an existing one."""
@@ -221,15 +294,26 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def expand_path(self, path: Any, recursive: bool = False, maxdepth: int | None = None, **_: Any) -> list[str]:
         """Return the paths that names and patterns stand for, with their descendants if ``recursive`` is set."""
-        found: set[str] = set()
+        return sorted(self._expand(path, recursive, maxdepth))
+
+    def _expand(self, path: Any, recursive: bool, maxdepth: int | None) -> dict[str, Info]:
+        """Like :meth:`expand_path`, but with the description of each path. It is empty unless it was listed."""
+        found: dict[str, Info] = {}
+        trees: list[tuple[str, int | None]] = []
         for each in self._strip_protocol([path] if isinstance(path, str | os.PathLike) else list(path)):
             is_pattern = self._is_pattern(each)
             depth = maxdepth - 1 if is_pattern and maxdepth is not None else maxdepth
-            for match in self.glob(each, maxdepth=maxdepth) if is_pattern else [each]:
-                found.update(self.find(match, depth, withdirs=True) if recursive and depth != 0 else [match])
+            matches = self.glob(each, maxdepth=maxdepth, detail=True) if is_pattern else {each: {}}
+            for match, info in matches.items():
+                if recursive and depth != 0 and info.get("type") != "file":
+                    trees.append((match, depth))
+                else:
+                    found[match] = info
+        for tree in self._run_all(lambda each: self.find(*each, withdirs=True, detail=True), trees):
+            found |= tree
         if not found:
             raise FileNotFound(f"nothing matches {path}")
-        return sorted(found)
+        return found
 
     def _pair_up(
         self, source: Any, target: Any, isdir: Callable[[str], bool], recursive: bool, maxdepth: int | None
@@ -237,9 +321,10 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Expand a source that only looks like a pattern. fsspec would take its target for a directory."""
         if not (isinstance(source, str) and isinstance(target, str) and has_magic(source) and self.exists(source)):
             return source, target
-        sources = self.expand_path(source, recursive, maxdepth)
+        planner = Planner(self, self._expand)
+        sources = planner.expand_path(source, recursive, maxdepth)
         if not recursive or maxdepth is not None:
-            sources = [each for each in sources if not self.isdir(each)]
+            sources = [each for each in sources if not planner.isdir(each)]
         into = (target.endswith("/") or isdir(target)) and not source.endswith("/")
         return sources, other_paths(sources, target, exists=into) if sources else []
 
@@ -255,13 +340,22 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             and self._copy_on_server(path1, path2)
         ):
             return
-        super().copy(
-            *self._pair_up(path1, path2, self.isdir, recursive, maxdepth),
-            recursive,
-            maxdepth,
-            _closed=set(),
-            **options,
-        )
+        planner = Planner(self, self._expand)
+        planner.copy(*self._pair_up(path1, path2, self.isdir, recursive, maxdepth), recursive, maxdepth)
+        on_error = options.pop("on_error", None) or ("ignore" if recursive else "raise")
+        self._copy_all(planner.pairs, set(), on_error, **options)
+
+    def _copy_all(
+        self, pairs: Sequence[tuple[str, str]], closed: set[tuple[Client, str]], on_error: str, **options: Any
+    ) -> None:
+        """Copy each source to its target. Unless ``on_error`` is ``raise``, a missing source is skipped."""
+        ignored = () if on_error == "raise" else (FileNotFoundError,)
+
+        def copy(pair: tuple[str, str]) -> None:
+            with suppress(*ignored):
+                self.cp_file(*pair, _closed=closed, **options)
+
+        list(self._run_all(copy, pairs, lambda pair: map(self._key, pair)))
 
     def _copy_on_server(self, path1: str, path2: str) -> bool:
         """Have the server copy a directory to a new path. Return false if it must be copied file by file."""
@@ -285,7 +379,9 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if result.is_unfinished:
             sources, top = self.expand_path(path1, recursive=True), self._strip_protocol(path1)
             targets = [top.removesuffix(source) + target + each.removeprefix(top) for each in sources]
-            super().copy(sources, targets, recursive=True, _closed={(client, each) for each in result.private})
+            self._copy_all(
+                list(zip(sources, targets, strict=True)), {(client, each) for each in result.private}, "ignore"
+            )
         elif result.problems:
             raise result.problems[0][1]
         if result.private:
@@ -305,7 +401,40 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> None:
         """Download files or trees."""
         pairs = self._pair_up(rpath, stringify_path(lpath), os.path.isdir, recursive, maxdepth)
-        super().get(*pairs, recursive, callback, maxdepth, **options)
+        planner = Planner(self, self._expand)
+        planner.get(*pairs, recursive, maxdepth=maxdepth)
+        get_file = partial(self.get_file, _ancestor=cache(Client.stat), **options)
+        self._transfer_all(get_file, planner.pairs, callback, _local_key)
+
+    def put(
+        self,
+        lpath: Any,
+        rpath: Any,
+        recursive: bool = False,
+        callback: Any = DEFAULT_CALLBACK,
+        maxdepth: int | None = None,
+        **options: Any,
+    ) -> None:
+        """Upload files or trees."""
+        planner = Planner(self, self._expand)
+        planner.put(lpath, rpath, recursive, maxdepth=maxdepth)
+        self._transfer_all(partial(self.put_file, **options), planner.pairs, callback, self._key)
+
+    def _transfer_all(
+        self,
+        transfer: Callable[..., None],
+        pairs: Sequence[tuple[str, str]],
+        callback: Any,
+        key: Callable[[str], str],
+    ) -> None:
+        """Transfer each source to its target, and a directory before its entries, because it may be private."""
+
+        def run(pair: tuple[str, str]) -> None:
+            with callback.branched(*pair) as child:
+                transfer(*pair, callback=child)
+
+        callback.set_size(len(pairs))
+        list(callback.wrap(self._run_all(run, pairs, lambda pair: [key(pair[1])])))
 
     def cp_file(self, path1: str, path2: str, *, _closed: set[tuple[Client, str]] | None = None) -> None:
         """
@@ -368,11 +497,15 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         for index, (client, _, _, target) in enumerate(moves):
             if order.get((client, target), index) > index:
                 raise FileAlreadyExists(f"{target} would be replaced before it is moved; move it first")
-        for client, source, _, target in moves:
+
+        def move(each: tuple[Client, str, Client, str]) -> None:
+            client, source, _, target = each
             if source != target:
                 moved = client.move_and_report(source, target, overwrite=not client.stat(source).is_directory)
                 if moved.links_ended:
                     _log.warning("%s: the links to the replaced file have ended (%d)", target, moved.links_ended)
+
+        list(self._run_all(move, moves, lambda each: (each[1], each[3])))
 
     def _moves(self, source: Any, target: Any, recursive: bool) -> list[tuple[str, str]]:
         """Return each entry to rename with its new path, which is where :meth:`copy` would put it."""
@@ -383,8 +516,9 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             sources = _outermost(self.expand_path(source))
         elif self._is_pattern(source):
             root = self._strip_protocol(source).removesuffix("/**")  # which this pattern matches too
-            matches = [each for each in self.expand_path(source) if each != root]
-            sources = _outermost([each for each in matches if recursive or not self.isdir(each)])
+            planner = Planner(self, self._expand)
+            matches = [each for each in planner.expand_path(source) if each != root]
+            sources = _outermost([each for each in matches if recursive or not planner.isdir(each)])
             targets = other_paths(sources, target, exists=len(sources) == 1) if sources else []
             return list(zip(sources, targets, strict=True))
         elif self._strip_protocol(source) == self._strip_protocol(target) or not (
@@ -394,6 +528,38 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         else:
             sources = self.ls(source, detail=False) if source.endswith("/") else [self._strip_protocol(source)]
         return [(each, f"{target}/{each.rpartition('/')[2]}") for each in sources]
+
+    def cat(self, path: Any, recursive: bool = False, on_error: str = "raise", **options: Any) -> Any:
+        """Read one file, or several into a dictionary. ``on_error`` can also be ``return`` or ``omit``."""
+        paths = self.expand_path(path, recursive, **options)
+        if not isinstance(path, list) and paths == [self._strip_protocol(path)]:
+            return self.cat_file(paths[0], **options)
+        contents = self._run_all(lambda each: self._try_cat(on_error == "raise", each, **options), paths)
+        return {
+            name: content
+            for name, content in zip(paths, list(contents), strict=True)
+            if on_error == "return" or not isinstance(content, Exception)
+        }
+
+    def cat_ranges(
+        self, paths: Any, starts: Any, ends: Any, max_gap: Any = None, on_error: str = "return", **options: Any
+    ) -> list[bytes | Exception]:
+        """Read one range of each file. A single start or end applies to all."""
+        if max_gap is not None:
+            raise NotImplementedError("ranges are not merged; omit max_gap")
+        if not isinstance(paths, list):
+            raise TypeError(f"paths must be a list, not {type(paths).__name__}")
+        starts, ends = (each if isinstance(each, list) else [each] * len(paths) for each in (starts, ends))
+        ranges = list(zip(paths, starts, ends, strict=True))
+        return list(self._run_all(lambda each: self._try_cat(on_error != "return", *each, **options), ranges))
+
+    def _try_cat(self, raises: bool, *arguments: Any, **options: Any) -> bytes | Exception:
+        try:
+            return self.cat_file(*arguments, **options)
+        except Exception as error:
+            if raises:
+                raise
+            return error
 
     def cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
         """Read a file, or exactly one range of it. A negative offset counts from the end."""
@@ -412,6 +578,17 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             return b""
         except PreconditionFailed as error:
             raise ContentChanged(f"{remote} was modified while it was being read") from error
+
+    def pipe(self, path: Any, value: Any = None, **options: Any) -> None:
+        """Write one file, or the files of a dictionary."""
+        if not isinstance(path, dict):
+            super().pipe(path, value, **options)
+            return
+
+        def write(name: str) -> None:
+            self.pipe_file(self._strip_protocol(name), path[name], **options)
+
+        list(self._run_all(write, list(path), lambda name: [self._key(name)]))
 
     def pipe_file(self, path: str, value: Content, mode: str = "overwrite", **options: Any) -> None:
         """Write a file in one step, or at the end of the current transaction."""
@@ -438,8 +615,8 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if os.path.isdir(lpath):
             if is_closed:
                 self._copy_directory(rpath, LOCAL)
-            elif not self.isdir(rpath):
-                self.mkdir(rpath, private=options.get("private", False))
+            else:
+                self._ensure_directory(rpath, options.get("private", False))
             return
         (client, remote), readers = self._locate(rpath), None
         if is_closed and not self.exists(rpath):
@@ -457,16 +634,39 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if readers is not None:
             _report(client, remote, stored.readers != DIRECTORY)
 
+    def _ensure_directory(self, path: str, private: bool) -> None:
+        """Create a directory unless it exists, normally with one request."""
+        client, remote = self._locate(path)
+        if remote == "/" or (private and self.isdir(path)):
+            return
+        try:
+            client.mkdir(remote, private=private)
+        except ApiError:
+            # The user may be allowed to write only further down. A private directory may lack its mode.
+            if private or not self.isdir(path):
+                raise
+
     def get_file(
-        self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **_: Any
+        self,
+        rpath: str,
+        lpath: Any = None,
+        callback: Any = DEFAULT_CALLBACK,
+        outfile: Any = None,
+        *,
+        _ancestor: Callable[[Client, str], Entry] = Client.stat,
+        **_: Any,
     ) -> None:
-        """Download a file. See :meth:`callfs.client.Client.download`."""
+        """
+        Download a file. See :meth:`callfs.client.Client.download`.
+
+        :param _ancestor: looks up a directory. :meth:`get` does that once for all of its entries.
+        """
         if outfile is not None or isfilelike(lpath):
             super().get_file(rpath, lpath, callback, outfile)
             return
         client, remote = self._locate(rpath)
         entry = client.stat(remote)
-        private = client._is_copy_private(entry, None)
+        private = client._is_copy_private(entry, None, partial(_ancestor, client))
         if entry.is_directory:
             os.makedirs(lpath, 0o700 if private else 0o777, exist_ok=True)
         else:
@@ -520,6 +720,11 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 _report(client, remote, stored.readers != DIRECTORY)
 
         return Writer(path, publish, autocommit)
+
+
+def _local_key(path: Any) -> str:
+    """Return the form of a local target that orders concurrent downloads. The file system may ignore case."""
+    return "" if isfilelike(path) or path is None else normalize("NFD", os.path.abspath(path)).casefold()
 
 
 def _raise_unless_missing(error: OSError) -> None:
