@@ -4,6 +4,7 @@
 // before the copy began, and each folder must be empty. Anything that others add or change meanwhile therefore stays.
 
 import { get, request, urlOf } from "../common/api.js";
+import { inParallel } from "../common/parallel.js";
 import { nameOf, parentOf } from "../common/paths.js";
 import { notify } from "../common/toasts.js";
 import { runCopy } from "./copies.js";
@@ -60,17 +61,21 @@ async function copyAndDeleteOne(move, fail) {
   if (!(await runCopy(order))) throw new Error("the copy is incomplete, so nothing was deleted");
   const copies = new Map((await treeAt(destination)).map((copy) => [path + copy.path.slice(destination.length), copy]));
   let isGone = true;
-  for (const original of originals.reverse()) {
-    await deleteOriginal(original, copies.get(original.path)).catch((error) => {
-      isGone = false;
-      fail(error, original.path);
-    });
-  }
+  await inParallel(
+    originals.reverse(),
+    (original) => [original.path],
+    (original) =>
+      deleteOriginal(original, copies.get(original.path)).catch((error) => {
+        isGone = false;
+        fail(error, original.path);
+      }),
+  );
   return isGone && move;
 }
 
 /** @param {Move[]} moves */
 export async function copyAndDelete(moves) {
-  const done = await forEach(moves, ["move", "Copying and deleting"], copyAndDeleteOne);
+  // The server runs only a few copies for each user.
+  const done = await forEach(moves, ["move", "Copying and deleting"], copyAndDeleteOne, 1);
   if (done.length) notify(`Copied ${labelOf(done)}, and deleted the ${done.length === 1 ? "original" : "originals"}.`);
 }

@@ -4,6 +4,7 @@ import { ApiError, call, createFolder, get, request, urlOf } from "../common/api
 import { confirm, showForm } from "../common/dialogs.js";
 import { countText, durationText } from "../common/format.js";
 import { Store } from "../common/hooks.js";
+import { inParallel } from "../common/parallel.js";
 import { commonParent, join, nameOf, parentOf } from "../common/paths.js";
 import { html } from "../common/preact.js";
 import { notify, notifyError } from "../common/toasts.js";
@@ -25,20 +26,22 @@ addEventListener("beforeunload", (event) => running.value.length && event.preven
 
 export const labelOf = (entries) => (entries.length === 1 ? entries[0].name : countText(entries.length, "item"));
 
-/** Run `job` on each entry, and report those that fail. Return the results of the others. */
-export async function forEach(entries, [verb, activity], job) {
+/** Run `job` on each entry, and report those that fail. Return the results of the others. `limit` bounds the concurrent jobs. */
+export async function forEach(entries, [verb, activity], job, limit) {
   const results = [];
-  const problems = [];
+  const failures = entries.map(() => []);
   const task = { text: `${activity} ${labelOf(entries)}…` };
   running.set([...running.value, task]);
-  for (const entry of entries) {
-    const fail = (error, path = entry.path) => problems.push(`${path}: ${error.message}`);
-    await job(entry, fail).then((result) => result && results.push(result), fail);
+  async function run(entry, index) {
+    const fail = (error, path = entry.path) => failures[index].push(`${path}: ${error.message}`);
+    await job(entry, fail).then((result) => (results[index] = result), fail);
   }
+  await inParallel(entries, ({ path, destination }) => [path, destination ?? path], run, limit);
+  const problems = failures.flat();
   running.set(running.value.filter((each) => each !== task));
   markModified();
   if (problems.length) notifyError(new Error(`Could not ${verb} ${countText(problems.length, "item")}.`), problems);
-  return results;
+  return results.filter(Boolean);
 }
 
 /** Return the name that a user has typed. Throw if it is not one path segment. */

@@ -4,6 +4,7 @@ import { session } from "../account/session.js";
 import { call, urlOf } from "../common/api.js";
 import { showForm } from "../common/dialogs.js";
 import { countText, numberText } from "../common/format.js";
+import { inParallel } from "../common/parallel.js";
 import { cleanPath, commonParent, isWithin, join, parentOf, withSuffix } from "../common/paths.js";
 import { html } from "../common/preact.js";
 import { notify, notifyError } from "../common/toasts.js";
@@ -24,29 +25,37 @@ const isNameInUse = (error) => error.code === "FILE_ALREADY_EXISTS";
 
 /**
  * Run `job` on each item. It throws to skip the item, and those are reported by reason. Return the other items.
+ * Its second argument waits for all earlier items, so that questions come one at a time and in order.
  * `isPartial` says that the user may have meant further items.
  */
 async function runAll(items, [verb, activity], { isPartial, setStatus }, job) {
-  const done = [];
+  const succeeded = new Set();
+  const reasons = new Map();
+  const endOf = [];
+  const ends = items.map(() => new Promise((resolve) => endOf.push(resolve)));
   const skipped = new Map();
   const task = { text: `${activity} ${labelOf(items)}…` };
   running.set([...running.value, task]);
   let reportedAt = -Infinity;
-  for (const [index, item] of items.entries()) {
+  async function run(item, index) {
     // Each report renders the whole list again, which takes longer than a request.
     if (performance.now() - reportedAt > STATUS_INTERVAL_MS) {
       setStatus(`${activity} ${numberText(index + 1)} of ${numberText(items.length)}…`);
       reportedAt = performance.now();
     }
     try {
-      await job(item);
-      done.push(item);
+      await job(item, () => Promise.all(ends.slice(0, index)));
+      succeeded.add(item);
     } catch (error) {
-      if (error.name === "AbortError") continue;
-      const reason = error.status === 403 ? "No permission" : error.message;
-      if (!skipped.has(reason)) skipped.set(reason, []);
-      skipped.get(reason).push(item.path);
+      if (error.name !== "AbortError") reasons.set(item, error.status === 403 ? "No permission" : error.message);
     }
+    endOf[index]();
+  }
+  await inParallel(items, (item) => [item.path], run);
+  const done = items.filter((item) => succeeded.has(item));
+  for (const item of items.filter((each) => reasons.has(each))) {
+    if (!skipped.has(reasons.get(item))) skipped.set(reasons.get(item), []);
+    skipped.get(reasons.get(item)).push(item.path);
   }
   running.set(running.value.filter((each) => each !== task));
   markModified();
@@ -95,7 +104,7 @@ export async function restoreAll(items, options) {
   let last;
 
   /** Restore an item at a path. Only a name that is in use has the status 409, so nothing else leads to a new name. */
-  async function restoreAt(item, path, hasMore) {
+  async function restoreAt(item, path, hasMore, turn) {
     const restoreTo = (destination) => call("POST", urlOf(path, {}, "history"), { version: item.version, destination });
     const attempt = (destination) => restoreTo(destination).catch((error) => Promise.reject(isNameInUse(error) ? error : new Error(error.message)));
     const copy = item.stranded ? pathOfCopy(item) : undefined;
@@ -105,6 +114,7 @@ export async function restoreAll(items, options) {
       if (error.status === 409 && !isNameInUse(error) && items.length === 1) return restoreElsewhere(item, error, restoreTo);
       if (!isNameInUse(error)) throw error;
     }
+    await turn();
     const choice = isDismissed ? undefined : await resolve(copy ?? path, { canReplace: false, hasMore });
     isDismissed = !choice;
     if (choice !== "keep") throw new Error("The name is in use");
@@ -112,20 +122,20 @@ export async function restoreAll(items, options) {
   }
 
   /** Restore an item into its folder, whose path may have changed. Another folder can have had the same path. */
-  async function restoreItem(item) {
+  async function restoreItem(item, turn) {
     const hasMore = item !== ordered.at(-1);
     for (const { from, to } of renamed.filter(({ from }) => isWithin(parentOf(item.path), from))) {
       try {
-        return await restoreAt(item, to + item.path.slice(from.length), hasMore);
+        return await restoreAt(item, to + item.path.slice(from.length), hasMore, turn);
       } catch (error) {
         if (error.status !== 404) throw error;
       }
     }
-    return restoreAt(item, item.path, hasMore);
+    return restoreAt(item, item.path, hasMore, turn);
   }
 
-  const done = await runAll(ordered, ["restore", "Restoring"], options, async (item) => {
-    last = await restoreItem(item);
+  const done = await runAll(ordered, ["restore", "Restoring"], options, async (item, turn) => {
+    last = await restoreItem(item, turn);
     results.push(last);
     if (isFolder(item) && last.path !== item.path) renamed.unshift({ from: item.path, to: last.path });
     if (last.partial) partial.push(last.path);

@@ -1,12 +1,15 @@
-// The upload queue. It sends a few files in parallel, retries after an outage, and asks before overwriting.
+// The upload queue. It sends several files in parallel, retries after an outage, and asks before overwriting.
 
 import { createFolder, ifPrivate } from "../common/api.js";
+import { maxInFlight } from "../common/parallel.js";
 import { join } from "../common/paths.js";
 import { MAX_NUMBER, numbered } from "../files/conflicts.js";
 import { Destination } from "./destination.js";
-import { discardItem, FileExists, isResumable, send } from "./sending.js";
+import { discardItem, FileExists, isResumable, LARGE_BYTES, send } from "./sending.js";
 
-const MAX_PARALLEL = 3;
+// More large files would only compete for the link.
+const MAX_LARGE = 3;
+const isLarge = ({ file }) => file?.size > LARGE_BYTES;
 const MAX_DELAY_MS = 15_000;
 // The server or a proxy is temporarily unavailable. After 401, the queue is paused until the user has signed in again.
 const isOutage = ({ status }) => !status || [401, 429, 502, 503, 504].includes(status);
@@ -176,8 +179,12 @@ export class Uploads {
     return now > since ? Math.max((this.sent - before) / (now - since), 0) * 1000 : 0;
   }
 
+  hasRoomFor(item) {
+    return this.running.size < maxInFlight() && (!isLarge(item) || [...this.running].filter(isLarge).length < MAX_LARGE);
+  }
+
   next() {
-    while (!this.paused && this.running.size < MAX_PARALLEL && this.waiting.length) {
+    while (!this.paused && this.waiting.length && this.hasRoomFor(this.waiting[0])) {
       const item = this.waiting.shift();
       const stop = (item.stop = new AbortController());
       this.running.add(item);

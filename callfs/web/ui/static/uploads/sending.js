@@ -8,7 +8,7 @@ import { isPrivate } from "../files/kinds.js";
 
 // Small enough for proxies that buffer whole requests.
 const CHUNK_BYTES = 32 * 1024 * 1024;
-const LARGE_BYTES = 8_000_000;
+export const LARGE_BYTES = 8_000_000;
 const STORAGE_KEY = "callfs-uploads";
 const EXPIRY_MS = 7 * 24 * 3600_000;
 
