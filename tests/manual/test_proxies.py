@@ -1,10 +1,15 @@
-"""nginx and Caddy in front of a node."""
+"""nginx, Caddy and Traefik in front of a node."""
 
 from __future__ import annotations
 
 import hashlib
 import json
+import os
 import re
+import shutil
+import sys
+import time
+from pathlib import Path
 
 import pytest
 
@@ -54,6 +59,21 @@ def caddy(machine, printed=None):
     return certificate
 
 
+def traefik(machine):
+    """Start Traefik, and return the certificate to trust."""
+    program = Path(os.environ.get("CALLFS_TEST_TRAEFIK") or Path(sys.prefix, "traefik/bin/traefik"))
+    assert program.exists(), f"Traefik is missing: install it with 'etc/dev/require-traefik {sys.prefix}'"
+    shutil.copy(program, machine.path("/usr/local/bin/traefik"))
+    machine.trust_new_certificate(f"/etc/ssl/{HOST}", HOST)
+    machine.run("mkdir -p /etc/traefik")
+    machine.write(
+        "/etc/traefik/traefik.yml", block("proxies", "entryPoints") + "global: {checkNewVersion: false}\n"
+    )
+    machine.write("/etc/traefik/callfs.yml", block("proxies", "routers"))
+    machine.run("traefik &")
+    return f"/etc/ssl/{HOST}.crt"
+
+
 def set_up(machine, proxy):
     """Run the setup, and return the block that it prints for a proxy."""
     command = block("home-server", "--behind-proxy").strip()
@@ -65,8 +85,14 @@ def set_up(machine, proxy):
     return re.search(rf"For {proxy.__name__}, .*?\n\n(.*?\n)\n", output, re.DOTALL | re.IGNORECASE)[1]
 
 
-@pytest.mark.parametrize("source", ["setup", pytest.param("manual", marks=pytest.mark.full)])
-@pytest.mark.parametrize("proxy", [nginx, caddy])
+@pytest.mark.parametrize(
+    ("proxy", "source"),
+    [
+        (nginx, "setup"),
+        (caddy, "setup"),
+        *(pytest.param(proxy, "manual", marks=pytest.mark.full) for proxy in (nginx, caddy, traefik)),
+    ],
+)
 def test_proxy(machine, proxy, source):
     """Every protocol works through the proxy, and a client cannot choose the address that the node sees."""
     if source == "setup":
@@ -84,6 +110,10 @@ def test_proxy(machine, proxy, source):
         check_webdav(client)
         check_interrupted_upload(machine, client)
         check_forged_address(machine)
+        if source == "manual":
+            check_own_client(machine, certificate)
+        if proxy is traefik:
+            check_slow_upload(client)
         if proxy is nginx:
             url = tus.begun(client, 1, path="/later")
             machine.run("systemctl stop callfs")
@@ -106,6 +136,23 @@ def check_large_file(machine, client):
     with WebSocket(client, websocket_target("/large", "mode=download")) as connection:
         frames, code = connection.receive_all()
     assert (b"".join(frame.payload for frame in frames), code) == (CONTENT, 1000)
+
+
+def check_own_client(machine, certificate):
+    """The file needs two chunks, and its name has characters that a proxy could refuse."""
+    login = f"CALLFS_CLIENT_URL=https://{HOST} CALLFS_CLIENT_KEY={machine.key} CALLFS_CLIENT_CA_FILE={certificate}"
+    machine.run("mkdir tree; head -c 101M /dev/urandom > 'tree/a #?;%.bin'")
+    machine.run(f"{login} callfs put tree /tree && {login} callfs get /tree back && diff -r tree back")
+
+
+def check_slow_upload(client):
+    """The body takes longer than Traefik's default limit."""
+    with client.connect() as wire:
+        wire.send_request("PUT", "/v1/files/slow", {**client.authorization(), "Content-Length": str(65 * 20_000)})
+        for _ in range(65):
+            wire.send(bytes(20_000))
+            time.sleep(1)
+        eventually(lambda: client.request("HEAD", "/v1/files/slow").status == 200, what="the slow upload")
 
 
 def check_webdav(client):

@@ -36,6 +36,7 @@ server {
     proxy_buffers 4 32k;
     ignore_invalid_headers off;
     client_max_body_size 0;
+    client_body_buffer_size 4m;
     proxy_http_version 1.1;
     proxy_request_buffering off;
     proxy_buffering off;

@@ -113,8 +113,9 @@ sftp:
     type: ClusterIP
     annotations: {}
 
-# The controller must stream request bodies of any size and wait 660 seconds for a response. Set that in its
-# annotations; docs/administer/https.rst lists the requirements for a proxy.
+# The controller must stream request bodies of any size and wait 660 seconds for a response. Most take that from
+# annotations; docs/administer/https.rst lists the requirements for a proxy. Traefik ends an upload after 60 seconds,
+# which no annotation changes: start it with --entryPoints.websecure.transport.respondingTimeouts.readTimeout=0.
 ingress:
   enabled: false
   className: ""
