@@ -76,6 +76,7 @@ test-full: programs $(VENV)/.dev-installed check ## all transports, stores and s
 	@etc/dev/require awscli:aws
 	@etc/dev/require-minio $(VENV)
 	@etc/dev/require-kubernetes $(VENV)
+	@etc/dev/require-traefik $(VENV)
 	$(PYTEST) -n $(WORKERS) --tier full --durations 20
 	$(MAKE) test-variant VENV=.venv-lowest LOWEST=yes
 	@missing=; for version in $(OTHER_PYTHONS); do \
@@ -162,6 +163,7 @@ bench: $(VENV)/.dev-installed ## run the benchmarks, which print ratios; install
 	@etc/dev/require $(NGINX) $(ISAL) ngtcp2-client:gtlsclient wrk nghttp2-client:h2load rclone restic \
 	  openssh-client:sftp openssh-server:sshd postgresql:initdb
 	@etc/dev/require-minio $(VENV)
+	@etc/dev/require-s3fs $(VENV)
 	$(BIN)/python -m benchmarks
 
 SEEDS ?= 1000
