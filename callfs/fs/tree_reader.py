@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import aclosing, closing
 
+from callfs.backends.interfaces import ContentReader, prepare_read
 from callfs.errors import Conflict, FileNotFound, InvalidPath, NotADirectory, NotAFile, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.fs.listing import open_listing
@@ -13,9 +15,15 @@ from callfs.fs.types import OpenFile, Page
 from callfs.model import Inode, Principal
 from callfs.paths import is_hidden, is_too_long, parent
 from callfs.permissions import may_read_entry
+from callfs.runtime.in_flight import in_order
 from callfs.storage.context import microseconds
 
 Filter = Callable[[Inode], Awaitable[bool]]
+Entry = Inode | OpenFile | None
+"""A directory, an open file, or nothing for an entry that is left out."""
+
+READ_AHEAD_BYTES = 4 << 20
+"""The content that one reader of a tree holds in memory. A larger file is opened only when its turn has come."""
 
 _MAX_CLOCK_SKEW = microseconds(300)
 """How far the clock of a node that moves an entry may be behind this node's."""
@@ -27,7 +35,8 @@ class TreeReader:
 
     Entries that are created or deleted in the meantime may or may not be included. Paths are not a stable cursor,
     so the iteration fails with :class:`callfs.errors.Conflict` if a move may have hidden an entry from it. It fails
-    with :class:`callfs.errors.InvalidPath` if entries are too deep to address. The caller closes the readers.
+    with :class:`callfs.errors.InvalidPath` if entries are too deep to address. The caller closes the readers
+    and the iterator, which reads ahead.
 
     :param includes: a condition that each descendant must meet too. The others count as unreadable.
     :param opens_files: false to get only inodes, including those that cannot be read or are too deep.
@@ -50,22 +59,35 @@ class TreeReader:
         self._visited = array("q")
         self.unreadable = 0
 
-    async def __aiter__(self) -> AsyncIterator[Inode | OpenFile]:
+    async def __aiter__(self) -> AsyncGenerator[Inode | OpenFile, None]:
         started_at = self._context.now()
-        top = None
-        async for page in await self._pages():
-            if top is None:
-                top = page.directory
-                yield await self._directory(top)
-            for inode in page.entries:
-                entry = await self._entry(inode)
-                self._visited.append(_identity(entry.inode if isinstance(entry, OpenFile) else inode))
+        pages = await self._pages()
+        first = await anext(pages)
+        yield await self._directory(first.directory)
+        inodes = self._inodes(first, pages)
+        entries = (
+            read_ahead(inodes, self._visit)
+            if self._opens_files
+            else (await self._visit(each) async for each in inodes)
+        )
+        async with aclosing(entries):
+            async for entry in entries:
                 if entry is not None:
                     yield entry
+        await self._check_nothing_missed(first.directory, started_at)
+
+    async def _inodes(self, page: Page | None, following: AsyncIterator[Page]) -> AsyncIterator[Inode]:
+        while page is not None:
+            for inode in page.entries:
+                yield inode
             if page.after is not None:
                 await self._check_in_place(page.entries[-1].parent_id, parent(page.after))
-        assert top is not None
-        await self._check_nothing_missed(top, started_at)
+            page = await anext(following, None)
+
+    async def _visit(self, inode: Inode) -> Inode | OpenFile | None:
+        entry = await self._entry(inode)
+        self._visited.append(_identity(entry.inode if isinstance(entry, OpenFile) else inode))
+        return entry
 
     async def _pages(self) -> AsyncIterator[Page]:
         return (await open_listing(self._context, self._principal, self._path, recursive=True)).pages()
@@ -130,6 +152,36 @@ class TreeReader:
             changed.difference_update(self._visited)
         if changed:
             raise _moved()
+
+
+def read_ahead(
+    inodes: Iterable[Inode] | AsyncIterable[Inode], open_entry: Callable[[Inode], Awaitable[Entry]]
+) -> AsyncGenerator[Entry, None]:
+    """
+    Open several entries at once, and yield them in order. The caller closes the readers and the generator.
+
+    Small files are read into memory, so a client that stalls holds no descriptors or connections for them.
+    """
+
+    async def load(inode: Inode) -> Entry:
+        entry = await open_entry(inode)
+        if isinstance(entry, OpenFile) and entry.inode.size <= min(inode.size, READ_AHEAD_BYTES):
+            return await _in_memory(entry)
+        return entry
+
+    return in_order(inodes, load, share=lambda inode: inode.size / READ_AHEAD_BYTES, release=_close)
+
+
+async def _in_memory(opened: OpenFile) -> OpenFile:
+    size = opened.inode.size
+    with closing(opened.reader):
+        await prepare_read(opened.reader, 0, size)
+        return OpenFile(opened.inode, ContentReader(await opened.reader.read(0, size) if size else b""))
+
+
+def _close(entry: Entry) -> None:
+    if isinstance(entry, OpenFile):
+        entry.reader.close()
 
 
 async def check_listable(context: FileContext, directory: Inode) -> None:

@@ -3,6 +3,7 @@ Low-level building blocks that the rest of CallFS runs on.
 
 ========================  ====================================================================
 ``deferreds.py``          Helpers for coroutines and Deferreds
+``in_flight.py``          Works on several entries at once, and keeps their order
 ``threads.py``            Runs blocking functions in threads
 ``ipc.py``                Types for calls between the processes of a node
 ``imports.py``            Excludes imported modules from garbage collection

@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
 
 from callfs import paths
 from callfs.errors import (
@@ -45,8 +44,12 @@ from callfs.metadata.decisions.namespace.readers import Predecessor, Readers, Re
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.model import NO_PRECONDITIONS, Inode, Preconditions, Principal
-from callfs.runtime.deferreds import gather_all
+from callfs.runtime.deferreds import Signal
+from callfs.runtime.in_flight import IN_FLIGHT, in_order
 from callfs.sharing import Intent, is_private
+
+MAX_BYTES_IN_FLIGHT = 64 << 20
+"""By default, larger files are copied one at a time. They gain nothing from overlapping, and make a disk seek."""
 
 _ERRORS_OF_ONE_ENTRY = (
     FileAlreadyExists,
@@ -96,7 +99,7 @@ class CopyOptions:
     :param shallow: whether to copy a directory without its contents.
     :param is_save: whether the copy of a single file can be part of an editor's save.
     :param skips: whether to skip a descendant that cannot be copied. Otherwise its error stops the copy.
-    :param jobs: the number of files that are copied concurrently.
+    :param jobs: the number of entries that are copied concurrently. By default, it depends on their sizes.
     :param progress: receives the results.
     :param save: stores the progress, or raises.
     """
@@ -104,9 +107,27 @@ class CopyOptions:
     shallow: bool = False
     is_save: bool = False
     skips: bool = False
-    jobs: int = 1
+    jobs: int | None = None
     progress: Progress = field(default_factory=Progress)
     save: Callable[[], Awaitable[None]] | None = None
+
+
+def share_of(inode: Inode, jobs: int | None) -> float:
+    """Return the fraction of the bytes in flight that the copy of an entry needs."""
+    return inode.size / MAX_BYTES_IN_FLIGHT if jobs is None else 0
+
+
+class _Outcome(NamedTuple):
+    """
+    The result for a descendant.
+
+    :param is_topmost_private: whether its copy is private, and not inside a private copy.
+    :param error: why it was skipped.
+    """
+
+    original: Original
+    is_topmost_private: bool = False
+    error: CallFSError | None = None
 
 
 class _Directory(NamedTuple):
@@ -147,6 +168,8 @@ class TreeCopier:
         self._is_staged = False
         self._directories: dict[str, _Directory] = {}
         """The copies of directories, by the path of the original. A skipped directory is missing."""
+        self._creating: dict[str, Signal] = {}
+        """The directories in flight, by the path of the original. Their entries wait for them."""
         self._private: list[str] = []
         """The final paths of the topmost private copies."""
 
@@ -156,6 +179,8 @@ class TreeCopier:
         if is_directory:
             await self._save()  # after a crash, the progress must name the partial copy
         copy = await self._create(self._principal, self._top, self._destination, self._conditions, False)
+        if is_private(copy.mode):
+            self._private.append(self._destination)
         try:
             if is_directory:
                 await self._copy_contents()
@@ -207,6 +232,8 @@ class TreeCopier:
         path = paths.join(staging.path, paths.name(self._top.path))
         inside = replace(self._tokens, inside=staging.inode_id)
         copy = await self._create(self._principal, self._top, path, inside, False)
+        if is_private(copy.mode):
+            self._private.append(self._destination)
         check_preconditions(copy, of_source)  # the copy has the entity tag of the content that was read
         if publication.readers is None:
             return dataclasses.replace(publication, source=path)
@@ -234,26 +261,40 @@ class TreeCopier:
     async def _copy_contents(self) -> None:
         if self._options.shallow:
             return
-        files: list[Original] = []
-        async for original in self._top.descendants(self._principal):
-            if original.inode.is_directory:
-                await self._copy_descendant(original)
-                continue
-            files.append(original)
-            if len(files) == self._options.jobs:
-                await self._copy_files(files)
-                files = []
-        await self._copy_files(files)
+        jobs, originals = self._options.jobs, self._top.descendants(self._principal)
+        copies = in_order(
+            originals, self._copy_after_parent, jobs or IN_FLIGHT, share=lambda each: share_of(each.inode, jobs)
+        )
+        async with aclosing(copies):
+            async for original, is_topmost_private, error in copies:
+                if error is not None:
+                    self._options.progress.skip(original.path, error)
+                elif is_topmost_private:
+                    self._private.append(self._final_path(original))
         if self._options.progress.skipped:
             await self._save()  # a copy with gaps must not appear before they are on record
 
-    async def _copy_files(self, files: list[Original]) -> None:
-        await gather_all([Deferred.fromCoroutine(self._copy_descendant(each)) for each in files])
+    async def _copy_after_parent(self, original: Original) -> _Outcome:
+        if original.inode.is_directory:
+            self._creating[original.path] = Signal()
+        try:
+            if (parent := self._creating.get(paths.parent(original.path))) is not None:
+                await parent.wait()
+            outcome = await self._copy_descendant(original)
+        except Exception:
+            self._wake_entries_of(original)
+            raise
+        self._wake_entries_of(original)
+        return outcome
 
-    async def _copy_descendant(self, original: Original) -> None:
+    def _wake_entries_of(self, original: Original) -> None:
+        if (created := self._creating.pop(original.path, None)) is not None:
+            created.fire()
+
+    async def _copy_descendant(self, original: Original) -> _Outcome:
         parent = self._directories.get(paths.parent(original.path))
         if parent is None:
-            return
+            return _Outcome(original)
         principal = await self._context.users.current(self._principal)
         path = paths.join(parent.path, paths.name(original.path))
         try:
@@ -261,14 +302,17 @@ class TreeCopier:
                 raise InvalidPath(f"the path of the copy would be longer than {paths.MAX_PATH_BYTES} bytes")
             await original.check(principal)
             # If a private parent were moved meanwhile, the write would otherwise recreate it as a public one.
-            await self._create(principal, original, path, replace(self._tokens, inside=parent.id), parent.covers)
+            inside = replace(self._tokens, inside=parent.id)
+            copy = await self._create(principal, original, path, inside, parent.covers)
         except _ERRORS_OF_ONE_ENTRY as error:
             if self._options.skips:
-                self._options.progress.skip(original.path, error)
-            elif not isinstance(error, FileNotFound):
+                return _Outcome(original, error=error)
+            if not isinstance(error, FileNotFound):
                 raise
-            elif not await original.is_deleted():
+            if not await original.is_deleted():
                 raise Conflict(f"{original.path} was moved or removed during the copy; try again") from None
+            return _Outcome(original)
+        return _Outcome(original, is_private(copy.mode) and not parent.covers)
 
     async def _create(
         self, principal: Principal, original: Original, path: str, conditions: Preconditions, is_covered: bool
@@ -288,8 +332,6 @@ class TreeCopier:
                 spec = await as_save(self._context, principal, path, spec)
             copy = (await original.write(principal, path, spec, is_covered)).inode
             self._options.progress.add_file(copy)
-        if is_private(copy.mode) and not is_covered:
-            self._private.append(self._final_path(original))
         return copy
 
     async def _create_directory(

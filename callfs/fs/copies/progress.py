@@ -17,7 +17,7 @@ class Progress(msgspec.Struct):
     """
     The progress of a copy. It is stored.
 
-    :param current: the destination of the selected entry that is being copied.
+    :param current: the destination of the first selected entry that is being copied.
     :param copied: the number of selected entries that have been copied without any problem.
     :param problems: the path, error code and message of the first entries that were skipped.
     :param private_count: the number of private copies, without those inside another one.
@@ -45,9 +45,23 @@ class Progress(msgspec.Struct):
         if len(msgspec.msgpack.encode(private)) <= _MAX_PRIVATE_BYTES:
             self.private = private
 
+    def add(self, other: Progress) -> None:
+        """Add the results of a selected entry that was copied alongside others."""
+        self.files += other.files
+        self.bytes += other.bytes
+        for path, was_closed in other.private:
+            self.add_private(path, was_closed)
+        self.private_count += other.private_count - len(other.private)
+        self.skipped += other.skipped
+        for problem in other.problems:
+            self._name(problem, _MAX_DESCENDANT_BYTES)
+
     def skip(self, path: str, error: CallFSError, is_selected: bool = False) -> None:
         """Count an entry that was not copied, and name it if there is room. A selected entry has extra room."""
         self.skipped += 1
-        problems = [*self.problems, (path, error.code, error.message)]
-        if len(msgspec.msgpack.encode(problems)) <= (_MAX_PROBLEM_BYTES if is_selected else _MAX_DESCENDANT_BYTES):
+        self._name((path, error.code, error.message), _MAX_PROBLEM_BYTES if is_selected else _MAX_DESCENDANT_BYTES)
+
+    def _name(self, problem: tuple[str, str, str], max_bytes: int) -> None:
+        problems = [*self.problems, problem]
+        if len(msgspec.msgpack.encode(problems)) <= max_bytes:
             self.problems = problems

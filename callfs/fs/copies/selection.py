@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from math import inf
 
 from callfs import paths
 from callfs.errors import (
@@ -15,12 +17,13 @@ from callfs.fs.access import access_for_write
 from callfs.fs.context import FileContext
 from callfs.fs.copies import live
 from callfs.fs.copies.copy_file import CopyReaders
-from callfs.fs.copies.copy_tree import CopyOptions
+from callfs.fs.copies.copy_tree import CopyOptions, share_of
 from callfs.fs.copies.progress import Progress
 from callfs.fs.read import stat
 from callfs.fs.types import Replacement
 from callfs.metadata.buckets.versioning import versioning_of
 from callfs.model import Preconditions, Principal
+from callfs.runtime.in_flight import IN_FLIGHT, in_order
 from callfs.sharing import Intent
 
 
@@ -48,14 +51,14 @@ class Settings:
     :param readers: with ``share``, see :class:`callfs.fs.copies.copy_file.CopyReaders`.
     :param in_place: whether directories are copied as a client would copy them, entry by entry as it sees them.
     :param stops: whether the first entry that cannot be copied ends the copy.
-    :param jobs: the number of a directory's files that are copied concurrently.
+    :param jobs: see :class:`callfs.fs.copies.copy_tree.CopyOptions`.
     """
 
     readers: Intent | None
     share: bool
     in_place: bool
     stops: bool
-    jobs: int
+    jobs: int | None
 
 
 @dataclass(frozen=True)
@@ -78,26 +81,45 @@ class Selection:
 
     async def copy(self, entries: Sequence[Selected]) -> None:
         """Copy the entries, and add the results to the progress."""
-        for entry in entries:
-            await self._copy_and_report(entry)
-            if self.settings.stops and self.progress.skipped:
-                return
+        jobs, progress = self.settings.jobs, self.progress
+        for run in _independent_runs(entries):
+            progress.current, following = run[0].destination, iter(run[1:])
+            copies = in_order(self._with_shares(run), self._attempt, jobs or IN_FLIGHT, share=lambda each: each[1])
+            async with aclosing(copies):
+                async for entry, written, error, has_gaps in copies:
+                    progress.add(written)
+                    if error is not None:
+                        progress.skip(entry.source, error, is_selected=True)
+                    progress.copied += error is None and not has_gaps
+                    if self.settings.stops and progress.skipped:
+                        return
+                    progress.current = next(following, entry).destination
 
-    async def _copy_and_report(self, entry: Selected) -> None:
-        progress, skipped = self.progress, self.progress.skipped
-        progress.current = entry.destination
+    async def _with_shares(self, entries: Sequence[Selected]) -> AsyncIterator[tuple[Selected, float]]:
+        """Yield each entry with its share of the bytes in flight. A directory runs alone, with its own entries."""
+        for entry in entries:
+            source = None
+            if not self.settings.stops:  # otherwise no later entry may appear
+                with suppress(CallFSError):  # the copy reports it
+                    source = await self.context.metadata.get(entry.source)
+            yield entry, inf if source is None or source.is_directory else share_of(source, self.settings.jobs)
+
+    async def _attempt(self, sized: tuple[Selected, float]) -> tuple[Selected, Progress, CallFSError | None, bool]:
+        """Return an entry, the progress that remains to be added, its error, and whether it lacks descendants."""
+        (entry, share), written = sized, Progress()
+        progress = self.progress if share == inf else written
+        skipped = progress.skipped
         try:
-            await self._copy(entry)
+            await self._copy(entry, progress)
         except BaseException as error:
             self.report(entry, error)
             if not isinstance(error, CallFSError):
                 raise
-            progress.skip(entry.source, error, is_selected=True)
-        else:
-            self.report(entry, None)
-        progress.copied += progress.skipped == skipped
+            return entry, written, error, False
+        self.report(entry, None)
+        return entry, written, None, progress.skipped != skipped
 
-    async def _copy(self, entry: Selected) -> None:
+    async def _copy(self, entry: Selected, progress: Progress) -> None:
         context, principal, path = self.context, await self.context.users.current(self.principal), entry.destination
         source, inside = await stat(context, principal, entry.source), Preconditions(inside=self.directory_id)
         settings = self.settings
@@ -111,6 +133,23 @@ class Selection:
         if replaced is not None and (not entry.overwrite or source.is_directory or replaced.is_directory):
             raise FileAlreadyExists(f"{path} already exists")
         may_stage = access.may_change_new(path) and versioning_of(access.whole_chain) is None
-        options = CopyOptions(skips=not settings.stops, jobs=settings.jobs, progress=self.progress, save=self.save)
+        in_place = settings.in_place or not may_stage
+        # In place, the entries that follow an error would stay.
+        jobs = settings.jobs or (1 if in_place and settings.stops else None)
+        options = CopyOptions(skips=not settings.stops, jobs=jobs, progress=progress, save=self.save)
         request = Replacement(source, path, replaced, of_destination=inside)
-        await live.copy(original, principal, request, options, in_place=settings.in_place or not may_stage)
+        await live.copy(original, principal, request, options, in_place=in_place)
+
+
+def _independent_runs(entries: Sequence[Selected]) -> Iterator[list[Selected]]:
+    """Split the entries wherever one reads or writes what an earlier one writes, or writes what it reads."""
+    run, sources, destinations = list[Selected](), set[str](), set[str]()
+    for entry in entries:
+        if entry.destination in sources or not destinations.isdisjoint((entry.source, entry.destination)):
+            yield run
+            run, sources, destinations = [], set(), set()
+        run.append(entry)
+        sources.add(entry.source)
+        destinations.add(entry.destination)
+    if run:
+        yield run

@@ -130,12 +130,18 @@ class TestCopies(RouteCase):
     async def test_a_source_that_becomes_private_is_not_published(self):
         await self.put("/from/box/z")
         for share, closed in ((False, "/from"), (True, "/from/box")):
-            await self.held({"source": "/from/box", "name": f"{share}"}, share=share)
+            await self.held({"source": "/from/box", "name": f"{share}"}, share=share, jobs=1)
             await self.patch(closed, {"mode": "0700"})
             self.store.steps.release("CreateFile")
             assert (await self.result())["state"] == "done"
             assert await self.tree(f"/to/{share}") == {"/a": 0o644, "/sub": 0o700, "/sub/b": 0o644, "/z": 0o600}
             await self.patch(closed, {"mode": "0755"})
+
+    async def test_a_source_that_becomes_private_with_all_entries_in_flight_is_not_published(self):
+        await self.held("/from/box")
+        await self.patch("/from", {"mode": "0700"})
+        self.store.steps.release("CreateFile")
+        assert ((await self.result())["state"], (await self.tree())["/box"]) == ("done", 0o700)
 
     async def test_the_topmost_private_copies_are_reported(self):
         for path in ("/from/box/sub/b", "/from/box/sub", "/from/file"):
@@ -146,7 +152,7 @@ class TestCopies(RouteCase):
         assert (copy["private_count"], copy["files"]) == (2, 3)
 
     async def test_a_name_that_is_taken_meanwhile_costs_one_entry(self):
-        await self.held("/from/box", in_place=True)
+        await self.held("/from/box", in_place=True, jobs=1)
         await self.send("POST", "/v1/files/to/box/sub/")
         self.store.steps.release("CreateFile")
         assert [(each["path"], each["status"]) for each in (await self.result())["problems"]] == [
@@ -160,11 +166,11 @@ class TestCopies(RouteCase):
             assert ([each["status"] for each in copy["problems"]], list(await self.tree())) == ([403], left)
 
     async def test_only_a_moved_file_stops_a_copy_that_misses_it(self):
-        await self.held("/from/box", stop_on_error=True)
+        await self.held("/from/box", stop_on_error=True, jobs=1)
         await self.patch("/from/box/sub/b", {"name": "c"})
         self.store.steps.release("CreateFile")
         assert ((await self.result())["state"], await self.tree()) == ("failed", {})
-        await self.held("/from/box", stop_on_error=True)
+        await self.held("/from/box", stop_on_error=True, jobs=1)
         await self.send("DELETE", "/v1/files/from/box/sub/c")
         self.store.steps.release("CreateFile")
         assert ((await self.result())["state"], list(await self.tree("/to/box"))) == ("done", ["/a", "/sub"])

@@ -45,7 +45,7 @@ class CopyOrder(JsonBody, frozen=True):
     :param in_place: copy directories as a client would. Each entry appears at once, and stays if the copy fails. A
         directory that only leads to a grant is copied with the entries that the caller sees.
     :param stop_on_error: end the copy at the first entry that cannot be copied, instead of skipping it.
-    :param jobs: the number of a directory's files to copy concurrently.
+    :param jobs: the number of entries to copy concurrently. By default it is 16, or fewer for large files.
     """
 
     max_bytes = 1024 * 1024
@@ -55,7 +55,7 @@ class CopyOrder(JsonBody, frozen=True):
     share: bool = False
     in_place: bool = False
     stop_on_error: bool = False
-    jobs: Annotated[int, Meta(ge=1, le=16)] = 1
+    jobs: Annotated[int, Meta(ge=1, le=16)] | None = None
 
 
 class _PrivateCopy(Struct):

@@ -7,16 +7,20 @@ mistakes it for a complete one.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import aclosing
 from enum import Enum, auto
+from itertools import groupby
 
 from callfs import paths
 from callfs.backends.interfaces import prepare_read
 from callfs.errors import BadRequest, FileNotFound, InvalidPath, PeerUnavailable
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.tree_reader import Entry, read_ahead
 from callfs.fs.types import OpenFile
 from callfs.model import Inode, Principal
 from callfs.permissions import may_read_entry
+from callfs.runtime.in_flight import map_in_order
 from callfs.web.messages import Policy, Request, Response
 from callfs.web.query import LIST_SEPARATORS
 from callfs.web.semantics.representation import attachment
@@ -97,8 +101,7 @@ async def archive_response(
     if inode_id not in (None, directory.id):
         raise FileNotFound(f"{path} has been replaced")
     tops: dict[str, Inode] = {}
-    for each in selected:
-        inode = await filesystem.session(principal).stat(each)
+    for each, inode in zip(selected, await map_in_order(selected, filesystem.session(principal).stat), strict=True):
         if tops.keys().isdisjoint(paths.ancestors(each)):
             tops[each] = inode
     headers = {
@@ -131,15 +134,13 @@ async def archive(
     :raises callfs.errors.CallFSError: as for :class:`callfs.fs.tree_reader.TreeReader`.
     """
     stream, unreadable = ZipStream(), 0
+    session = filesystem.session(principal)
 
-    async def entries() -> AsyncIterator[Inode | OpenFile]:
+    async def tree_entries(path: str) -> AsyncGenerator[Inode | OpenFile, None]:
         nonlocal unreadable
-        for path, is_directory in [(top.path, top.is_directory) for top in tops] or [(directory, True)]:
-            if not is_directory:
-                yield await filesystem.session(principal).open(path)
-                continue
-            tree, skipped = filesystem.session(principal).read_tree(path, includes), set[str]()
-            async for entry in tree:
+        tree, skipped = session.read_tree(path, includes), set[str]()
+        async with aclosing(tree.__aiter__()) as found:
+            async for entry in found:
                 inode = entry.inode if isinstance(entry, OpenFile) else entry
                 if skipped and not skipped.isdisjoint(paths.ancestors(inode.path)):
                     if isinstance(entry, OpenFile):
@@ -148,16 +149,25 @@ async def archive(
                     yield entry
                 elif closed is Closed.SKIPPED:
                     skipped.add(inode.path)
-            unreadable += tree.unreadable
+        unreadable += tree.unreadable
+
+    parts: list[AsyncGenerator[Entry, None]] = [] if tops else [tree_entries(directory)]
+    for is_directory, group in groupby(tops, lambda top: top.is_directory):
+        if is_directory:
+            parts += (tree_entries(top.path) for top in group)
+        else:
+            parts.append(read_ahead(list(group), lambda top: session.open(top.path)))
 
     # Batch small files into larger writes.
     buffered, buffered_bytes = [], 0
-    async for chunk in _entry_chunks(stream, entries(), directory):
-        buffered.append(chunk)
-        buffered_bytes += len(chunk)
-        if buffered_bytes >= _FLUSH_BYTES:
-            yield b"".join(buffered)
-            buffered, buffered_bytes = [], 0
+    for part in parts:
+        async with aclosing(part), aclosing(_entry_chunks(stream, part, directory)) as chunks:
+            async for chunk in chunks:
+                buffered.append(chunk)
+                buffered_bytes += len(chunk)
+                if buffered_bytes >= _FLUSH_BYTES:
+                    yield b"".join(buffered)
+                    buffered, buffered_bytes = [], 0
     yield b"".join(buffered)
     # A public listing does not reveal that private entries exist.
     is_noted = unreadable and closed is not Closed.SKIPPED
@@ -167,14 +177,14 @@ async def archive(
 
 
 async def _entry_chunks(
-    stream: ZipStream, entries: AsyncIterator[Inode | OpenFile], directory: str
-) -> AsyncIterator[bytes]:
+    stream: ZipStream, entries: AsyncIterator[Entry], directory: str
+) -> AsyncGenerator[bytes, None]:
     prefix_length = 1 if directory == paths.ROOT else len(paths.subtree_start(paths.parent(directory)))
     async for entry in entries:
         if isinstance(entry, OpenFile):
             async for chunk in _file_entry(stream, entry, prefix_length):
                 yield chunk
-        elif entry.path != paths.ROOT:
+        elif entry is not None and entry.path != paths.ROOT:
             yield stream.add_directory(f"{entry.path[prefix_length:]}/", entry.mode, entry.mtime / _SECOND)
 
 
