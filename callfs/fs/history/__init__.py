@@ -15,6 +15,7 @@ The history of deleted and overwritten content; see :mod:`callfs.metadata.histor
 - ``ways_in``: lists and revokes the grants and links of deleted entries
 - ``access_report``: the ways in that a recovery reopens or does not bring back
 - ``rollback``: returns a directory to an earlier time
+- ``batch``: queues the steps of a rollback that can run together
 - ``timeline``: determines what a path had at that time
 - ``renames``: undoes or reports a move since that time
 - ``limited``: the rollback of one user or key

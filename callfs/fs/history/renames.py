@@ -61,14 +61,15 @@ class Renames:
     async def undo(self, departure: FoundItem, dry_run: bool) -> bool:
         """Put back an entry that has been moved within the directory, and return whether that was needed."""
         path, self.displaced_to = target_of(departure, self._to), None
-        moved, timeline = await self._current(departure), await self._timeline(path)
-        if moved is None or not self._is_inside(path, moved) or timeline.was_deleted(departure.inode):
+        moved = await self._current(departure)
+        if moved is None or not self._is_inside(path, moved) or (isinstance(moved, Inode) and moved.path == path):
             return False
-        if await self._is_covered(departure, timeline):
-            # The content from that time is there, or is about to be restored. Only a live file is worth moving.
-            if timeline.in_place() is timeline.live or isinstance(moved, FoundItem) or moved.path == path:
-                return False
-        elif isinstance(moved, Inode) and moved.path == path:
+        if (timeline := await self._timeline(path)).was_deleted(departure.inode):
+            return False
+        # If the content from that time is there, or is about to be restored, only a live file is worth moving.
+        if await self._is_covered(departure, timeline) and (
+            timeline.in_place() is timeline.live or isinstance(moved, FoundItem)
+        ):
             return False
         if not (dry_run and await self._regains_content(departure, moved)):
             await self._check_reveals_nothing(departure, moved)
@@ -81,6 +82,19 @@ class Renames:
         if (live := timeline.live) and live.created_at > self._to and not self._replaces(departure, live):
             self.displaced_to = await displaced_path(self._context.metadata, path)
         return True
+
+    async def is_back(self, departure: FoundItem) -> bool:
+        """Return whether the very entry that has left its path is there again, which leaves nothing to undo."""
+        live = await self._context.metadata.get(target_of(departure, self._to))
+        return live is not None and live.id == departure.inode.id and live.created_at <= self._to
+
+    async def plain_file(self, departure: FoundItem) -> Inode | None:
+        """Return the live file that an entry has become, if its former name is free and its directory exists."""
+        path, moved = target_of(departure, self._to), await self._current(departure)
+        if not isinstance(moved, Inode) or moved.is_directory:
+            return None
+        nearest = (await self._context.metadata.get_chain(path))[-1]
+        return moved if nearest.is_directory and nearest.path == paths.parent(path) else None
 
     async def link_target_after(self, departure: FoundItem) -> str | None:
         """Return the ID of the file whose links would lead to an entry after :meth:`undo`, for a dry run."""
@@ -109,11 +123,10 @@ class Renames:
         :param is_planned: whether a dry run has counted on moving the entry back.
         :param was_undoing: whether the rollback undoes renames.
         """
-        path, moved = target_of(departure, self._to), await self._current(departure)
-        timeline = await self._timeline(path)
+        timeline = await self._timeline(path := target_of(departure, self._to))
         if timeline.was_deleted(departure.inode) or await self._is_covered(departure, timeline):
             return None
-        if moved is None:
+        if (moved := await self._current(departure)) is None:
             return "it was moved, and then destroyed or put where you have no access"
         if is_planned and (await self._timeline(moved.path)).in_place() is not None:
             return None

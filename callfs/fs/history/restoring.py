@@ -9,6 +9,8 @@ Restores an item on request. That is usually one command, but three cases take s
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
+from math import inf
 
 from callfs import paths
 from callfs.errors import CallFSError, Conflict, FileAlreadyExists
@@ -31,6 +33,7 @@ from callfs.metadata.history.lineage import lineage_of
 from callfs.metadata.system_attributes import ARRIVED, EDITS, IMPLICIT, LINEAGE
 from callfs.model import DIRECTORY_MODE, NO_PRECONDITIONS, Inode, Level, Principal
 from callfs.permissions import Access
+from callfs.runtime.in_flight import in_order, map_in_order
 
 _PAGE_SIZE = 500
 _BOOKKEEPING = {IMPLICIT, LINEAGE, ARRIVED, EDITS}
@@ -87,8 +90,7 @@ class Restoring:
         temporary = paths.join(paths.parent(item.path), f"restoring-{item.version}")
         restored = await self._apply(item, temporary, overwrite=False)
         try:
-            for path in moves:
-                await self._move(path, temporary + path[len(item.path) :])
+            await map_in_order(moves, lambda path: self._move(path, temporary + path[len(item.path) :]))
             for path in emptied:
                 await namespace.remove(
                     self._context, self._principal, path, False, True, NO_PRECONDITIONS, is_scratch=True
@@ -122,8 +124,9 @@ class Restoring:
         return (await namespace.move(self._context, self._principal, request)).inode
 
     async def _restore_files(self, item: FoundItem, overwrite: bool) -> Restored:
-        async for entry in entries_of(self._context, self._reader, item):
-            await self._check_fits(entry, overwrite)
+        entries = entries_of(self._context, self._reader, item)
+        async for _ in in_order(entries, lambda entry: self._check_fits(entry, overwrite)):
+            pass
         await self._restore_children(item, overwrite)
         return Restored(await stat(self._context, self._principal, item.path), item.retained.is_partial)
 
@@ -144,19 +147,23 @@ class Restoring:
     async def _restore_children(self, directory: FoundItem, overwrite: bool) -> None:
         """Restore each entry of a directory, as a whole if that is possible."""
         await recreate(self._context, self._principal, directory)
-        after = ""
+        after, restore = "", partial(self._restore_child, directory, overwrite)
         while page := await self._context.metadata.list_children(directory.inode.id, after, _PAGE_SIZE):
-            for inode in page:
-                after = paths.name(inode.path)
-                entry = restorable(await self._reader.at_hidden_path(inode.path), directory.path)
-                entry = entry.at(paths.join(directory.path, after))
-                try:
-                    await self._apply(entry, None, overwrite and not inode.is_directory)
-                except Conflict as conflict:
-                    is_blocked = NEEDS_SINGLE_FILES in conflict.details or isinstance(conflict, FileAlreadyExists)
-                    if not (inode.is_directory and is_blocked):
-                        raise
-                    await self._restore_children(entry, overwrite)
+            # A directory runs alone, because it has its own entries in flight.
+            async for _ in in_order(page, restore, share=lambda inode: inf if inode.is_directory else 0):
+                pass
+            after = paths.name(page[-1].path)
+
+    async def _restore_child(self, directory: FoundItem, overwrite: bool, inode: Inode) -> None:
+        entry = restorable(await self._reader.at_hidden_path(inode.path), directory.path)
+        entry = entry.at(paths.join(directory.path, paths.name(inode.path)))
+        try:
+            await self._apply(entry, None, overwrite and not inode.is_directory)
+        except Conflict as conflict:
+            is_blocked = NEEDS_SINGLE_FILES in conflict.details or isinstance(conflict, FileAlreadyExists)
+            if not (inode.is_directory and is_blocked):
+                raise
+            await self._restore_children(entry, overwrite)
 
 
 def _is_stand_in(directory: Inode) -> bool:

@@ -10,6 +10,8 @@ Returns a directory to its state at an earlier time, in these passes:
 
 Each step is one restore or move, which retains what it replaces. A rollback can therefore be repeated, resumed and
 undone. It never deletes newer files.
+
+The restores and moves of unrelated files run together; see :mod:`callfs.fs.history.batch`.
 """
 
 from __future__ import annotations
@@ -37,6 +39,7 @@ from callfs.errors import (
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.history.access_report import AccessReport, FormerWay
+from callfs.fs.history.batch import Batch, subjects_of_inode, subjects_of_item, subjects_of_timeline
 from callfs.fs.history.cursors import Pass, run_passes
 from callfs.fs.history.recreating import check_recreatable, has_versions_below, recreate
 from callfs.fs.history.renames import Renames
@@ -114,6 +117,26 @@ class Step:
     is_trashed: bool = False
 
 
+@dataclass(frozen=True)
+class _Attempt:
+    """
+    A restore that has ended, and has yet to be reported.
+
+    :param is_merged: whether the entries of the directory must return one by one.
+    :param refusal: why it failed.
+    """
+
+    item: FoundItem
+    live: Inode | None
+    ways: Sequence[FormerWay]
+    is_merged: bool
+    refusal: str | None
+
+
+_MovedBack = tuple[Step, Sequence[FormerWay]]
+"""The step for a move that has been undone, and the ways in that should work again."""
+
+
 class Rollback:
     """
     One request's part of a rollback.
@@ -144,6 +167,8 @@ class Rollback:
         self._settled = self._whole = ""
         """A digest of the last path that was settled, and the version that was restored there."""
         self._former_paths: dict[str, str] | None = None
+        self._batch: Batch[_Attempt] = Batch(self._record, partial(reader.forget, trees=False))
+        self._moves: Batch[_MovedBack | None] = Batch(self._record_move, reader.forget)
         self.steps: list[Step] = []
         self.newer = 0
 
@@ -236,7 +261,15 @@ class Rollback:
 
     def run(self, after: Position) -> AsyncGenerator[Position, None]:
         """Take the steps that follow a position, and yield each position that is reached."""
-        renames = Renames(
+        passes: list[Pass] = []
+        if self._undoes_renames and not self._dry_run:
+            passes += [partial(self._moves.run_pass, partial(self._visit_traces, self._undo_move))] * 2
+        check_traces = partial(self._visit_traces, self._check_trace)
+        passes += (partial(self._batch.run_pass, self._restore_items), check_traces, self._check_live_entries)
+        return run_passes(passes, after)
+
+    def _renames(self) -> Renames:
+        return Renames(
             self._context,
             self._principal,
             self._reader,
@@ -246,12 +279,6 @@ class Rollback:
             self._planned_chain,
             self._check_readers,
         )
-        passes: list[Pass] = []
-        if self._undoes_renames and not self._dry_run:
-            passes += [partial(self._visit_traces, partial(self._undo_move, renames))] * 2
-        check_traces = partial(self._visit_traces, partial(self._check_trace, renames))
-        passes += (self._restore_items, check_traces, self._check_live_entries)
-        return run_passes(passes, after)
 
     async def _visit_traces(
         self, visit: Callable[[Trace, FoundItem], Awaitable[None]], start: Position
@@ -283,14 +310,39 @@ class Rollback:
             if found and self._is_of_the_time(*found)
         ]
 
-    async def _undo_move(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
-        if trace.cause is Cause.MOVED and entry.access is not None:
-            with suppress(*REFUSALS):  # the last pass over the traces reports it
-                if await self._move_back(renames, entry):
-                    path, is_directory = target_of(entry, self._to), entry.inode.is_directory
-                    self.steps.append(Step(path, is_directory, is_move=True, displaced_to=renames.displaced_to))
+    async def _undo_move(self, trace: Trace, entry: FoundItem) -> None:
+        if trace.cause is not Cause.MOVED or entry.access is None:
+            return
+        renames = self._renames()
+        if not self._moves.concerns(subjects_of_item(entry)) and await renames.is_back(entry):
+            return
+        if (moved := await renames.plain_file(entry)) is not None:
+            subjects = subjects_of_item(entry) | subjects_of_inode(moved)
+            if not self._moves.concerns(subjects):
+                self._moves.add(subjects, partial(self._attempt_move, renames, entry))
+                return
+        if self._moves:
+            await self._moves.run()
+            entry = await self._reader.locate(trace.entry) or entry
+        await self._record_move(await self._attempt_move(renames, entry))
+
+    async def _attempt_move(self, renames: Renames, entry: FoundItem) -> _MovedBack | None:
+        with suppress(*REFUSALS):  # the last pass over the traces reports it
+            ways = await self._report.collect(entry)
+            if await renames.undo(entry, dry_run=False):
+                path, is_directory = target_of(entry, self._to), entry.inode.is_directory
+                return Step(path, is_directory, is_move=True, displaced_to=renames.displaced_to), ways
+        return None
+
+    async def _record_move(self, moved: _MovedBack | None) -> None:
+        if moved is not None:
+            step, ways = moved
+            await self._report.verify(ways, step.path)
+            self.steps.append(step)
 
     async def _move_back(self, renames: Renames, entry: FoundItem) -> bool:
+        if await renames.is_back(entry):
+            return False
         ways, path = await self._report.collect(entry), target_of(entry, self._to)
         if not await renames.undo(entry, self._dry_run):
             return False
@@ -301,13 +353,13 @@ class Rollback:
             await self._report.predict(ways, planned, await renames.link_target_after(entry))
         return True
 
-    async def _check_trace(self, renames: Renames, trace: Trace, entry: FoundItem) -> None:
+    async def _check_trace(self, trace: Trace, entry: FoundItem) -> None:
         if entry.access is None:
             await self._report_hidden(entry)
         elif trace.cause is not Cause.MOVED:
             await self._visit_loss(trace, entry)
         elif not await self._yields_to_predecessor(entry):
-            step = partial(Step, target_of(entry, self._to), entry.inode.is_directory)
+            renames, step = self._renames(), partial(Step, target_of(entry, self._to), entry.inode.is_directory)
             try:
                 is_moved = self._undoes_renames and await self._move_back(renames, entry)
                 problem = await renames.problem(entry, is_moved and self._dry_run, self._undoes_renames)
@@ -350,7 +402,7 @@ class Rollback:
 
     def _is_new(self, *key: str) -> bool:
         """Return whether a key differs from the previous one. The indexes keep equal keys together."""
-        previous, self._settled = self._settled, hashlib.sha256("\0".join(key).encode()).hexdigest()
+        previous, self._settled = self._settled, _digest(*key)
         return previous != self._settled
 
     async def _restore_items(self, start: Position) -> AsyncGenerator[Position, None]:
@@ -364,6 +416,10 @@ class Rollback:
         after = tuple(scanned)
         async with aclosing(self._reader.scan(self._path, True, after, with_hidden=True)) as scan:
             async for position, item in scan:
+                if item is not None and self._batch and self._depends_on_batch(item):
+                    await self._batch.run()
+                    top = await self._context.metadata.get(item.hidden_path)
+                    item = None if top is None else await self._reader.locate(top)
                 if item is not None and await self._visit_item(item):
                     last = entry if item.version == version else ""
                     while page := await self._context.metadata.walk_below(item.inode.id, last, _PAGE_SIZE):
@@ -371,8 +427,18 @@ class Rollback:
                             last = inode.path
                             await self._visit_entry(item, inode)
                             yield (self._settled, self._whole, item.version, last, *after)
+                    await self._batch.run()
                 after = position
                 yield (self._settled, self._whole, "", "", *after)
+
+    def _depends_on_batch(self, item: FoundItem) -> bool:
+        """Return whether an item needs a step that must follow the queued restores."""
+        if item.retained.at <= self._to:
+            return False
+        if item.inode.is_directory or item.access is None:
+            return True
+        is_new = self._settled != _digest(target_of(item, self._to), item.place.former_paths[0])
+        return is_new and self._batch.concerns(subjects_of_item(item))
 
     async def _visit_item(self, item: FoundItem) -> bool:
         """Settle a path at its first item, and return whether the item's entries must be visited one by one."""
@@ -385,14 +451,12 @@ class Rollback:
             return False
         if self._is_new(path, former):
             await self._restore_parents(path)
-            timeline = await self._timeline(path, former)
             # The entries of deleted ancestors are visited with their trees, unless those are outside the rollback.
-            own = [
-                each
-                for each in timeline.versions
-                if each.place.former_paths[0] == former and (each.is_top or path == self._path)
-            ]
-            self._whole = await self._settle(own, timeline)
+            self._whole = await self._settle_soon(
+                path,
+                former,
+                lambda each: each.place.former_paths[0] == former and (each.is_top or path == self._path),
+            )
         is_retained = item.inode.is_directory and await self._context.metadata.get(item.hidden_path) is not None
         return is_retained and item.version != self._whole
 
@@ -403,6 +467,7 @@ class Rollback:
         existing = len(await self._context.metadata.get_chain(paths.parent(path)))
         for parent in tuple(paths.ancestors(path))[existing:]:
             if paths.is_within(parent, self._path):
+                await self._batch.run()
                 timeline, known = await self._timeline(parent), len(self.steps)
                 await self._settle([each for each in timeline.versions if each.inode.is_directory], timeline)
                 # An item that is still in the history gets its own step.
@@ -421,11 +486,31 @@ class Rollback:
             parent = await self._reader.at_hidden_path(paths.parent(tree.hidden_path + relative))
             if parent is not None and end_of_period(parent.inode, retained_at, self._to):
                 return
-        timeline = await self._timeline(path, tree.place.former_paths[0] + relative)
-        await self._settle([each for each in timeline.versions if each.version == tree.version], timeline)
+        await self._settle_soon(
+            path, tree.place.former_paths[0] + relative, lambda each: each.version == tree.version
+        )
 
     async def _timeline(self, path: str, *also: str) -> Timeline:
         return await read_timeline(self._context.metadata, self._reader, path, self._to, also)
+
+    async def _settle_soon(self, path: str, former: str, is_candidate: Callable[[FoundItem], bool]) -> str:
+        """Like :meth:`_settle`, but queue the restore of a file into an existing directory."""
+        timeline = await self._timeline(path, former)
+        if self._batch.concerns(subjects_of_timeline(path, timeline)):
+            await self._batch.run()
+            timeline = await self._timeline(path, former)
+        candidates, in_place = [*filter(is_candidate, timeline.versions)], timeline.in_place()
+        item = next((each for each in candidates if each.inode is in_place), None)
+        if item is None and in_place is not None:
+            return ""
+        if item and not item.inode.is_directory and path != self._path and await self._has_parent(path, timeline):
+            self._batch.add(subjects_of_timeline(path, timeline), partial(self._attempt, item, timeline.live))
+            return ""
+        await self._batch.run()
+        return await self._settle(candidates, timeline)
+
+    async def _has_parent(self, path: str, timeline: Timeline) -> bool:
+        return timeline.live is not None or await self._context.metadata.get(paths.parent(path)) is not None
 
     async def _settle(self, candidates: Sequence[FoundItem], timeline: Timeline) -> str:
         """
@@ -433,17 +518,21 @@ class Rollback:
 
         :return: the version that the step restores as a whole, or an empty string.
         """
-        in_place, live = timeline.in_place(), timeline.live
+        in_place = timeline.in_place()
         decisive = in_place or timeline.witness_of_loss()
         item = next((each for each in candidates if each.inode is decisive), None)
         if item is None:
             return ""
-        is_directory = item.inode.is_directory
         if in_place is None:
             await self._report_no_version(item.path)
             return ""
-        exists = is_merged = is_directory and live is not None and live.is_directory
-        problem, ways = None, await self._report.collect(item, recursive=not exists)
+        attempt = await self._attempt(item, timeline.live)
+        await self._record(attempt)
+        return "" if attempt.is_merged else item.version
+
+    async def _attempt(self, item: FoundItem, live: Inode | None) -> _Attempt:
+        exists = is_merged = _directory_exists(item, live)
+        refusal, ways = None, await self._report.collect(item, recursive=not exists)
         try:
             if not exists and not await self._restore(item, live):
                 is_merged = True
@@ -452,14 +541,17 @@ class Rollback:
                     await recreate(self._context, self._principal, item)
                     self._reader.forget(trees=False)
         except REFUSALS as error:
-            problem = error.message
-        else:
-            await self._report_access(item, ways, live, is_merged)
+            refusal = error.message
+        return _Attempt(item, live, ways, is_merged, refusal)
+
+    async def _record(self, attempt: _Attempt) -> None:
+        item, problem, is_directory = attempt.item, attempt.refusal, attempt.item.inode.is_directory
+        if problem is None:
+            await self._report_access(item, attempt.ways, attempt.live, attempt.is_merged)
         if is_directory and item.retained.is_partial and (item.is_top or item.path == self._path):
             problem = problem or _PARTIAL
-        if problem is not None or not exists:
+        if problem is not None or not _directory_exists(item, attempt.live):
             self.steps.append(Step(item.path, is_directory, item.version, problem))
-        return "" if is_merged else item.version
 
     async def _report_access(
         self, item: FoundItem, ways: Sequence[FormerWay], live: Inode | None, is_merged: bool
@@ -645,3 +737,11 @@ class Rollback:
             await self._report_no_version(file.path)
         elif not (self._dry_run and self._undoes_renames and file.created_at <= self._to):  # it would move back
             self.newer += 1
+
+
+def _digest(*key: str) -> str:
+    return hashlib.sha256("\0".join(key).encode()).hexdigest()
+
+
+def _directory_exists(item: FoundItem, live: Inode | None) -> bool:
+    return item.inode.is_directory and live is not None and live.is_directory

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Sequence, Set
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 
 from msgspec.structs import replace
@@ -11,7 +13,8 @@ from callfs import paths
 from callfs.errors import CallFSError, Conflict, PermissionDenied, PreconditionFailed
 from callfs.fs import namespace
 from callfs.fs.context import FileContext
-from callfs.fs.history.access_report import AccessReport
+from callfs.fs.history.access_report import AccessReport, FormerWay
+from callfs.fs.history.batch import Batch, subjects_of_inode, subjects_of_item
 from callfs.fs.history.limited.contents import Contents
 from callfs.fs.history.limited.entries import Entries, Entry
 from callfs.fs.history.limited.placements import (
@@ -39,9 +42,34 @@ _CHANGED = "it was changed during the rollback; run this again"
 _HAS_OLDER_VERSIONS = "a rollback chose its content; for an older version, give a time after its creation"
 
 
+@dataclass(frozen=True)
+class _Change:
+    """
+    A queued change of one file.
+
+    :param step: reports it, unless another step stands for it.
+    :param ways: the ways in that should lead to ``path`` afterwards.
+    :param reports_refusal: false if a later pass tries again.
+    :param then: is called after a success.
+    """
+
+    path: str
+    apply: Callable[[], Awaitable[object]]
+    step: Step | None
+    ways: Sequence[FormerWay] = ()
+    reports_refusal: bool = True
+    then: Callable[[], None] = lambda: None
+
+
+_Ended = tuple[_Change, int, CallFSError | None]
+"""A change, the number of unqueued steps before it, and its refusal."""
+
+
 class Actions:
     """
     The changes of one request, or in a dry run their prediction.
+
+    The changes of unrelated files are queued in ``batch``. Any other change waits for those.
 
     :param trash_new: whether the files that only the selected changes wrote go to the trash.
     :ivar newer: the number of such files so far that stay.
@@ -71,12 +99,49 @@ class Actions:
         self.steps: list[Step] = []
         self.newer = 0
         self.newer_changed = 0
+        self.batch: Batch[_Ended] = Batch(self._record, partial(self.entries.forget, trees=False))
+        self._recorded = 0
+        """The number of steps that have come from the queue."""
+
+    async def wait_for(self, subjects: Set[str]) -> bool:
+        """Apply the queued changes if one of them concerns these subjects, and return whether one did."""
+        if is_concerned := self.batch.concerns(subjects):
+            await self.batch.run()
+        return is_concerned
+
+    def _queue(self, subjects: Set[str], change: _Change) -> None:
+        position = len(self.steps) - self._recorded
+
+        async def attempt() -> _Ended:
+            try:
+                await change.apply()
+            except REFUSALS as error:
+                return change, position, error
+            return change, position, None
+
+        self.batch.add(subjects, attempt)
+
+    async def _record(self, ended: _Ended) -> None:
+        """Insert the step for a change where it would be if the change had not been queued."""
+        change, position, refusal = ended
+        if refusal is None:
+            await self._report.verify(change.ways, change.path)
+            change.then()
+            step = change.step
+        else:
+            step = Step(change.path, False, problem=_problem(refusal)) if change.reports_refusal else None
+        if step is not None:
+            self.steps.insert(position + self._recorded, step)
+            self._recorded += 1
 
     async def settle_name(self, entry: Entry) -> None:
         """Put an entry where it belongs, or report why it stays."""
         step, path = partial(Step, is_directory=entry.inode.is_directory), entry.path
         try:
             placement = await self.placements.judge(entry)
+            if self.batch and not await self._may_queue(entry, placement):
+                await self.batch.run()
+                placement = await self.placements.judge(entry := await self._current(entry.inode.id))
             path = placement.claimed
             if placement.kept or placement.problem:
                 self.steps.append(step(path, problem=placement.problem, kept=placement.kept))
@@ -90,6 +155,18 @@ class Actions:
         except REFUSALS as error:
             self.steps.append(step(path, problem=_problem(error)))
 
+    async def _may_queue(self, entry: Entry, placement: Placement) -> bool:
+        """Return whether a file returns to a free name in a directory that is in place, whatever is queued."""
+        spot = placement.spot
+        if self.dry_run or entry.inode.is_directory or placement.occupant or placement.leaver:
+            return False
+        if not placement.returns or spot is None or spot.stored_at != spot.path or not spot.chain[-2].id:
+            return False
+        for ancestor in spot.chain[1:-1]:
+            if ancestor.id and (await self.placements.of_directory(ancestor.id)).returns:
+                return False
+        return not self.batch.concerns(_subjects(entry) | {spot.path})
+
     async def _return(self, inode_id: str) -> None:
         """Move or restore an entry whose directory is in place."""
         entry = await self._current(inode_id)
@@ -100,19 +177,22 @@ class Actions:
         gets_content = is_plain_file and (await self.contents.judge(entry)).source_id is not None
         ways = [] if placement.departure is None else await self._report.collect(placement.departure)
         displaced_to = await self._plan_for_occupant(placement, spot)
+        version = entry.item.version if entry.item and not placement.is_move else None
+        is_move = placement.is_move or gets_content
+        step: Step | None = Step(spot.path, entry.inode.is_directory, version, None, is_move, displaced_to)
+        if gets_content and displaced_to is None:
+            step = None  # the step for its content stands for both, so that the file counts once
+        take_name = partial(self._take_name, inode_id, spot, placement.occupant or placement.leaver)
+        if await self._may_queue(entry, placement):
+            self._queue(_subjects(entry) | {spot.path}, _Change(spot.path, take_name, step, ways))
+            return
         if self.dry_run:
             await self._report.predict(ways, spot.chain)
         else:
-            await self._take_name(inode_id, spot, placement.occupant or placement.leaver)
+            await take_name()
             await self._report.verify(ways, spot.path)
-        if gets_content and displaced_to is None:
-            return  # the step for its content stands for both, so that the file counts once
-        version = entry.item.version if entry.item and not placement.is_move else None
-        self.steps.append(
-            Step(
-                spot.path, entry.inode.is_directory, version, None, placement.is_move or gets_content, displaced_to
-            )
-        )
+        if step is not None:
+            self.steps.append(step)
 
     async def _plan_for_occupant(self, placement: Placement, spot: Spot) -> str | None:
         """Trash the new file that has a claimed name, or else return the path that it will get."""
@@ -164,6 +244,7 @@ class Actions:
 
     async def settle_content(self, file: Entry) -> None:
         """Give a file its earlier content, or trash it. In a real run, all names must have been settled."""
+        await self.wait_for(_subjects(file))
         spot: Spot | None = Spot(file.path, file.chain)
         if self.dry_run:
             with suppress(Conflict):
@@ -173,10 +254,14 @@ class Actions:
         content = await self.contents.judge(file)
         try:
             if content.source_id is not None:
-                await self._restore(await self._current(content.source_id), file, spot)
+                source = await self._current(content.source_id)
+                if await self.wait_for(_subjects(source)):
+                    await self.settle_content(file)
+                    return
+                await self._restore(source, file, spot)
             elif content.is_new and await self._goes_to_trash(file):
                 self._check_trash(spot)
-                await self._trash(file, spot)
+                await self._trash_soon(file, spot, reports_refusal=True)
             elif content.is_new:
                 self.newer += 1
                 self._count_overwritten(file)
@@ -194,7 +279,7 @@ class Actions:
         with suppress(*REFUSALS):
             if (spot := (await self.placements.judge(entry)).spot) and self._may_change(spot):
                 self._check_trash(spot)
-                await self._trash(entry, spot)
+                await self._trash_soon(entry, spot, reports_refusal=False)
 
     async def count_deleted(self, file: Entry) -> None:
         """Count a file that stays in the trash because the selected changes both created and deleted it."""
@@ -222,16 +307,24 @@ class Actions:
                 )
             await self._check_reveals_nothing(version, file, spot)
             ways = await self._report.collect(version)
-            if self.dry_run:
-                await self._report.predict(ways, spot.chain)
-            else:
-                await namespace.restore(
-                    context, self._principal, version, spot.path, overwrite=True, if_match=_tags(file)
+            if not self.dry_run:
+                restore = partial(
+                    namespace.restore,
+                    context,
+                    self._principal,
+                    version,
+                    spot.path,
+                    overwrite=True,
+                    if_match=_tags(file),
                 )
-                await self._report.verify(ways, spot.path)
+                change = _Change(spot.path, restore, Step(spot.path, False, version.version), ways)
+                self._queue(_subjects(file) | _subjects(source), change)
+                return
+            await self._report.predict(ways, spot.chain)
         elif leaves_private(source.chain[:-1], spot.chain):
             raise Conflict(WAS_PRIVATE)
         elif not self.dry_run:
+            await self.batch.run()
             keep = 1 + (context.now() - self._selection.after) // SECOND
             request = MoveRequest(
                 source=source.path,
@@ -243,7 +336,6 @@ class Actions:
                 destination_if_match=_tags(file),
             )
             await namespace.move(context, self._principal, request)
-        if not self.dry_run:
             self.entries.forget(trees=False)
         self.steps.append(Step(spot.path, False, None if version is None else version.version))
 
@@ -272,14 +364,30 @@ class Actions:
                 "its directory has no trash, so the new file was left in place; move or delete it by hand"
             )
 
+    async def _trash_soon(self, file: Entry, spot: Spot, reports_refusal: bool) -> None:
+        if self.dry_run:
+            await self._trash(file, spot)
+            return
+        await self.wait_for(_subjects(file))
+        step, count = Step(spot.path, False, is_trashed=True), partial(self._count_overwritten, file)
+        change = _Change(spot.path, partial(self._remove, file), step, reports_refusal=reports_refusal, then=count)
+        self._queue(_subjects(file), change)
+
     async def _trash(self, file: Entry, spot: Spot) -> None:
         if not self.dry_run:
-            self._check_trash(Spot(file.path, file.chain))  # its directory may not have returned yet
-            unchanged = Preconditions(if_match=_tags(file))
-            await namespace.remove(self._context, self._principal, file.path, False, False, unchanged)
-            self.entries.forget(trees=False)
+            await self._remove(file)
         self.steps.append(Step(spot.path, False, is_trashed=True))
         self._count_overwritten(file)
+
+    async def _remove(self, file: Entry) -> None:
+        self._check_trash(Spot(file.path, file.chain))  # its directory may not have returned yet
+        unchanged = Preconditions(if_match=_tags(file))
+        await namespace.remove(self._context, self._principal, file.path, False, False, unchanged)
+        self.entries.forget(trees=False)
+
+
+def _subjects(entry: Entry) -> set[str]:
+    return {entry.path} | subjects_of_inode(entry.inode) | (subjects_of_item(entry.item) if entry.item else set())
 
 
 def _tags(entry: Entry) -> tuple[str, ...] | None:

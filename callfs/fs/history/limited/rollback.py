@@ -20,6 +20,7 @@ from callfs import paths
 from callfs.errors import BadRequest, Conflict, FileNotFound
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
+from callfs.fs.history.batch import subjects_of_item
 from callfs.fs.history.cursors import Pass, run_passes
 from callfs.fs.history.limited.actions import Actions
 from callfs.fs.history.limited.contents import known_edits
@@ -116,7 +117,7 @@ class LimitedRollback:
         )
         if self._actions.trash_new and not self._actions.dry_run:
             passes = (partial(self._visit_live, self._make_room), *passes)
-        return run_passes(passes, after)
+        return run_passes([partial(self._actions.batch.run_pass, each) for each in passes], after)
 
     async def _visit_traces(self, start: Position) -> AsyncGenerator[Position, None]:
         (last,) = start or ("",)
@@ -124,6 +125,7 @@ class LimitedRollback:
         async with aclosing(traces):
             async for last, found in traces:
                 if found is not None and paths.is_within(found[1].place.slot_path, self._path):
+                    await self._actions.wait_for(subjects_of_item(found[1]))
                     await (self._visit_move if found[0].cause is Cause.MOVED else self._visit_loss)(*found)
                 yield (last,)
 
@@ -231,6 +233,7 @@ class LimitedRollback:
             return False
         if not self._placements.contains(item.place.slot_path):
             return False
+        await self._actions.wait_for(subjects_of_item(item))
         if item.access is None or (not item.is_readable and is_earlier_content(item)):
             if selection.may_include(retained) and await self._holds_others_work(item.inode):
                 await self._report_hidden(item.place.chain)
