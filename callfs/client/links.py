@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Sequence
 from datetime import datetime
 from urllib.parse import quote
@@ -9,7 +10,7 @@ from urllib.parse import quote
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import BaseClient, json_request
 from callfs.client.connections import Request
-from callfs.client.errors import NotAFile
+from callfs.client.errors import BadRequest, NotAFile
 from callfs.client.values import Link, OwnLink, parse_own_link
 
 _LINKS = "/v1/links"
@@ -53,13 +54,25 @@ class LinkMethods(BaseClient):
             response = self._json(json_request("POST", f"{_LINKS}/generate", payload | {"kind": "download"}))
         return Link(response["url"], response["token"], datetime.fromisoformat(response["expires_at"]))
 
-    def links(self, *, all_users: bool = False) -> Sequence[OwnLink]:
+    def links(self, *, all_users: bool = False, path: ServerPath = "/") -> Sequence[OwnLink]:
         """
         Return the caller's links that are still usable, ordered by expiry time.
 
         :param all_users: whether to include those of all users. Only administrators can list them.
+        :param path: selects the links to this path and its descendants, including deleted ones. A link whose
+            target is no longer visible belongs to the root.
         """
-        return [parse_own_link(item) for item in self._pages(_LINKS, {"all": "true"} if all_users else {}, "links")]
+        query = {"all": "true"} if all_users else {}
+        if not (top := posixpath.normpath("/" + path_text(path).lstrip("/")).rstrip("/")):
+            return self._links(query)
+        try:
+            links = self._links(query | {"path": top})
+        except BadRequest:  # servers up to 0.5.0 refuse or ignore the parameter
+            links = self._links(query)
+        return [each for each in links if f"{each.path or each.deleted_path or ''}/".startswith(f"{top}/")]
+
+    def _links(self, query: dict[str, str]) -> list[OwnLink]:
+        return [parse_own_link(item) for item in self._pages(_LINKS, query, "links")]
 
     def link_address(self, link_id: str) -> str:
         """

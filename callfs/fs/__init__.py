@@ -13,6 +13,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``namespace``, ``relocation``: directories, removal, moves, and moves of content
 - ``listing``, ``search``, ``recent``, ``actions``, ``tree_reader``: list, filter and read directories
 - ``access``, ``entry_points``, ``grants``: permission checks, the paths of a user's grants, and changes to grants
+- ``subtree_ids``: finds the entries of a tree among the targets of many links or grants
 - ``leftovers``: releases the locks and uploads of ended credentials
 - ``readers/``: who gains and who loses access by a move, a copy or a change of privacy
 - ``publishing``: bucket policies, ACLs, and reads without credentials
@@ -23,7 +24,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``history_allowance``: the history that a quota allows
 - ``history_protection``: the period within which no shortage purges history
 - ``policies``: storage and history policies of directories
-- ``history/``, ``history_items``, ``history_order``: the trash, versions and rollback
+- ``history/``, ``history_items``, ``history_order``, ``history_sieve``: the trash, versions and rollback
 - ``devices``: names the keys that the history records
 - ``changes/``, ``feed_entries``, ``webhooks/``: the change feed and its subscribers
 - ``write_locks``: WebDAV locks

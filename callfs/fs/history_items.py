@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import FileNotFound
 from callfs.fs.history_order import newest_first
+from callfs.fs.history_sieve import Sieve
 from callfs.fs.prefetch import Prefetched
 from callfs.metadata.history.access import ItemAccess, access_to_item
 from callfs.metadata.history.items import (
@@ -180,7 +181,12 @@ class ItemReader:
         return await self._facts.run(partial(newest_file, self._facts, item.inode, item.retained.file_id))
 
     async def scan(
-        self, path: str, recursive: bool, after: Position = (), with_hidden: bool = False
+        self,
+        path: str,
+        recursive: bool,
+        after: Position = (),
+        with_hidden: bool = False,
+        sieve: Sieve | None = None,
     ) -> AsyncGenerator[tuple[Position, FoundItem | None], None]:
         """
         Yield each position with its item, if that is visible.
@@ -189,6 +195,7 @@ class ItemReader:
         the order of the paths that they had when they were retained.
 
         :param with_hidden: whether to include the items below the path that the principal may not see.
+        :param sieve: omits some of the items below the path.
         """
         part, last = after or (_AT, "")
         if part == _AT:
@@ -200,25 +207,26 @@ class ItemReader:
             self._records(BY_PATH, await self._prefixes_below(path) if recursive else (), last)
         ) as below:
             async for record in below:
-                item = await self._below(path, record.value)
+                item = await self._below(path, record.value, sieve)
                 yield (_BELOW, record.name), item if item and (with_hidden or self._is_visible(item)) else None
 
     async def scan_by_time(
-        self, path: str, is_wanted: Callable[[Inode], bool], after: Position = ()
+        self, path: str, sieve: Sieve, after: Position = ()
     ) -> AsyncGenerator[tuple[Position, FoundItem | None], None]:
         """Like a recursive :meth:`scan`, but newest first. It examines the items of all paths."""
         async with aclosing(newest_first(self._metadata, self._now, after[0] if after else "")) as tops:
             async for top in tops:
-                item = await self._within(path, top) if is_wanted(top) else None
+                item = await self._within(path, top, sieve)
                 yield (paths.name(top.path),), item if item and self._is_visible(item) else None
 
-    async def _within(self, path: str, top: Inode) -> FoundItem | None:
+    async def _within(self, path: str, top: Inode, sieve: Sieve) -> FoundItem | None:
         """Return an item if it is below a path, or else the version of the path that it is or contains."""
-        whole = await self._entry(top, "")
-        for base in () if whole is None else dict.fromkeys(self._paths_of(whole)):
+        if not sieve.may_be_listed(top) or (whole := await self._entry(top, "")) is None:
+            return None
+        for base in dict.fromkeys(self._paths_of(whole)):
             if paths.is_within(path, base) and (item := await self._version_of(path, top, path[len(base) :])):
                 return item
-        return await self._below(path, top)
+        return self._placed_below(path, top, whole, sieve)
 
     async def traces(
         self,
@@ -294,12 +302,18 @@ class ItemReader:
         item = await self._entry(top, relative)
         return item.at(path) if item and self._is_visible(item) and path in self._paths_of(item) else None
 
-    async def _below(self, directory: str, top: Inode) -> FoundItem | None:
+    async def _below(self, directory: str, top: Inode, sieve: Sieve | None = None) -> FoundItem | None:
         """Return an item under its best path within a directory, unless it is a version of the directory's path."""
-        item = await self._entry(top, "")
-        if item is None or directory in self._paths_of(item):
+        item = await self._entry(top, "") if sieve is None or sieve.may_be_listed(top) else None
+        return None if item is None else self._placed_below(directory, top, item, sieve)
+
+    def _placed_below(self, directory: str, top: Inode, item: FoundItem, sieve: Sieve | None) -> FoundItem | None:
+        if directory in (known := self._paths_of(item)):
             return None
-        return next((item.at(each) for each in self._paths_of(item) if paths.is_within(each, directory)), None)
+        placed = next((item.at(each) for each in known if paths.is_within(each, directory)), None)
+        if sieve is not None and (placed is None or placed.access is None):
+            sieve.note_unlisted(top, item.place)
+        return placed
 
     def _paths_of(self, item: FoundItem) -> Sequence[str]:
         place = item.place

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from posixpath import normpath
 
 import click
 from click.core import ParameterSource
@@ -170,12 +169,7 @@ def _revoke(client: Client, link: OwnLink) -> OwnLink:
 
 def _select(client: Client, path: str, link_id: str | None, all_users: bool) -> list[OwnLink]:
     """Return the links for a path and its descendants. Links without a visible path belong to the root."""
-    prefix = f"{normpath(path).rstrip('/')}/"
-    links = [
-        own
-        for own in client.links(all_users=all_users)
-        if f"{own.path or own.deleted_path or ''}/".startswith(prefix)
-    ]
+    links = list(client.links(all_users=all_users, path=path))
     if link_id is not None and not (links := [own for own in links if own.id == link_id]):
         raise LinkNotFound(f"there is no link with the ID {link_id}; 'callfs share --list --json' shows the IDs")
     return links

@@ -159,7 +159,7 @@ class History:
         if recursive and paths.is_within(principal.scope, path):
             path = principal.scope
         search, by_time = self._search(principal, path), by_time and recursive
-        scan = partial(search.scan, path, recursive, by_time=(kinds or HISTORY_KINDS) if by_time else None)
+        scan = partial(search.scan, path, recursive, kinds=kinds or HISTORY_KINDS, by_time=by_time)
         return await self._page(f"newest {path}" if by_time else f"list {path}", scan, kinds, cursor, limit)
 
     def is_protected(self, item: Item) -> bool:

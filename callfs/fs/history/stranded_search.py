@@ -13,8 +13,9 @@ from callfs import paths
 from callfs.errors import FileNotFound
 from callfs.fs.history.stranded import StrandedFile, StrandedFiles, may_be_stranded
 from callfs.fs.history_items import FoundItem, Position
+from callfs.fs.history_sieve import Sieve
 from callfs.grants import settings_of
-from callfs.metadata.history.items import HIDDEN_DIRECTORIES, Kind, is_version, retained_of
+from callfs.metadata.history.items import HIDDEN_DIRECTORIES, HISTORY_KINDS, Kind, is_version, retained_of
 from callfs.metadata.history.lineage import lineage_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode, Level, Principal
@@ -38,12 +39,18 @@ class StrandedSearch:
         self._reader = self._files.reader
 
     async def scan(
-        self, path: str, recursive: bool, after: Position = (), by_time: Collection[Kind] | None = None
+        self,
+        path: str,
+        recursive: bool,
+        after: Position = (),
+        kinds: Collection[Kind] = HISTORY_KINDS,
+        by_time: bool = False,
     ) -> Scan:
         """
         Yield the visible items and the stranded files of a path, like ``ItemReader.scan``.
 
-        :param by_time: the kinds of interest, for the order of ``ItemReader.scan_by_time``.
+        :param kinds: the kinds of interest. Items of other kinds may be omitted.
+        :param by_time: selects the order of ``ItemReader.scan_by_time``.
         """
 
         def if_wanted(file: FoundItem | None) -> FoundItem | None:
@@ -53,7 +60,7 @@ class StrandedSearch:
         # Within a directory that shuts the principal out, a file may have had any other path when it was deleted.
         outer = await self._outermost_unseen(path)
         if after[:1] != (_AROUND,):
-            async with aclosing(self._scan(path, recursive, after, by_time)) as scan:
+            async with aclosing(self._scan(path, recursive, after, kinds, by_time)) as scan:
                 async for position, item in scan:
                     if isinstance(item, StrandedFile):
                         yield position, if_wanted(item) if outer == path else None
@@ -61,7 +68,7 @@ class StrandedSearch:
                         yield position, item
             after = ()
         if outer != path:
-            async with aclosing(self._scan(outer, True, after[1:])) as scan:
+            async with aclosing(self._scan(outer, True, after[1:], (), by_time=False)) as scan:
                 async for position, item in scan:
                     yield (_AROUND, *position), if_wanted(item)
 
@@ -107,17 +114,18 @@ class StrandedSearch:
                 yield (after := page[-1].path), None
 
     async def _scan(
-        self, path: str, recursive: bool, after: Position, by_time: Collection[Kind] | None = None
+        self, path: str, recursive: bool, after: Position, kinds: Collection[Kind], by_time: bool
     ) -> Scan:
         if after[:1] == (_IN_TREE,):
             tree, last, after = after[1], after[2], after[3:]
             async with aclosing(self._within(tree, last)) as files:
                 async for last, file in files:
                     yield (_IN_TREE, tree, last, *after), file
-        if by_time is None:
-            items = self._reader.scan(path, recursive, after)
+        sieve = Sieve(self._principal, path, lambda top: self._is_of_interest(top, kinds))
+        if by_time:
+            items = self._reader.scan_by_time(path, sieve, after)
         else:
-            items = self._reader.scan_by_time(path, lambda top: self._is_of_interest(top, by_time), after)
+            items = self._reader.scan(path, recursive, after, sieve=sieve)
         async with aclosing(items):
             async for position, item in items:
                 visible = item if item and item.access else None

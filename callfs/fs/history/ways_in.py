@@ -18,6 +18,7 @@ from callfs.fs.grants import reported_principal
 from callfs.fs.history.stranded_owners import stranded_owners
 from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.fs.links.shared import SharedLinks
+from callfs.fs.subtree_ids import FEW_LOOKUPS, TRASH, ids_within
 from callfs.grants import ANYONE, USER, check_subject, settings_of, subjects_of
 from callfs.metadata.decisions.namespace.grants import SHARED
 from callfs.metadata.decisions.namespace.retained_access import RevokeRetained
@@ -26,6 +27,7 @@ from callfs.metadata.records import SEPARATOR
 from callfs.model import Inode, Level, Link, LinkKind, Principal
 from callfs.permissions import check_scope
 from callfs.publishing import publication_of
+from callfs.runtime.in_flight import map_in_order
 
 WayKind = Literal["grant", "link", "policy", "acl", "private", "owner"]
 
@@ -113,13 +115,21 @@ def ways_of(inode: Inode, links: LinkIndex) -> Iterator[WayIn]:
         yield WayIn("policy", inode.path, ANYONE, Level.READ)
 
 
-async def holders(metadata: IMetadataStore, links: LinkIndex, subjects: Sequence[str] = ()) -> list[Inode]:
-    """Return all inodes that have a link or a grant, optionally for given subjects. This takes one query each."""
+async def holders(
+    metadata: IMetadataStore, links: LinkIndex, subjects: Sequence[str] = (), only_deleted: bool = False
+) -> list[Inode]:
+    """
+    Return the inodes that have a link or a grant, optionally for given subjects.
+
+    :param only_deleted: allows omitting the live ones, which otherwise take one query each.
+    """
     ids = set(links.by_target)
     for prefix in [subject + SEPARATOR for subject in subjects] or [""]:
         async for record in SHARED.read_all(metadata, prefix):
             ids.add(record.name.rpartition(SEPARATOR)[2])
-    return [inode for inode_id in sorted(ids) if (inode := await metadata.get_by_id(inode_id)) is not None]
+    if only_deleted and len(ids) > FEW_LOOKUPS:
+        ids &= await ids_within(metadata, TRASH, len(ids)) or ids
+    return [inode for inode in await map_in_order(sorted(ids), metadata.get_by_id) if inode is not None]
 
 
 class TrashAccess:
@@ -146,7 +156,7 @@ class TrashAccess:
         links = LinkIndex([link async for link in self._links.unexpired() if user in (None, link.created_by)])
         items = [
             await reader.at_hidden_path(inode.path)
-            for inode in await holders(context.metadata, links, subjects)
+            for inode in await holders(context.metadata, links, subjects, only_deleted=True)
             if paths.is_hidden(inode.path)
         ]
         # No index has the policies of buckets.

@@ -17,6 +17,7 @@ from callfs.fs.links.allowance import LinkAllowance
 from callfs.fs.links.creator import as_seen_by, closed_for_older_link, is_by_admin, is_lasting
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.links.use import LinkUse
+from callfs.fs.subtree_ids import FEW_LOOKUPS, TRASH, ids_within
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import RecordLinkPrivacy, RevokeLink
 from callfs.metadata.decisions.link_uses import is_overbooked
@@ -38,10 +39,12 @@ from callfs.model import (
 )
 from callfs.permissions import Access
 from callfs.runtime.deferreds import Mutex, returns_deferred
+from callfs.runtime.in_flight import map_in_order
 from callfs.storage.context import microseconds
 from callfs.storage.placement.rules import backend_type
 
 PAGE_SIZE = 1000
+_WALK_FACTOR = 8
 _NO_SUCH_ID = "you have no link with this ID"
 _UPGRADE_REQUIRED = "this feature is unavailable until all nodes run the same version of CallFS"
 
@@ -239,35 +242,70 @@ class SharedLinks:
         return opened
 
     async def usable_links(
-        self, principal: Principal, of_everyone: bool = False, after: tuple[int, bytes] = (0, b"")
+        self,
+        principal: Principal,
+        of_everyone: bool = False,
+        after: tuple[int, bytes] = (0, b""),
+        below: str = paths.ROOT,
     ) -> AsyncIterator[ListedLink]:
         """
         Yield the links that the principal can revoke and that are neither used up nor expired, ordered by expiry.
 
         :param of_everyone: whether to yield the links of all users.
         :param after: the expiry and token hash of the last link on the previous page.
+        :param below: the path at or below which the principal must see the target, also if that is deleted.
         :raises callfs.errors.PermissionDenied: ``of_everyone`` is set and the principal is not an administrator.
         """
         if of_everyone and not principal.is_admin:
             raise PermissionDenied("only administrators can list the links of all users")
-        context = self._context
+        context, user = self._context, ANY_CREATOR if of_everyone else principal.user
         trash = ItemReader(context.metadata, principal, context.now())
-        async for link in self.unexpired(ANY_CREATOR if of_everyone else principal.user, after):
-            inode = await context.metadata.get_by_id(link.inode_id)
-            if inode is not None and _key_covers(principal, link, await self._last_path(inode)):
-                path = deleted_path = None
-                if paths.is_hidden(inode.path):
-                    if (item := await trash.at_hidden_path(inode.path)) is not None:
-                        deleted_path = item.path
-                elif (readable := await as_seen_by(context, principal, inode)) is not None:
-                    path = readable.path
-                yield ListedLink(link, self.lifetime.end_of(link), inode.type, path, deleted_path)
+        misses, walk_at = 0, FEW_LOOKUPS
+        candidates = self.unexpired(user, after)
+        while (link := await anext(candidates, None)) is not None:
+            listed = await self._listed(principal, link, trash)
+            if listed and paths.is_within(listed.path or listed.deleted_path or paths.ROOT, below):
+                yield listed
+            elif below != paths.ROOT and (misses := misses + 1) == walk_at:
+                # Most links seem to lead elsewhere. A walk may cost several times what they have cost so far.
+                walk_at *= _WALK_FACTOR
+                if (ids := await self._target_ids(below, walk_at)) is not None:
+                    candidates, walk_at = self._unexpired(self._stored_to(ids, user, _position(link))), 0
 
-    async def unexpired(self, user: str = ANY_CREATOR, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
+    async def _listed(self, principal: Principal, link: Link, trash: ItemReader) -> ListedLink | None:
+        inode = await self._context.metadata.get_by_id(link.inode_id)
+        if inode is None or not _key_covers(principal, link, await self._last_path(inode)):
+            return None
+        path = deleted_path = None
+        if paths.is_hidden(inode.path):
+            if (item := await trash.at_hidden_path(inode.path)) is not None:
+                deleted_path = item.path
+        elif (readable := await as_seen_by(self._context, principal, inode)) is not None:
+            path = readable.path
+        return ListedLink(link, self.lifetime.end_of(link), inode.type, path, deleted_path)
+
+    async def _target_ids(self, path: str, lookups: int) -> set[str] | None:
+        """Return the IDs of all entries that may be listed at or below a path; see :func:`ids_within`."""
+        top = await self._context.metadata.get(path)
+        return await ids_within(self._context.metadata, TRASH if top is None else (top.id, *TRASH), lookups)
+
+    async def _stored_to(self, ids: set[str], user: str, after: tuple[int, bytes]) -> AsyncIterator[Link]:
+        """Like :meth:`_stored`, but only the links to some inodes."""
+        targets, found = list(ids), list[Link]()
+        for start in range(0, len(targets), PAGE_SIZE):
+            page = await self._context.metadata.links_to(targets[start : start + PAGE_SIZE])
+            found += (each for each in page if user in (ANY_CREATOR, each.created_by) and _position(each) > after)
+        for link in sorted(found, key=_position):
+            yield link
+
+    def unexpired(self, user: str = ANY_CREATOR, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
         """Yield the links that have uses left, and that have ended neither by time nor with their key."""
+        return self._unexpired(self._stored(user, after))
+
+    async def _unexpired(self, stored: AsyncIterator[Link]) -> AsyncIterator[Link]:
         context, now = self._context, self._context.credential_time()
         has_key: dict[str | None, bool] = {None: True}
-        async for link in self._stored(user, after):
+        async for link in stored:
             key_id = link.terms.key_id
             if key_id not in has_key:
                 has_key[key_id] = await context.users.resolve(link.created_by, key_id) is not None
@@ -304,9 +342,12 @@ class SharedLinks:
 
     async def revoke_of(self, user: str) -> None:
         """Revoke every link of a user."""
-        async for link in self._stored(user):
+
+        async def revoke(link: Link) -> None:
             with suppress(LinkNotFound):  # another node was faster
                 await self.revoke(Principal(user), link_id(link))
+
+        await map_in_order(self._stored(user), revoke)
 
     @returns_deferred
     async def revoke_all(self, users: Iterable[str]) -> None:
@@ -374,6 +415,10 @@ class SharedLinks:
             return inode.path
         chain = await self._context.metadata.get_chain(inode.path)
         return original_path(chain) if chain[-1].id == inode.id else None
+
+
+def _position(link: Link) -> tuple[int, bytes]:
+    return link.expires_at, link.token_hash
 
 
 def _key_covers(principal: Principal, link: Link, path: str | None) -> bool:

@@ -43,6 +43,7 @@ _LISTING = "links"
 _CHUNK_BYTES = 64 * 1024
 _ID = {"id": "From GET /v1/links."}
 _ALL = Parameter("all", "List the links of all users. For administrators only.", bool)
+_BELOW = Parameter("path", "List only the links to this path and its descendants, including deleted ones.")
 
 
 class LinkOrder(JsonBody, frozen=True, kw_only=True):
@@ -190,11 +191,12 @@ class LinkResource:
             include_private = not is_explicit((await session.access(path)).chain)
         return LinkTerms(kind=LinkKind.FOLDER, max_uses=uses, omits_private=not include_private)
 
-    @route(router, "/v1/links", parameters=(_ALL, LIMIT, CURSOR))
+    @route(router, "/v1/links", parameters=(_ALL, _BELOW, LIMIT, CURSOR))
     @Operation("listLinks", "links", errors=(400, 403), returns=OwnLinks)
     async def list_links(self, request: Request) -> Response:
         """List the caller's links that can still be used."""
-        found = self._links.usable_links(request.principal, _ALL.of(request), _position(CURSOR.of(request)))
+        after, below = _position(CURSOR.of(request)), paths.canonical(_BELOW.of(request) or paths.ROOT)
+        found = self._links.usable_links(request.principal, _ALL.of(request), after, below)
         chunks = _document(found, LIMIT.of(request))
         # Fetch the first chunk now, so that an error can still become the response.
         first = await anext(chunks)

@@ -1,0 +1,38 @@
+"""
+Narrows down many inode IDs to those in some trees, without looking each one up.
+
+No index leads from a directory to the links and grants below it. A walk reads an entry much faster than a lookup by
+ID does, so a list walks the trees unless they are far larger than the number of lookups that this saves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from callfs import paths
+from callfs.metadata.history.items import HIDDEN_DIRECTORIES
+from callfs.metadata.interfaces import IMetadataStore
+
+TRASH = tuple(HIDDEN_DIRECTORIES.values())
+"""The IDs of the directories with all retained entries. Unlike their index, these are complete in every format."""
+FEW_LOOKUPS = 32
+"""The number of lookups that are not worth a walk."""
+
+_ENTRIES_PER_LOOKUP = 8
+_PAGE_SIZE = 1000
+
+
+async def ids_within(metadata: IMetadataStore, top_ids: Iterable[str], lookups: int) -> set[str] | None:
+    """Return the IDs of some inodes and their descendants, or ``None`` if that costs more than ``lookups`` do."""
+    found: set[str] = set()
+    for top_id in top_ids:
+        found.add(top_id)
+        after = ""
+        while page := await metadata.walk_below(top_id, after, _PAGE_SIZE):
+            found.update(each.id for each in page)
+            # A walk does not enter a directory whose path is too long.
+            is_too_deep = any(each.is_directory and paths.is_too_long(each.path) for each in page)
+            if is_too_deep or len(found) > lookups * _ENTRIES_PER_LOOKUP:
+                return None
+            after = page[-1].path
+    return found
