@@ -21,6 +21,7 @@ from callfs.metadata.feed import Change, ChangeKind
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import SEPARATOR
 from callfs.model import Principal
+from callfs.runtime.in_flight import map_in_order
 
 _MIN_CACHED_GRANTS = 16
 _MAX_CACHED_PRINCIPALS = 64
@@ -78,8 +79,7 @@ async def candidates_of(metadata: IMetadataStore, principal: Principal) -> Candi
         # The cursor must precede everything that is read, so read the grants again.
         start, ids = await latest_cursor(metadata), await _directory_ids(metadata, subjects)
     found = [] if principal.scope == paths.ROOT else [principal.scope]
-    for directory_id in ids:
-        directory = await metadata.get_by_id(directory_id)
+    for directory in await map_in_order(ids, metadata.get_by_id):
         if directory is not None and paths.is_addressable(directory.path) and not paths.is_hidden(directory.path):
             found.append(directory.path)
     candidates = Candidates(found)

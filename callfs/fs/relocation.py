@@ -21,7 +21,8 @@ from callfs.metadata.storage.stored import S3, Goal, coded_form, form_of, record
 from callfs.model import Inode, LocalPlacement, Principal
 from callfs.paths import ROOT, is_hidden
 from callfs.permissions import owns
-from callfs.runtime.deferreds import MAX_CONCURRENT, gather_all, returns_deferred
+from callfs.runtime.deferreds import MAX_CONCURRENT, returns_deferred
+from callfs.runtime.in_flight import map_in_order
 from callfs.storage.cluster_state import read_cluster
 from callfs.storage.content.executor import Change, change_layout, layout_of
 from callfs.storage.content.new_content import Coding, coded_placement
@@ -108,8 +109,7 @@ class Relocation:
             relocated = 0
             async for page in self._pages():
                 pending = [inode for inode in page if self._pins(inode) is not None]
-                for start in range(0, len(pending), MAX_CONCURRENT):
-                    await gather_all([self._relocate(inode) for inode in pending[start : start + MAX_CONCURRENT]])
+                await map_in_order(pending, self._relocate, MAX_CONCURRENT)
                 relocated += len(pending)
             if not relocated:
                 return

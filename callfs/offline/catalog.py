@@ -37,6 +37,7 @@ from callfs.offline.generation import CLUSTER, METADATA, NoBackup
 from callfs.offline.keys import BackupKeys
 from callfs.offline.reporting import Total
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.in_flight import map_in_order
 from callfs.storage.display import ExportedPaths, displayed
 
 _PAGE_SIZE = 128
@@ -337,7 +338,7 @@ class StoreCatalog:
         else:
             # Stores do not list a directory that is too deep for a request.
             page = await self._store.walk_below(directory.id, after, _PAGE_SIZE)
-        records = [await self._record(each) for each in page if each.parent_id == directory.id]
+        records = await map_in_order([each for each in page if each.parent_id == directory.id], self._record)
         return records, page[-1].path if page else None
 
     @returns_deferred

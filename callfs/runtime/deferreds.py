@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextvars import copy_context
 from typing import Any, Generic, ParamSpec, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred, DeferredList, DeferredLock, gatherResults, succeed
+from twisted.internet.defer import CancelledError, Deferred, DeferredList, DeferredLock, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -341,18 +341,3 @@ async def gather_all(work: Sequence[Deferred[T]]) -> list[T]:
 
 MAX_CONCURRENT = 4
 """Maximum concurrency of background work, which must leave threads free for requests."""
-
-
-async def run_in_batches(items: Sequence[T], action: Callable[[T], Deferred[bool]]) -> list[T]:
-    """
-    Call ``action`` on each item, :data:`MAX_CONCURRENT` at a time.
-
-    :param action: returns whether it succeeded. It must never fail.
-    :return: the items for which the action succeeded.
-    """
-    done: list[T] = []
-    for start in range(0, len(items), MAX_CONCURRENT):
-        batch = items[start : start + MAX_CONCURRENT]
-        outcomes = await gatherResults([action(item) for item in batch], consumeErrors=True)
-        done += [item for item, outcome in zip(batch, outcomes, strict=True) if outcome]
-    return done

@@ -13,6 +13,7 @@ from callfs.metadata.commands import AbandonBlobs
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobPlacement, BlobRef, LocalPlacement
 from callfs.runtime.failure_log import log_failed
+from callfs.runtime.in_flight import map_in_order
 from callfs.storage.context import StorageContext
 
 _END_OF_TIME = 2**53
@@ -42,9 +43,9 @@ async def discard(context: StorageContext, copy: BlobRef) -> None:
 
 async def discard_all(context: StorageContext, blobs: Iterable[BlobRef]) -> None:
     """Delete every stored blob of committed content. See :func:`discard`."""
-    for blob in blobs:
-        for stored in blob.stored_blobs():
-            await discard(context, stored)
+    await map_in_order(
+        [stored for blob in blobs for stored in blob.stored_blobs()], lambda each: discard(context, each)
+    )
 
 
 async def is_condemned(metadata: IMetadataStore, blob_id: str) -> bool:

@@ -45,6 +45,7 @@ from callfs.metadata.features import Feature, require
 from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
 from callfs.permissions import Access, check_scope, may_read_entry
 from callfs.runtime.deferreds import gather_all
+from callfs.runtime.in_flight import map_in_order
 
 T = TypeVar("T")
 
@@ -238,9 +239,8 @@ class Buckets:
         The directories of one depth are pruned concurrently, which lets the store commit them together.
         """
         chains_by_depth: defaultdict[int, dict[str, Sequence[Inode]]] = defaultdict(dict)
-        for group in _in_groups(directories):
-            for chain in await gather_all([self._context.metadata.get_chain(path) for path in group]):
-                chains_by_depth[len(chain)][chain[-1].id] = chain
+        for chain in await map_in_order(directories, self._context.metadata.get_chain, _CONCURRENT_PRUNES):
+            chains_by_depth[len(chain)][chain[-1].id] = chain
         while chains_by_depth:
             deepest = chains_by_depth.pop(max(chains_by_depth)).values()
             for chains in _in_groups([chain for chain in deepest if is_prunable(chain[-1])]):

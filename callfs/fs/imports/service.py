@@ -10,7 +10,6 @@ from itertools import groupby
 from typing import cast
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
 
 from callfs import paths
 from callfs.backends.interfaces import BlobDamaged, IPartialUploadStore
@@ -41,7 +40,7 @@ from callfs.metadata.features import Feature, require
 from callfs.metadata.system_attributes import IMPORTED, of_content
 from callfs.metadata.user_attributes import with_changes
 from callfs.model import NO_PRECONDITIONS, ROOT_USER, Inode, Preconditions, Principal
-from callfs.runtime.deferreds import gather_all
+from callfs.runtime.in_flight import map_in_order
 from callfs.sharing import Intent, is_private, own_sharing
 from callfs.storage.content.copy_blob import iter_chunks
 from callfs.telemetry import tracing
@@ -68,11 +67,7 @@ class Imports:
     async def inspect(self, targets: Sequence[str]) -> list[Existing | None]:
         """Return the entry at each path, or ``None`` if there is none."""
         self._check(targets)
-        found: list[Inode | None] = []
-        for start in range(0, len(targets), _MAX_CONCURRENT):
-            found += await gather_all(
-                [self._context.metadata.get(path) for path in targets[start : start + _MAX_CONCURRENT]]
-            )
+        found = await map_in_order(targets, self._context.metadata.get, _MAX_CONCURRENT)
         return [None if inode is None else _describe(inode) for inode in found]
 
     async def execute(self, operations: Sequence[Operation]) -> list[Result]:
@@ -81,26 +76,23 @@ class Imports:
         results: dict[int, Result] = {}
         failed: list[str] = []
 
-        async def work(pending: list[int]) -> None:
-            while pending:
-                operation = operations[index := pending.pop()]
-                try:
-                    if any(paths.is_within(operation.path, directory) for directory in failed):
-                        raise Conflict(f"a directory above {operation.path} could not be created")
-                    results[index] = _describe(await self._execute(operation))
-                except CallFSError as error:
-                    results[index] = error
-                    if isinstance(operation, MakeDirectory):
-                        failed.append(operation.path)
+        async def attempt(index: int) -> None:
+            operation = operations[index]
+            try:
+                if any(paths.is_within(operation.path, directory) for directory in failed):
+                    raise Conflict(f"a directory above {operation.path} could not be created")
+                results[index] = _describe(await self._execute(operation))
+            except CallFSError as error:
+                results[index] = error
+                if isinstance(operation, MakeDirectory):
+                    failed.append(operation.path)
 
         def stage(index: int) -> int:
             operation = operations[index]
             return operation.path.count("/") if isinstance(operation, MakeDirectory) else paths.MAX_PATH_BYTES
 
         for _, group in groupby(sorted(range(len(operations)), key=stage), stage):
-            pending = list(group)[::-1]
-            workers = range(min(len(pending), _MAX_CONCURRENT))
-            await gather_all([Deferred.fromCoroutine(work(pending)) for _ in workers])
+            await map_in_order(group, attempt, _MAX_CONCURRENT)
         return [results[index] for index in range(len(operations))]
 
     async def store_stream(self, operation: Store, body: AsyncIterator[bytes], sha256: bytearray) -> Existing:

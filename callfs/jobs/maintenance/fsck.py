@@ -12,8 +12,6 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 
-from twisted.internet.defer import Deferred, FirstError, gatherResults
-
 from callfs.backends.crc_hasher import hasher_for
 from callfs.backends.interfaces import IMPOSSIBLE_SIZE, BlobDamaged, BlobMissing, IBlobBackend, IBlobReader
 from callfs.encryption.keys import Keyring
@@ -26,6 +24,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import INLINE, BlobRef, ErasurePlacement, Inode, S3Placement
 from callfs.runtime.deferreds import MAX_CONCURRENT
+from callfs.runtime.in_flight import map_in_order
 from callfs.storage.content.inline import open_inline_content
 from callfs.storage.context import microseconds
 from callfs.storage.discard import is_condemned
@@ -295,11 +294,7 @@ class ConsistencyCheck:
 
     async def _check_blobs(self, blobs: Sequence[BlobRef]) -> list[tuple[FindingKind, str] | None]:
         """Check blobs concurrently, because each blob that is not on this node's disk costs a request."""
-        checks = [Deferred.fromCoroutine(self._check_blob(blob)) for blob in blobs]
-        try:
-            return await gatherResults(checks, consumeErrors=True)
-        except FirstError as error:
-            error.subFailure.raiseException()
+        return await map_in_order(blobs, self._check_blob)
 
     async def _check_blob(self, blob: BlobRef) -> tuple[FindingKind, str] | None:
         if blob.placement != INLINE and not is_local(blob.placement, self._instance_id, self._backends):

@@ -19,8 +19,9 @@ from callfs.jobs.backup_lease import BackupLeaseWatch
 from callfs.metadata.commands import DropGarbage
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Garbage
-from callfs.runtime.deferreds import returns_deferred, run_in_batches
+from callfs.runtime.deferreds import MAX_CONCURRENT, returns_deferred
 from callfs.runtime.failure_log import log_failed
+from callfs.runtime.in_flight import filter_in_order
 from callfs.storage.placement.rules import LOCAL_BACKEND
 from callfs.telemetry.metrics import Metrics
 
@@ -112,7 +113,7 @@ class GarbageQueue:
         # Read the lease after the page. A backup that starts later cannot reference anything on the page.
         if not batch or await self.is_paused():
             return False
-        deleted = await run_in_batches(batch, self._delete)
+        deleted = await filter_in_order(batch, self._delete, MAX_CONCURRENT)
         if deleted:
             await self._metadata.apply(DropGarbage(at=self._now(), ids=tuple(row.id for row in deleted)))
             self._metrics.garbage_deleted(self._name, len(deleted))

@@ -32,8 +32,9 @@ from callfs.ids import UploadCount, blob_created_at, is_blob_id
 from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.metadata.commands import Condemn, ForgetCondemned
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.runtime.deferreds import returns_deferred, run_in_batches
+from callfs.runtime.deferreds import MAX_CONCURRENT, returns_deferred
 from callfs.runtime.failure_log import log_failed
+from callfs.runtime.in_flight import filter_in_order, map_in_order
 from callfs.storage.alarms import Alarms
 from callfs.storage.context import microseconds
 from callfs.storage.finding_codes import Code, Kind, about
@@ -115,7 +116,9 @@ async def find_orphans(blob_ids: Sequence[str], backend: IBlobBackend, metadata:
         return True
 
     referenced = await metadata.named_blobs(blob_ids)
-    return await run_in_batches([blob_id for blob_id in blob_ids if blob_id not in referenced], exists)
+    return await filter_in_order(
+        [blob_id for blob_id in blob_ids if blob_id not in referenced], exists, MAX_CONCURRENT
+    )
 
 
 async def quarantined_ids(backend: IBlobBackend) -> frozenset[str]:
@@ -140,8 +143,7 @@ async def restore_referenced(backend: IBlobBackend, metadata: IMetadataStore, me
     while page := await backend.list_set_aside(after, PAGE_SIZE):
         after = page[-1].id
         referenced = sorted(await metadata.named_blobs([blob.id for blob in page]))
-        for blob_id in referenced:
-            await backend.put_back(blob_id)
+        await map_in_order(referenced, backend.put_back, MAX_CONCURRENT)
         if referenced:
             restored += referenced
             metrics.sweep_blobs("put_back", len(referenced))
@@ -395,6 +397,6 @@ async def condemn_and_quarantine(
 
     condemned = await metadata.apply(Condemn(at=at, blob_ids=tuple(blob_ids)))
     metrics.sweep_blobs("condemned", len(condemned.ids))
-    quarantined = await run_in_batches(condemned.ids, quarantine)
+    quarantined = await filter_in_order(condemned.ids, quarantine, MAX_CONCURRENT)
     metrics.sweep_blobs("set_aside", len(quarantined))
     return quarantined

@@ -21,7 +21,8 @@ from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.storage.stored import COPIES, S3, Goal, stored_of
 from callfs.model import BlobPlacement, BlobRef, Inode, LocalPlacement
 from callfs.paths import ELLIPSIS
-from callfs.runtime.deferreds import MAX_CONCURRENT, gather_all, returns_deferred
+from callfs.runtime.deferreds import MAX_CONCURRENT, returns_deferred
+from callfs.runtime.in_flight import map_in_order
 from callfs.storage.cluster_state import ALIVE_SECONDS, probe_cluster
 from callfs.storage.content.executor import Change, change_layout, layout_of
 from callfs.storage.content.read import Unreadable
@@ -102,9 +103,7 @@ async def drain_batch(
         raise BadRequest(f"unknown instance {instance_id!r}; 'callfs node list' shows the known ones")
     is_marked = instance_id in cluster.nodes and cluster.nodes[instance_id].is_draining
     closing = not is_marked and await mark_draining(context, instance_id, True)
-    outcomes: list[_Outcome] = []
-    for start in range(0, len(page), MAX_CONCURRENT):
-        outcomes += await gather_all([drain.move_piece(*each) for each in page[start : start + MAX_CONCURRENT]])
+    outcomes = await map_in_order(page, lambda each: drain.move_piece(*each), MAX_CONCURRENT)
     if any(outcome.moved for outcome in outcomes):
         context.on_garbage_queued()
         context.on_replication_queued()

@@ -13,7 +13,8 @@ from callfs.metadata.features import Feature, require
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import ROOT_INODE_ID, ErasurePlacement, Inode, Shard
 from callfs.paths import ELLIPSIS
-from callfs.runtime.deferreds import returns_deferred, run_in_batches
+from callfs.runtime.deferreds import MAX_CONCURRENT, returns_deferred
+from callfs.runtime.in_flight import filter_in_order
 from callfs.storage.context import StorageContext
 from callfs.storage.display import display_path
 from callfs.storage.marks import mark
@@ -193,5 +194,5 @@ async def _probe_shards(context: StorageContext, shards: tuple[Shard, ...]) -> t
             unreachable.add(shard.id)
         return True
 
-    await run_in_batches(shards, probe)
+    await filter_in_order(shards, probe, MAX_CONCURRENT)
     return bad_ids, unreachable

@@ -15,11 +15,9 @@ from contextlib import asynccontextmanager, closing, suppress
 from functools import cached_property, partial
 from itertools import islice
 from pathlib import Path
-from typing import Any
 
-from twisted.internet.defer import Deferred, DeferredList, DeferredLock
+from twisted.internet.defer import DeferredLock
 from twisted.internet.task import LoopingCall
-from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import BlobDamaged, BlobMissing
 from callfs.errors import CallFSError, ContentLost
@@ -32,6 +30,7 @@ from callfs.offline.catalog import File, blobs_needed
 from callfs.offline.generation import CLUSTER, history
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.in_flight import map_in_order
 from callfs.storage.context import StorageContext
 
 SetLease = Callable[[str, bool], Awaitable[None]]
@@ -157,18 +156,12 @@ class ClusterBackup(UnfinishedBackup):
         await (renew_lease if is_held else release_lease)(self._context.metadata, name, self._context.now())
 
     async def _add_files(self, files: list[File]) -> None:
-        pending = iter(files)
+        async def add(file: File) -> None:
+            if not await self._add_file(file.inode, file.path):
+                self.lost.append(file.path)
 
-        async def work() -> None:
-            for file in pending:
-                if not await self._add_file(file.inode, file.path):
-                    self.lost.append(file.path)
-
-        workers: list[Deferred[Any]] = [Deferred.fromCoroutine(work()) for _ in range(_CONCURRENT_FILES)]
-        # Wait for all workers before failing, so that none writes after the directory is unlocked.
-        for _, outcome in await DeferredList(workers, consumeErrors=True):
-            if isinstance(outcome, Failure):
-                outcome.raiseException()
+        # This ends only after all files in flight, so none is written after the directory is unlocked.
+        await map_in_order(files, add, _CONCURRENT_FILES)
 
     async def _add_file(self, inode: Inode, path: str) -> bool:
         """Add enough blobs to restore a file, and return whether that was possible."""

@@ -25,6 +25,7 @@ from callfs.offline.restore.bucket import BucketTarget, Entry
 from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.offline.restore.placement import NewPlacement
 from callfs.offline.restore.target import PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
+from callfs.runtime.in_flight import map_in_order
 from callfs.runtime.quantities import count_text
 from callfs.storage.display import former_path
 
@@ -136,11 +137,13 @@ class Restore:
         after, node = "", None if in_bucket else self._instance_id
         while listed := await self._store.list_blobs(after, PAGE_SIZE, node):
             blobs = [blob for blob, path in listed if path and isinstance(blob.placement, S3Placement) == in_bucket]
-            files = [(await self._store.get_by_blob(blob.id), blob) for blob in blobs]
-            yield [
-                (File(inode, await former_path(self._store, inode.path)), blob) for inode, blob in files if inode
-            ]
+            files = await map_in_order(blobs, self._file_of)
+            yield [(file, blob) for file, blob in zip(files, blobs, strict=True) if file is not None]
             after = listed[-1][0].id
+
+    async def _file_of(self, blob: BlobRef) -> File | None:
+        inode = await self._store.get_by_blob(blob.id)
+        return None if inode is None else File(inode, await former_path(self._store, inode.path))
 
     async def _mark_encrypted(self, target: RestoreTarget) -> None:
         await self._in_thread(target.mark_encrypted, self._manifest.fingerprints | self.encryption.fingerprints)

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from twisted.internet.defer import Deferred, DeferredList, succeed
-from twisted.python.failure import Failure
+from twisted.internet.defer import succeed
 
 from callfs.backends.crc_hasher import CrcHasher, hasher_for
 from callfs.backends.interfaces import BlobDamaged, BlobMissing, IBlobBackend
@@ -22,6 +20,7 @@ from callfs.offline.catalog import File
 from callfs.offline.content import Chunks
 from callfs.offline.reporting import CommandFailed, Environment, Total
 from callfs.offline.restore.cluster_content import ClusterContent
+from callfs.runtime.in_flight import map_in_order
 from callfs.runtime.written_file import set_written_path
 from callfs.storage.content.copy_blob import iter_chunks
 
@@ -104,23 +103,18 @@ class BucketTarget:
         """
         failed: list[Entry] = []
 
-        async def work(pending: deque[Entry]) -> None:
-            while pending:
-                file, blob = pending.popleft()
-                if await self._has(blob, deep or blob.id in damaged_ids(file.inode)):
-                    continue
-                read = await self._in_thread(source.find, file, blob, forms.get(file.content.sha256, ()))
-                if read is None:
-                    failed.append((file, blob))
-                else:
-                    await self._write(file, blob, read)
+        async def restore(entry: Entry) -> None:
+            file, blob = entry
+            if await self._has(blob, deep or blob.id in damaged_ids(file.inode)):
+                return
+            read = await self._in_thread(source.find, file, blob, forms.get(file.content.sha256, ()))
+            if read is None:
+                failed.append(entry)
+            else:
+                await self._write(file, blob, read)
 
-        small = deque(each for each in entries if each[1].size < _LARGE_BYTES)
-        workers: list[Deferred[Any]] = [Deferred.fromCoroutine(work(small)) for _ in range(_CONCURRENT_OBJECTS)]
-        for _, outcome in await DeferredList(workers, consumeErrors=True):
-            if isinstance(outcome, Failure):
-                outcome.raiseException()
-        await work(deque(each for each in entries if each[1].size >= _LARGE_BYTES))
+        await map_in_order([each for each in entries if each[1].size < _LARGE_BYTES], restore, _CONCURRENT_OBJECTS)
+        await map_in_order([each for each in entries if each[1].size >= _LARGE_BYTES], restore, 1)
         return failed
 
     async def _has(self, blob: BlobRef, must_read: bool) -> bool:

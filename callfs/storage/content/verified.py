@@ -34,7 +34,8 @@ from callfs.backends.interfaces import (
 from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, Checksums, parse_sidecar
 from callfs.errors import PeerUnavailable
 from callfs.model import BlobRef, ByteRange
-from callfs.runtime.deferreds import Signal, gather_all, returns_deferred
+from callfs.runtime.deferreds import Signal, returns_deferred
+from callfs.runtime.in_flight import map_in_order
 from callfs.runtime.threads import JobRunner
 from callfs.storage.context import do_nothing
 
@@ -253,8 +254,7 @@ async def check_small_blobs(
             (intact if data is not None and hashlib.sha256(data).digest() == blob.sha256 else suspect).append(blob)
         return intact, suspect
 
-    for start in range(0, len(blobs), _CONCURRENT_READS):
-        await gather_all([read(blob) for blob in blobs[start : start + _CONCURRENT_READS]])
+    await map_in_order(blobs, read, _CONCURRENT_READS)
     return await jobs.run(compare)
 
 

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
 
 from callfs import paths
 from callfs.errors import CallFSError, FileNotFound
 from callfs.model import IN_BUCKET, Level, Preconditions
-from callfs.runtime.deferreds import gather_all
+from callfs.runtime.in_flight import map_in_order
 from callfs.web.messages import Response
 from callfs.web.s3 import keys, versioning
 from callfs.web.s3.attributes import entity_tags, refuse_conditions
@@ -132,16 +131,14 @@ async def _delete_all(request: S3Request, deletions: Sequence[_Deletion]) -> lis
     for position, deletion in enumerate(deletions):
         by_key.setdefault(deletion.key, []).append(position)
 
-    async def work(groups: Iterator[list[int]]) -> None:
-        for group in groups:
-            for position in group:
-                try:
-                    results[position] = await _delete(request, deletions[position])
-                except CallFSError as error:
-                    results[position] = to_s3_error(error)
+    async def delete_versions(positions: list[int]) -> None:
+        for position in positions:
+            try:
+                results[position] = await _delete(request, deletions[position])
+            except CallFSError as error:
+                results[position] = to_s3_error(error)
 
-    groups = iter(by_key.values())
-    await gather_all([Deferred.fromCoroutine(work(groups)) for _ in range(_IN_FLIGHT)])
+    await map_in_order(by_key.values(), delete_versions, _IN_FLIGHT)
     await _prune(request, [deletions[at].key for at, result in results.items() if isinstance(result, Deleted)])
     return [results[position] for position in range(len(deletions))]
 
