@@ -24,10 +24,11 @@ _MAX_DECODERS = 4
 _MIN_DECODER_BYTES = 64 * MIB
 _AMPLE_DECODER_BYTES = 640 * MIB
 """Enough for a HEIC image of 48 megapixels. A node adds no decoder that would leave the others less."""
-_MAX_DECODER_BYTES = GIB
+MAX_DECODER_BYTES = GIB
 
 _MIN_TRANSFER_BYTES = 24 * MIB
-_MAX_INITIAL_PART_BYTES = 48 * MIB
+_INITIAL_PART_BYTES = 24 * MIB
+_MIN_INITIAL_PART_BYTES = 12 * MIB
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -66,12 +67,15 @@ def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
     rest = total - _MAIN_PROCESS_BYTES - children * _WORKER_BYTES - hashes * _PASSWORD_HASH_BYTES
 
     decoders = max(1, min(cores // 2, _MAX_DECODERS, rest // 2 // _AMPLE_DECODER_BYTES))
-    decoder_bytes = max(_MIN_DECODER_BYTES, min(rest // 2 // decoders, _MAX_DECODER_BYTES))
+    decoder_bytes = max(_MIN_DECODER_BYTES, min(rest // 2 // decoders, MAX_DECODER_BYTES))
     if config.thumbnails.enabled:
         rest -= decoders * decoder_bytes
 
     per_process = max(_MIN_TRANSFER_BYTES, rest // (children + 1))
     part_bytes = 0 if config.backend.s3_bucket_name is None else per_process // 3
+    initial_part_bytes = part_bytes
+    if config.limits.memory == AUTO:  # the machine's memory may be meant for other programs too
+        initial_part_bytes = min(part_bytes, max(_INITIAL_PART_BYTES // workers, _MIN_INITIAL_PART_BYTES))
     return Budget(
         total_bytes=total,
         workers=workers,
@@ -80,7 +84,7 @@ def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
         decoder_bytes=decoder_bytes,
         transfer_bytes=per_process - part_bytes,
         part_bytes=part_bytes,
-        initial_part_bytes=min(part_bytes, _MAX_INITIAL_PART_BYTES // workers),
+        initial_part_bytes=initial_part_bytes,
     )
 
 

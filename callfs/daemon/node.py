@@ -22,6 +22,7 @@ from callfs.auth.passwords import Passwords
 from callfs.auth.rate_limit import RateLimiter
 from callfs.auth.root_password import RootPassword
 from callfs.backends.peer.forwarding import PeerRequestForwarder
+from callfs.backends.s3.part_memory import PartMemory
 from callfs.config.budget import Budget
 from callfs.config.schema import Config
 from callfs.daemon.bucket_checks import BucketChecks, NodeBucketReports
@@ -385,8 +386,18 @@ def build(
         config, reactor, pools.disk, pools.queries, metrics, wall_clock, failpoint, keyring, reclaimer
     )
     on_bucket_recovered = processes.notifier("bucket_back", lambda: reconciler.retry_now())
+    part_memory = PartMemory(
+        reactor, budget.part_bytes, budget.initial_part_bytes, heap.note_freed, memory.set_congested
+    )
     bucket = build_shared_bucket(
-        config, reactor, pools.disk, metrics, CLOCK.likeliest, on_bucket_recovered, keyring
+        config,
+        reactor,
+        pools.disk,
+        metrics,
+        CLOCK.likeliest,
+        on_bucket_recovered,
+        keys=keyring,
+        part_memory=part_memory,
     )
     backends = {
         name: backend.blobs
@@ -538,6 +549,7 @@ def build(
         clock=reactor,
         metrics=metrics,
         # WebSockets can stay open indefinitely, so half of the connections are reserved for ordinary requests.
+        memory=memory,
         max_transfers=lambda: processes.share_of_limit((api.settings.max_connections + 1) // 2),
         transport_security=certificates.transport_security(config),
         cross_origin=CorsPolicy(config.server.cors_origins),
@@ -931,7 +943,7 @@ def build_generator(cache: Cache, reactor: Any, filesystem: Filesystem, budget: 
     # Each decoder can block a thread with its current process and one with the previous. The cache needs another.
     pool = ResilientThreadPool(2 * count + 1, "callfs-thumbnails")
     threads = ThreadRunner(reactor, pool)
-    decoders = [Decoder(threads, reactor) for _ in range(count)]
+    decoders = [Decoder(threads, reactor, budget.decoder_bytes) for _ in range(count)]
     return Generator(filesystem.open_by_id, decoders, cache, threads, pool, reactor, filesystem.context.disk_key)
 
 

@@ -29,6 +29,7 @@ from callfs.backends.peer.registry import Peers
 from callfs.backends.peer.requests import PeerContext
 from callfs.backends.peer.suspicion import SuspicionTable
 from callfs.backends.peer.tls import VerifiedPeers, policy_for
+from callfs.backends.s3.part_memory import PartMemory
 from callfs.backends.s3.startup_gate import StartupGate
 from callfs.config.schema import Config
 from callfs.encryption.keys import Keyring
@@ -195,6 +196,7 @@ def build_shared_bucket(
     now: Callable[[], int],
     on_recovered: Callable[[], None] = lambda: None,
     keys: Keyring | None = None,
+    part_memory: PartMemory | None = None,
 ) -> SharedBucket | None:
     """
     Build the S3 backend, or return ``None`` if ``backend.s3_bucket_name`` is not set.
@@ -222,6 +224,7 @@ def build_shared_bucket(
         random=random.SystemRandom().random,
         on_recovered=recovered,
         keyring=keys,
+        part_memory=part_memory,
     )
     gate = StartupGate(bucket)
     encrypted = encrypted_backend(gate.blobs, keys or Keyring(), ThreadRunner(reactor, pool))

@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 from callfs.runtime.cgroups import PROC_SELF, cgroups
 from callfs.runtime.threads import JobRunner
 
-TRIM_AFTER_BYTES = 16 << 20
+TRIM_AFTER_BYTES = 12 << 20
 TRIM_DELAY_SECONDS = 2.0
 
 _LIMIT_FILES = ("memory.max", "memory.high", "memory.limit_in_bytes")

@@ -11,14 +11,19 @@ memory that it needs at the smallest buffer size, and waits if there is none. Th
 
 from __future__ import annotations
 
+import socket
 import sys
 from collections import Counter, deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager, suppress
 
 from twisted.internet.defer import Deferred, succeed
 
 TRANSFER_BYTES = 512 * 1024
 """The cost of an ordinary transfer with the smallest buffers, including its TLS connection."""
+
+SMALL_BYTES = 256 * 1024
+"""A transfer up to this size is neither counted nor delayed."""
 
 MIN_BUFFER_BYTES = 32 * 1024
 MAX_BUFFER_BYTES = 1024 * 1024
@@ -51,6 +56,7 @@ class TransferMemory:
     :ivar used_bytes: the sum of the reservations, and of the spare memory that was taken.
     :ivar buffer_bytes: the size that a transfer's buffers should not exceed at the moment.
     :ivar queue_bytes: the same for the queue of received data that a transfer has yet to process.
+    :ivar read_bytes: the same for one read from a socket.
     """
 
     def __init__(self, limit_bytes: int = sys.maxsize, on_freed: Callable[[int], None] = lambda _: None) -> None:
@@ -61,25 +67,52 @@ class TransferMemory:
         self._held: Counter[Hashable] = Counter()
         self._waiting: dict[Hashable, deque[tuple[int, Deferred[Reservation]]]] = {}
         """The waiting transfers and their costs, by client. The first client is next. No queue is empty."""
-        self._is_admitting = False
-        self.count_streams(0)
+        self._is_admitting = self._is_congested = False
+        self._count_streams(0)
 
     @property
     def waiting(self) -> int:
         """The number of transfers that are waiting for memory."""
         return sum(map(len, self._waiting.values()))
 
-    def count_streams(self, change: int) -> None:
-        """Change the number of bodies that are being received or sent, which determines the buffer sizes."""
+    @contextmanager
+    def stream(self) -> Iterator[None]:
+        """Count a large body while it is being received or sent. Their number determines the buffer sizes."""
+        self._count_streams(1)
+        try:
+            yield
+        finally:
+            self._count_streams(-1)
+
+    def set_congested(self, is_congested: bool) -> None:
+        """Set whether uploads are waiting for their storage. If so, reading ahead would only occupy memory."""
+        self._is_congested = is_congested
+        self._count_streams(0)
+
+    def _count_streams(self, change: int) -> None:
         self._streams += change
         streams = max(1, self._streams)
         share = self.limit_bytes // _BUFFER_SHARE // streams
         self.buffer_bytes = max(MIN_BUFFER_BYTES, min(share, MAX_BUFFER_BYTES))
         self.queue_bytes = max(MIN_BUFFER_BYTES, min(_MAX_QUEUED_BYTES // streams, self.buffer_bytes))
+        self.read_bytes = self.buffer_bytes
+        if self._is_congested:
+            self.queue_bytes, self.read_bytes = MIN_BUFFER_BYTES, min(self.read_bytes, 2 * MIN_BUFFER_BYTES)
         self._peak_streams = max(self._peak_streams, self._streams)
         if change < 0 and self._streams <= self._peak_streams // 2:
             self._on_freed((self._peak_streams - self._streams) * MAX_BUFFER_BYTES)
             self._peak_streams = self._streams
+
+    def limit_unsent(self, connection: socket.socket | None) -> None:
+        """
+        If memory is short, limit the data that waits in the kernel until a TCP connection can send it.
+
+        A client that stops reading would otherwise pin 4 MiB, which count against the limit of a cgroup. Data in
+        flight is not limited, so a distant client is as fast as before.
+        """
+        if connection is not None and self.buffer_bytes < MAX_BUFFER_BYTES:
+            with suppress(OSError):  # the connection has just been closed
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 2 * self.buffer_bytes)
 
     def take_spare(self, count: int) -> int:
         """

@@ -166,6 +166,7 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
     For HEAD, a route sets ``content_length`` and leaves the body empty.
 
     :param headers: the headers by name. Each name appears at most once.
+    :param memory_bytes: the memory to reserve for streaming an iterator. If it is 0, the response never waits.
     :param on_start: called with the :class:`Transfer` just before the response is sent.
     :param on_finish: called after the response has ended, with whether the client acknowledged all of it.
     """
@@ -176,5 +177,6 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
     content_length: int | None = None
     policy: Policy = Policy.OWN
     audience: Audience = Audience.CALLER
+    memory_bytes: int = 0
     on_start: Callable[[Transfer], None] | None = None
     on_finish: Callable[[bool], Any] | None = None

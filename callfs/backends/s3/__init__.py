@@ -13,6 +13,9 @@ A blob's key is ``<prefix>blobs/<2>/<id>``, where ``<2>`` is the last two charac
 ``reader.py``              Reads open blobs
 ``upload.py``              Staged blobs, which split the written data into parts
 ``part_uploader.py``       Uploads parts concurrently
+``part_collector.py``      Collects the content of an upload's next part
+``part_memory.py``         Limits the memory of all parts, and takes it from slow senders
+``spills.py``              Temporary objects that hold the content of slow senders
 ``parts.py``               Part sizes and the part buffer
 ``objects.py``             Requests for whole objects, and listings
 ``multipart_requests.py``  Multipart upload requests and server-side copies

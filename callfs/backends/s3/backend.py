@@ -32,6 +32,8 @@ from callfs.backends.s3.errors import Cause, S3Fault, S3Refusal, advice
 from callfs.backends.s3.labels import ObjectLabel, parse_label
 from callfs.backends.s3.multipart_requests import S3Copier, S3Multipart
 from callfs.backends.s3.objects import LIST_PAGE_SIZE, OpenObject, S3Objects
+from callfs.backends.s3.part_collector import PartCollector
+from callfs.backends.s3.part_memory import PartMemory
 from callfs.backends.s3.parts import MAX_LARGE_BUDGETS_BYTES, CopyLimits, large_budget_bytes
 from callfs.backends.s3.quarantine import S3Quarantine
 from callfs.backends.s3.reader import FIRST_REQUEST_BYTES, S3BlobReader
@@ -39,6 +41,7 @@ from callfs.backends.s3.request import content_of
 from callfs.backends.s3.settings import S3Keys, S3Settings
 from callfs.backends.s3.shared_object import SharedObject
 from callfs.backends.s3.sidecar_objects import S3Sidecars
+from callfs.backends.s3.spills import S3Spills
 from callfs.backends.s3.upload import S3StagedBlob
 from callfs.backends.s3.xml import ListedObject
 from callfs.backends.shared_digest import SharedDigest
@@ -106,6 +109,7 @@ class S3Backend:
     :param on_recovered: called when S3 responds again after a request failed because it was unavailable.
     :param copy_limits: S3's size limits for server-side copies.
     :param keyring: the keys for labels. Content is encrypted by :mod:`callfs.backends.encrypted`.
+    :param part_memory: the memory for the parts of uploads. By default, it has no limit.
     :ivar location: the bucket, prefix and endpoint.
     :ivar client: the client that sends all requests.
     :ivar staged_elsewhere: returns the IDs of the blobs that other processes of this node are writing.
@@ -125,7 +129,9 @@ class S3Backend:
         on_recovered: Callable[[], None] = lambda: None,
         copy_limits: CopyLimits = CopyLimits(),
         keyring: Keyring | None = None,
+        part_memory: PartMemory | None = None,
     ) -> None:
+        self._part_memory = part_memory or PartMemory(clock)
         self._keyring = keyring or Keyring()
         self.has_failed_check = False
         self.location = settings.location
@@ -147,6 +153,7 @@ class S3Backend:
         self._copier = S3Copier(self._objects, self._multipart, copy_limits)
         self._quarantine = S3Quarantine(self._objects, self._copier, self._keys)
         self._sidecars = S3Sidecars(self._objects, self._keys)
+        self._spills = S3Spills(self._objects, self._keys, self._jobs)
         self._identity = S3Identity(self._objects, self._keys, settings)
         self._staged: dict[str, S3StagedBlob] = {}
         self._copy_targets: set[str] = set()
@@ -292,7 +299,7 @@ class S3Backend:
             if len(found) >= limit or not page.truncated:
                 break
             after = page.objects[-1].key
-            ranges = (keys.blobs, keys.quarantine, keys.sidecars)
+            ranges = (keys.blobs, keys.quarantine, keys.spills, keys.sidecars)
             after = max([after, *(f"{start}~" for start in ranges if after.startswith(start))])
         return found[:limit]
 
@@ -318,6 +325,7 @@ class S3Backend:
             hashers,
             sha256=sha256,
             label=self._new_label(blob_id),
+            collector=PartCollector(blob_id, declared_size, self._part_memory, self._spills),
             objects=self._objects,
             multipart=self._multipart,
             jobs=self._jobs,
@@ -487,7 +495,7 @@ class S3Backend:
                 is_stale = self._keys.is_own(upload.key) and upload.key not in own
                 if is_stale and await self._multipart.abort(upload.key, upload.upload_id):
                     removed += 1
-        return removed
+        return removed + await self._spills.remove_stale(before_at, {*self.staged, *elsewhere})
 
     async def _delete(self, blob_id: str, size: int | None) -> None:
         await self._objects.delete(self._keys.blob(blob_id))

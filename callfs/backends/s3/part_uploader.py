@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 
@@ -70,11 +70,12 @@ class PartUploader:
         self._creating = DeferredLock()
         self._part_done = Signal()
 
-    def send(self, number: int, chunks: Chunks) -> None:
+    def send(self, number: int, chunks: Chunks, release: Callable[[], None]) -> None:
         """
         Start uploading a part.
 
         :param number: the part number, starting at 1.
+        :param release: called when the part is no longer in flight.
         """
         size = sum(len(chunk) for chunk in chunks)
         self.bytes_in_flight += size
@@ -84,6 +85,7 @@ class PartUploader:
         def on_done(_: object) -> None:
             self._in_flight.discard(sending)
             self.bytes_in_flight -= size
+            release()
             self._part_done.fire()
 
         sending.addBoth(on_done)

@@ -95,6 +95,7 @@ class S3Keys:
         self.blobs = f"{prefix}blobs/"
         self.quarantine = f"{prefix}aside/"
         self.sidecars = f"{prefix}sums/"
+        self.spills = f"{prefix}spill/"
 
     def peer_probe(self, token: str) -> str:
         """Return the key of an object that the other nodes are asked to look for."""
@@ -109,6 +110,16 @@ class S3Keys:
         """Return the key of a blob's sidecar. It stays there while the blob is quarantined."""
         return f"{self.sidecars}{blob_id[-2:]}/{blob_id}"
 
+    def spill(self, blob_id: str, number: int) -> str:
+        """Return the key of a temporary piece of a blob that is being uploaded."""
+        return f"{self.spills}{blob_id}/{number}"
+
+    def spilled_blob_id(self, key: str) -> str | None:
+        """Return the ID of the blob that a temporary piece belongs to, or ``None`` for any other key."""
+        blob_id, _, number = key.removeprefix(self.spills).partition("/")
+        is_spill = is_blob_id(blob_id) and number.isdecimal() and key == self.spill(blob_id, int(number))
+        return blob_id if is_spill else None
+
     def blob_id(self, key: str) -> str | None:
         """Return the ID of the blob with this key, or ``None`` if it is not a blob key."""
         blob_id = key.rpartition("/")[2]
@@ -121,7 +132,7 @@ class S3Keys:
             return key in (self.blob(blob_id), self.sidecar(blob_id))
         if key in (self.identity, self.probe, self.witness, self.claim) or key.startswith(self.peer_probe("")):
             return True
-        return self.parse_quarantine_key(key) is not None
+        return self.parse_quarantine_key(key) is not None or self.spilled_blob_id(key) is not None
 
     def quarantine_key(self, blob_id: str, at: int) -> str:
         """Return the key of a blob that was quarantined at the timestamp ``at``."""

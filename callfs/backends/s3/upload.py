@@ -13,8 +13,9 @@ from callfs.backends.s3.errors import S3Fault
 from callfs.backends.s3.labels import ObjectLabel
 from callfs.backends.s3.multipart_requests import S3Multipart
 from callfs.backends.s3.objects import S3Objects
+from callfs.backends.s3.part_collector import PartCollector
 from callfs.backends.s3.part_uploader import HashQueue, PartUploader
-from callfs.backends.s3.parts import MAX_PARTS, PartBuffer, large_budget_bytes, memory_bytes, part_bytes
+from callfs.backends.s3.parts import MAX_PARTS, large_budget_bytes, memory_bytes, part_bytes
 from callfs.backends.s3.request import content_of
 from callfs.backends.shared_digest import SharedDigest, new_sha256
 from callfs.backends.sidecars import ChunkHasher
@@ -43,6 +44,7 @@ class S3StagedBlob:
         hashers: Sequence[Hasher],
         *,
         label: ObjectLabel,
+        collector: PartCollector,
         objects: S3Objects,
         multipart: S3Multipart,
         jobs: ThreadRunner,
@@ -65,7 +67,7 @@ class S3StagedBlob:
         self._jobs = jobs
         self._translate = translate
         self._on_done = on_done
-        self._buffer = PartBuffer()
+        self._buffer = collector
         self._parts = 0
         self._bytes_in_parts = 0
         hashing = HashQueue(() if is_ciphertext else (self._sha256, *self._extra_hashers), jobs)
@@ -80,9 +82,10 @@ class S3StagedBlob:
     def write(self, data: bytes) -> Deferred[None]:
         """See :meth:`IStagedBlob.write`. An upload error is reported by the next call."""
         if (
-            self._buffer.size + len(data) <= self._part_bytes
+            len(data) <= min(self._part_bytes - self._buffer.size, self._buffer.room)
             and not self._closed
             and self._uploader.failure is None
+            and self._buffer.failure is None
         ):
             self._buffer.add(data)
             return succeed(None)
@@ -103,25 +106,36 @@ class S3StagedBlob:
         while rest:
             if self._buffer.size >= self._part_bytes:
                 await self._send_part()
-            remaining = self._part_bytes - self._buffer.size
-            self._buffer.add(rest[:remaining])
-            rest = rest[remaining:]
+            await self._buffer.make_room(self._missing_bytes())
+            self._check_usable()
+            count = min(self._part_bytes - self._buffer.size, self._buffer.room)
+            self._buffer.add(rest[:count])
+            rest = rest[count:]
+
+    def _missing_bytes(self) -> int:
+        """Return the most that the current part is expected to receive."""
+        declared_rest = (self._declared_size or 0) - self._bytes_in_parts - self._buffer.size
+        part_rest = self._part_bytes - self._buffer.size
+        return min(declared_rest, part_rest) if declared_rest > 0 else part_rest
 
     async def _send_part(self) -> None:
         """Upload the buffered part, and wait until the memory budget allows buffering another."""
-        self._send_buffer()
         try:
-            await self._uploader.wait_for_capacity(memory_bytes(self._part_bytes) - self._part_bytes)
-        except S3Fault:
-            self._raise_if_failed()
+            await self._send_buffer()
+            with self._buffer.excused():
+                await self._uploader.wait_for_capacity(memory_bytes(self._part_bytes) - self._part_bytes)
+        except S3Fault as error:
+            raise self._translate_once(error) from error
         self._check_usable()
 
-    def _send_buffer(self) -> None:
+    async def _send_buffer(self) -> None:
         if self._parts == MAX_PARTS:
             raise PayloadTooLarge("The content exceeds the maximum size of an S3 object.")
+        size = self._buffer.size
+        part = await self._buffer.take()
         self._parts += 1
-        self._bytes_in_parts += self._buffer.size
-        self._uploader.send(self._parts, self._buffer.take())
+        self._bytes_in_parts += size
+        self._uploader.send(self._parts, part.chunks, part.release)
         self._part_bytes = part_bytes(self._parts + 1, self._bytes_in_parts, self._declared_size)
 
     @returns_deferred
@@ -134,12 +148,12 @@ class S3StagedBlob:
             committed = await (self._complete_multipart() if self._parts else self._put())
             await self._store_sidecar(self._chunk_hasher.sidecar(committed.sha256))
         except S3Fault as error:
-            await self._uploader.abort()
+            await self._discard()
             if error.is_transient:
                 await self._delete_unconfirmed()
             raise self._translate_once(error) from error
         except BaseException:
-            await self._uploader.abort()
+            await self._discard()
             raise
         finally:
             self._mark_finished()
@@ -147,16 +161,19 @@ class S3StagedBlob:
 
     async def _put(self) -> CommittedBlob:
         """Upload the whole blob in one request."""
-        chunks = self._buffer.take()
-        hashed = HashQueue(self._extra_hashers, self._jobs).feed(chunks)
-        content = await self._jobs.run(content_of, chunks)
-        await self._objects.put(self._key, content, label=self._label)
-        await hashed
+        chunks, release = await self._buffer.take()
+        try:
+            hashed = HashQueue(self._extra_hashers, self._jobs).feed(chunks)
+            content = await self._jobs.run(content_of, chunks)
+            await self._objects.put(self._key, content, label=self._label)
+            await hashed
+        finally:
+            release()
         return CommittedBlob(size=content.size, sha256=content.sha256 if self._shared is None else self._shared())
 
     async def _complete_multipart(self) -> CommittedBlob:
         if self._buffer.size:
-            self._send_buffer()
+            await self._send_buffer()
         await self._uploader.finish(self._bytes_in_parts)
         return CommittedBlob(size=self._bytes_in_parts, sha256=self._sha256.digest())
 
@@ -175,22 +192,25 @@ class S3StagedBlob:
             await self._finished_signal.wait()
             return
         self._finishing = True
-        self._buffer = PartBuffer()
         try:
-            await self._uploader.abort()
+            await self._discard()
         finally:
             # Finish only now, so that a concurrent close of the backend waits until the parts are deleted.
             self._mark_finished()
 
+    async def _discard(self) -> None:
+        discarded = self._buffer.discard()
+        await self._uploader.abort()
+        await discarded
+
     def _mark_finished(self) -> None:
         if not self._finished:
             self._finished = True
-            self._buffer = PartBuffer()
             self._on_done()
         self._finished_signal.fire()
 
     def _raise_if_failed(self) -> None:
-        failure = self._uploader.failure
+        failure = self._uploader.failure or self._buffer.failure
         if failure is not None:
             raise self._translate_once(failure) if isinstance(failure, S3Fault) else failure
 

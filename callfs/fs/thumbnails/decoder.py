@@ -24,6 +24,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
 from callfs.backends.interfaces import IBlobReader
+from callfs.config.budget import MAX_DECODER_BYTES
 from callfs.errors import PeerUnavailable
 from callfs.fs.thumbnails.types import NoThumbnail, Result, Thumbnail, Variant
 from callfs.runtime.threads import JobRunner
@@ -65,7 +66,7 @@ class _Process:
     :param reads_pdfs: whether the process handles PDFs as well as images.
     """
 
-    def __init__(self, yields: bool, reads_pdfs: bool = False) -> None:
+    def __init__(self, yields: bool, reads_pdfs: bool = False, memory_bytes: int = MAX_DECODER_BYTES) -> None:
         self.reads_pdfs = reads_pdfs
         self.yields = yields
         self.sandbox_problem: str | None = None
@@ -73,7 +74,7 @@ class _Process:
         self.socket.settimeout(STARVED_SECONDS if yields else TIMEOUT_SECONDS)
         with theirs:
             self.child = subprocess.Popen(  # nosec B603  # this interpreter, without a shell
-                _command(f"main({reads_pdfs})"),
+                _command(f"main({reads_pdfs}, {memory_bytes})"),
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=theirs.fileno(),
@@ -111,9 +112,11 @@ class Decoder:
     A converter of images to thumbnails, one at a time, in a separate process.
 
     :param threads: the runner for the calls that wait for the process.
+    :param memory_bytes: the memory limit of the process. An image that needs more is refused.
     """
 
-    def __init__(self, threads: JobRunner, clock: IReactorTime) -> None:
+    def __init__(self, threads: JobRunner, clock: IReactorTime, memory_bytes: int = MAX_DECODER_BYTES) -> None:
+        self._memory_bytes = memory_bytes
         self._threads = threads
         self._clock = clock
         self._process: _Process | None = None
@@ -131,6 +134,8 @@ class Decoder:
             return NoThumbnail(
                 "unsupported", "the file is not a JPEG, PNG, GIF, WebP, AVIF, HEIC, BMP, TIFF or PDF"
             )
+        if source.size > self._memory_bytes // 2:
+            return NoThumbnail("unsupported", "the file is too large for the memory of this node")
         if is_pdf and self._process is not None and not self._process.reads_pdfs:
             yields = self._process.yields
             await self.stop()
@@ -138,7 +143,7 @@ class Decoder:
         is_reused = self._process is not None
         try:
             if self._process is None:
-                self._process = await self._threads.run(_Process, yields, is_pdf)
+                self._process = await self._threads.run(_Process, yields, is_pdf, self._memory_bytes)
             process = self._process
             header = _REQUEST.pack(*astuple(variant), is_pdf, source.size)
             await self._threads.run(process.socket.sendall, header + chunk)

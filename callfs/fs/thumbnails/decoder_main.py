@@ -38,6 +38,8 @@ _QUALITY = 82
 _FAST_WEBP, _DEFAULT_WEBP = 2, 4
 """Effort levels of the encoder. The default could use up the CPU limit on a photo of the largest size."""
 _MAX_TILE_SIZE = 320
+_MIN_HEIF_BYTES_PER_PIXEL = 7
+"""The pixels of libheif and their copy in Pillow exist at the same time."""
 _MIN_PREVIEW_SIZE = (180, 180)
 """The smallest embedded preview that a square is enlarged from. Those of many phones have a longer side of 320."""
 _LAZY_IMPORTS = ("copy", *(f"PIL.{name}ImagePlugin" for name in ("Mpo", "WebP", "Tiff")))
@@ -82,11 +84,12 @@ class _Variant(NamedTuple):
     is_webp: bool
 
 
-def restrict_process(reads_pdfs: bool = True) -> None:
+def restrict_process(reads_pdfs: bool = True, memory_bytes: int = MAX_MEMORY_BYTES) -> None:
     """
     Lower the resource limits and filter the system calls. Afterwards, no module can be imported.
 
     :param reads_pdfs: whether to load PDFium and its fonts first.
+    :param memory_bytes: the limit on writable memory. The address space also includes the large libraries.
     :raises SandboxUnavailable: only the limits apply. They prevent opening a file, but not deleting one.
     """
     for name in _LAZY_IMPORTS:
@@ -102,13 +105,14 @@ def restrict_process(reads_pdfs: bool = True) -> None:
     with suppress(OSError), open("/proc/self/oom_score_adj", "wb") as score:
         score.write(b"1000")  # if the machine runs out of memory, the kernel kills this process first
     limits = dict.fromkeys((resource.RLIMIT_CORE, resource.RLIMIT_FSIZE, resource.RLIMIT_NOFILE), 0)
-    for kind, limit in (limits | {resource.RLIMIT_AS: MAX_MEMORY_BYTES}).items():
+    limits |= {resource.RLIMIT_AS: MAX_MEMORY_BYTES, resource.RLIMIT_DATA: memory_bytes}
+    for kind, limit in limits.items():
         with suppress(ValueError):  # the inherited limit is lower
             resource.setrlimit(kind, (limit, limit))
     confine()
 
 
-def render(data: bytes, variant: _Variant) -> tuple[int, bytes]:
+def render(data: bytes, variant: _Variant, memory_bytes: int) -> tuple[int, bytes]:
     """Return the kind and content of the thumbnail of an image's first frame."""
     size, is_cropped = variant.size, variant.is_cropped
     if data.startswith(_JPEG_START):
@@ -125,7 +129,12 @@ def render(data: bytes, variant: _Variant) -> tuple[int, bytes]:
         has_preview = image.draft(None, (full_width, full_height)) is not None
         if is_cropped and not has_preview and scale < 0.5:
             image.draft(None, _MIN_PREVIEW_SIZE)
-    if image.width * image.height > MAX_PIXELS:
+    max_pixels = MAX_PIXELS
+    if image.format == "HEIF":  # libheif would report a failed allocation as damage
+        max_pixels = min(max_pixels, memory_bytes // _MIN_HEIF_BYTES_PER_PIXEL)
+        if image.width * image.height > max_pixels:
+            image.draft(None, (full_width, full_height))
+    if image.width * image.height > max_pixels:
         raise MemoryError
     image.load()
     profile, is_transparent = image.info.get("icc_profile"), image.has_transparency_data
@@ -256,12 +265,12 @@ def _converted(image: Image.Image, mode: str) -> Image.Image:
     return image if image.mode == mode else image.convert(mode)
 
 
-def reply_to(data: bytes, variant: _Variant, is_pdf: bool) -> tuple[int, bytes]:
+def reply_to(data: bytes, variant: _Variant, is_pdf: bool, memory_bytes: int) -> tuple[int, bytes]:
     """Return the kind and content of the reply to a request."""
     try:
         if is_pdf:
             return _render_pdf(data, variant)
-        return render(data, variant)
+        return render(data, variant, memory_bytes)
     except (MemoryError, Image.DecompressionBombError):
         return _REFUSED, b"the image has too many pixels"
     except Exception as error:
@@ -270,21 +279,22 @@ def reply_to(data: bytes, variant: _Variant, is_pdf: bool) -> tuple[int, bytes]:
         return _REFUSED, b"the image is damaged, too complex, or in an unsupported format"
 
 
-def main(reads_pdfs: bool) -> None:
+def main(reads_pdfs: bool, memory_bytes: int) -> None:
     """Handle requests until the server closes the socket."""
     with open(0, "rb", closefd=False) as requests, open(0, "wb", closefd=False) as replies:
         # Standard error is the same socket, so that the server can log why this program did not start. From here
         # on, a codec's warning would corrupt a reply.
         os.dup2(1, 2)
         try:
-            restrict_process(reads_pdfs)
+            restrict_process(reads_pdfs, memory_bytes)
         except SandboxUnavailable as error:
             reason = str(error).encode()
             replies.write(_REPLY.pack(_UNCONFINED, len(reason)) + reason)
         while len(header := requests.read(_REQUEST.size)) == _REQUEST.size:
             size, *options, is_pdf, length = _REQUEST.unpack(header)
             signal.setitimer(signal.ITIMER_PROF, MAX_CPU_SECONDS)  # the signal ends the process, even in C code
-            kind, content = reply_to(requests.read(length), _Variant(size, *map(bool, options)), bool(is_pdf))
+            variant = _Variant(size, *map(bool, options))
+            kind, content = reply_to(requests.read(length), variant, bool(is_pdf), memory_bytes)
             replies.write(_REPLY.pack(kind, len(content)) + content)
             replies.flush()
 

@@ -330,10 +330,11 @@ class UnfinishedUploads:
             remaining = upload.plan.length - stored_bytes
             if body.declared_length is not None and body.declared_length > remaining:
                 raise length_exceeded(remaining)
-            if upload.plan.deferred:
-                await self._reservation(principal, upload.plan).append(upload.content, body, checksum)
-            else:
-                await append_body(upload.content, remaining, body, checksum)
+            with await self.context.memory.reserve(("upload", Uploader.of(principal))):
+                if upload.plan.deferred:
+                    await self._reservation(principal, upload.plan).append(upload.content, body, checksum)
+                else:
+                    await append_body(upload.content, remaining, body, checksum)
             if not upload.is_complete or upload.plan.is_part:
                 return self._progress(upload)
             return await self._publish_and_wait(principal, upload)

@@ -44,6 +44,7 @@ from callfs.errors import (
 )
 from callfs.fs.context import FileContext
 from callfs.fs.types import OpenFile
+from callfs.fs.upload_limits import Uploader
 from callfs.fs.write.publisher import Admission, Publisher, StoredContent
 from callfs.fs.write.spec import CHECKSUMS_HEADER, MAX_COLLECTED_BYTES, ExpectedDigest, Source
 from callfs.ids import key_number
@@ -61,6 +62,7 @@ from callfs.model import (
     LocalPlacement,
     Preconditions,
 )
+from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.runtime.unadmitted import AdmissionRequired, Unadmitted
 from callfs.runtime.written_file import set_written_path
 from callfs.storage.cluster_state import recent_root
@@ -315,7 +317,14 @@ class Write:
             return await self._store_again(data)
 
     async def _stream(self, writer: CopyWriter | ShardWriter, goal: Goal) -> Written:
-        """Stream the body into a staged blob in each location."""
+        """Stream the body into a staged blob in each location, once there is memory for that."""
+        context, size = self.context, self._publisher.size
+        client = "upload", Uploader.of(self._publisher.principal)
+        with await context.memory.reserve(client, writer.memory_bytes, may_wait=size is None or size > SMALL_BYTES):
+            await self._fill(writer)
+        return await context.background.run(self._commit(writer, goal, self._streamed_bytes))
+
+    async def _fill(self, writer: CopyWriter | ShardWriter) -> None:
         context = self.context
         self._writer, self._streamed_bytes, self._content_crc = writer, 0, 0
         context.metrics.upload_started()
@@ -333,7 +342,6 @@ class Write:
             raise
         finally:
             context.metrics.upload_ended()
-        return await context.background.run(self._commit(writer, goal, self._streamed_bytes))
 
     async def chunks_of(self, opened: OpenFile, is_whole: bool = False) -> AsyncGenerator[bytes, None]:
         """

@@ -22,12 +22,14 @@ from callfs.ids import new_blob_id
 from callfs.metadata.storage.layout import BUCKET, location_of, placement_at
 from callfs.model import BlobRef
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.transfer_memory import TRANSFER_BYTES
 from callfs.storage.content.copy_blob import CorruptSource, NewContent, begin_blob, copy_blob
 from callfs.storage.content.new_content import CopiesPlan, ShardsPlan
 from callfs.storage.content.read import AllCopiesMissing, Unreadable
 from callfs.storage.context import StorageContext
 from callfs.storage.discard import abandon, discard_all
 from callfs.storage.placement.rules import with_copies
+from callfs.storage.shards.upload import coding_bytes
 from callfs.storage.stalls import gather_outcomes, raise_if_cancelled
 
 _SMALL_BYTES = 1024 * 1024
@@ -49,12 +51,15 @@ class CopyWriter:
 
     The backend of a single copy hashes the content. Several copies share the writer's hashes instead, because any
     backend could drop out.
+
+    :ivar memory_bytes: the memory to reserve for streaming. The bucket's backend limits its parts by itself.
     """
 
     def __init__(self, context: StorageContext, path: str, plan: CopiesPlan) -> None:
         self._context = context
         self._path = path
         self._plan = plan
+        self.memory_bytes = TRANSFER_BYTES * max(1, plan.copies)
         self._is_single = plan.copies + plan.needs_bucket == 1
         self._failures: dict[str, Failure] = {}
         self._staged: dict[str, tuple[str, IStagedBlob]] = {}
@@ -282,6 +287,7 @@ class ShardWriter:
     def __init__(self, context: StorageContext, plan: ShardsPlan) -> None:
         self._context = context
         self._plan = plan
+        self.memory_bytes = TRANSFER_BYTES + coding_bytes(plan.placement)
         self._blob_id = new_blob_id(context.now(), context.token_bytes)  # only the shards have key numbers
         self._staged: IStagedBlob | None = None
 

@@ -26,6 +26,16 @@ EnsureMinShards = Callable[[CodedBlob], Deferred[CodedBlob]]
 """A function that rebuilds shards lost during an upload until enough are durable, or deletes all and fails."""
 
 
+def _batch_bytes(placement: ErasurePlacement) -> int:
+    stripe_bytes = placement.data_shards * placement.chunk_size
+    return max(_BATCH_BYTES // stripe_bytes, 1) * stripe_bytes
+
+
+def coding_bytes(placement: ErasurePlacement) -> int:
+    """Return the memory of an upload: one batch that is being buffered, and the shards of the previous one."""
+    return _batch_bytes(placement) * (placement.data_shards + placement.total_shards) // placement.data_shards
+
+
 class StripeEncoder:
     """
     An encoder that processes content stripe by stripe. Its methods are slow, and calls must not overlap.
@@ -89,8 +99,7 @@ class CodedUpload:
         on_finished: Callable[[], None] = lambda: None,
         sha256: SharedDigest | None = None,
     ) -> None:
-        stripe_bytes = placement.data_shards * placement.chunk_size
-        self._batch_bytes = max(_BATCH_BYTES // stripe_bytes, 1) * stripe_bytes
+        self._batch_bytes = _batch_bytes(placement)
         self._max_bytes = placement.max_size
         self._encoder = StripeEncoder(placement, hashers, sha256)
         self._staged = staged

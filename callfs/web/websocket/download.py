@@ -13,6 +13,7 @@ from callfs.errors import CallFSError, InternalError, RangeNotSatisfiable, Servi
 from callfs.fs.session import Session
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.model import Preconditions
+from callfs.runtime.transfer_memory import SMALL_BYTES, TRANSFER_BYTES, TransferMemory
 from callfs.web.errors import internal_error
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
 from callfs.web.websocket.connection import TransferConnection
@@ -41,12 +42,13 @@ class DownloadSource:
 class DownloadTransfer:
     """A download that sends as fast as the client reads. Messages from the client are ignored, except Close."""
 
-    def __init__(self, session: Session, source: DownloadSource) -> None:
+    def __init__(self, session: Session, source: DownloadSource, memory: TransferMemory) -> None:
         self.done: Deferred[None] = Deferred()
         """Fires when the file has been released."""
 
         self._session = session
         self._source = source
+        self._memory = memory
         self._connection: TransferConnection | None = None
         self._work: Deferred[None] | None = None
 
@@ -122,7 +124,9 @@ class DownloadTransfer:
                 raise RangeNotSatisfiable(
                     f"offset {source.offset} is beyond the end of the file, which has {size} bytes", size
                 )
-            await _send(connection, opened.reader, source.offset, size)
+            client = "download", self._session.principal.user
+            with await self._memory.reserve(client, TRANSFER_BYTES + _READ_BYTES, may_wait=size > SMALL_BYTES):
+                await _send(connection, opened.reader, source.offset, size)
         finally:
             opened.reader.close()
 

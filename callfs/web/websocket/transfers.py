@@ -15,6 +15,7 @@ from twisted.logger import Logger
 from callfs.errors import ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.model import Principal
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
 from callfs.web import write_options
 from callfs.web.cors import CorsPolicy
@@ -72,7 +73,9 @@ class WebSocketTransfers:
         max_transfers: Callable[[], int],
         transport_security: str = "",
         cross_origin: CorsPolicy = _SAME_ORIGIN_ONLY,
+        memory: TransferMemory | None = None,
     ) -> None:
+        self._memory = memory or TransferMemory()
         self._max_transfers = max_transfers
         self.transport_security = transport_security
         self._cross_origin = cross_origin
@@ -120,7 +123,7 @@ class WebSocketTransfers:
             header = request.header("if-match")
             if_match = None if header is None else entity_tags(header) or (header,)
             source = DownloadSource(path=path, offset=handshake.offset, if_match=if_match, request_id=request_id)
-            return DownloadTransfer(session, source)
+            return DownloadTransfer(session, source, self._memory)
         target = UploadTarget(
             sender=sender,
             path=path,
@@ -130,7 +133,7 @@ class WebSocketTransfers:
             request_id=request_id,
             audit=request.audit,
         )
-        return UploadTransfer(session, target)
+        return UploadTransfer(session, target, self._memory)
 
     def _headers(self, request: Request) -> dict[str, str]:
         """Return the headers that every response carries, including the 101."""

@@ -11,6 +11,7 @@ from twisted.python.failure import Failure
 from callfs.errors import BadRequest, CallFSError, PayloadTooLarge, RequestTimeout, ServiceUnavailable
 from callfs.fs.session import Session
 from callfs.fs.write.spec import Source, WriteSpec
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.audit import AuditDetails
 from callfs.web.errors import internal_error
 from callfs.web.messages import Sender
@@ -48,13 +49,14 @@ class UploadTransfer:
     if the connection then fails.
     """
 
-    def __init__(self, session: Session, target: UploadTarget) -> None:
+    def __init__(self, session: Session, target: UploadTarget, memory: TransferMemory) -> None:
         self.done: Deferred[None] = Deferred()
         """Fires when the file system has finished with the upload."""
 
         self._session = session
         self._target = target
         self._body = BodyStream(target.size, self)
+        self._memory = self._body.memory = memory
         self._body.sender = target.sender
         self._connection: TransferConnection | None = None
         self._rejected = False
@@ -133,9 +135,10 @@ class UploadTransfer:
     async def _store(self, connection: TransferConnection) -> None:
         target = self._target
         try:
-            written = await self._session.write(
-                target.path, target.spec, Source(aiter(self._body), target.max_size, target.size)
-            )
+            with self._memory.stream():
+                written = await self._session.write(
+                    target.path, target.spec, Source(aiter(self._body), target.max_size, target.size)
+                )
         except CallFSError as error:
             self._finish(connection, close_code(error), close_reason(error))
         except Exception:

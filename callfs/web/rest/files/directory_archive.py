@@ -30,6 +30,9 @@ ZIP = "zip"
 CHUNK_BYTES = 256 * 1024
 _ROOT_NAME = "files"
 _SECOND = 1_000_000
+_MEMORY_BYTES = 5 * 1024 * 1024
+"""The memory of one download, most of which holds the files that are read ahead."""
+
 _FLUSH_BYTES = 64 * 1024
 
 
@@ -111,7 +114,7 @@ async def archive_response(
     }
     is_head = request.method == "HEAD"
     body = b"" if is_head else archive(filesystem, principal, path, closed, list(tops.values()), includes)
-    return Response(headers=headers, body=body, policy=Policy.STORED)
+    return Response(headers=headers, body=body, policy=Policy.STORED, memory_bytes=_MEMORY_BYTES)
 
 
 async def archive(

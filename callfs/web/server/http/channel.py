@@ -230,7 +230,7 @@ class Channel(ResponseWriter):
             self._body_paused = False
             self._decoder = make_decoder(head.body_length)
             if head.body_length is None or head.body_length > _READ_BYTES:
-                underlying_transport(self.transport).bufferSize = _BODY_READ_BYTES
+                self._adapt_read_size()
             if rest:
                 self._feed(rest)
             if self._read_closed and not body.complete:
@@ -278,7 +278,12 @@ class Channel(ResponseWriter):
             underlying_transport(self.transport).bufferSize = _READ_BYTES
             if self._end_grace():
                 self._context.batcher.start(self._exchange.start)
+        else:
+            self._adapt_read_size()
         body.received(content, complete)
+
+    def _adapt_read_size(self) -> None:
+        underlying_transport(self.transport).bufferSize = min(_BODY_READ_BYTES, self._context.memory.read_bytes)
 
     def _update_reading(self) -> None:
         if self._state is _HEAD:

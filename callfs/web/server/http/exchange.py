@@ -14,6 +14,7 @@ from callfs.errors import BadRequest, CallFSError
 from callfs.model import INTERNAL_USER, Principal
 from callfs.paths import IS_STRICT
 from callfs.runtime.deferreds import Task
+from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.telemetry import tracing
 from callfs.telemetry.audit import AuditDetails, RequestSummary
 from callfs.web.application import Target
@@ -30,6 +31,7 @@ from callfs.web.server.http.response_body import (
     ResponseHead,
     ResponseStream,
     head_of,
+    memory_cost,
     release,
     send,
     try_send_immediately,
@@ -108,8 +110,10 @@ class Exchange:
         self.site.metrics.request_started()
         if self._disconnected:
             self._finish()  # the client disconnected while the request was queued
-        else:
+        elif self.body.complete or (self.body.declared_length or SMALL_BYTES + 1) <= SMALL_BYTES:
             self._task = Task(self._run(), self._task_done)
+        else:
+            self._task = Task(self._run_with_large_body(), self._task_done)
 
     def connection_lost(self) -> None:
         """Handle a client disconnect. A route waiting for the body gets an error; any other route is canceled."""
@@ -138,6 +142,11 @@ class Exchange:
         self._is_long_poll = True
         if self._half_closed:
             self._transport.abort()
+
+    async def _run_with_large_body(self) -> None:
+        self.body.memory = self.site.memory
+        with self.site.memory.stream():
+            await self._run()
 
     async def _run(self) -> None:
         IS_STRICT.set(self.site.settings.strict_paths)
@@ -238,7 +247,7 @@ class Exchange:
                 return False
             head = self._head_of(response)
             if not try_send_immediately(self._transport, head):
-                await self._await_cancellable(send(self._transport, head))
+                await self._await_cancellable(self._send(head))
             return not self._disconnected
         except (CancelledError, ClientDisconnected):
             self._transport.abort()
@@ -249,6 +258,16 @@ class Exchange:
         finally:
             if not isinstance(response.body, bytes):
                 await self._release(response)
+
+    async def _send(self, head: ResponseHead) -> None:
+        """Stream a response. File content waits for memory, unless it is small or another node needs it."""
+        memory, cost = self.site.memory, memory_cost(head.response)
+        if not cost:
+            await send(self._transport, head, memory)
+            return
+        client = "download", self.user or self.client_address
+        with await memory.reserve(client, cost, may_wait=self.user != INTERNAL_USER), memory.stream():
+            await send(self._transport, head, memory)
 
     def _delivery_failed(self, error: Exception) -> None:
         """Handle a failed response body: send an error response if no headers were sent yet, otherwise abort."""

@@ -11,6 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from callfs.errors import CallFSError, Conflict, InternalError, PayloadTooLarge, RetryableError
 from callfs.runtime.quantities import size_text
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.messages import Sender
 
 HIGH_WATER_BYTES = 1024 * 1024
@@ -54,6 +55,7 @@ class BodyStream:
     :param seconds: a monotonic clock.
     :ivar sender: if set, and the route had to wait for the body, the sender is authenticated again before the route
         gets the end of the body. A client can delay that end indefinitely, and its key may have been revoked since.
+    :ivar memory: if set, the buffer shrinks as the transfers of the process become numerous.
     :ivar has_sender_changed: whether that yielded another principal, in which case :meth:`read` fails.
     """
 
@@ -64,6 +66,7 @@ class BodyStream:
         self.complete = declared_length == 0
         self.bytes_received = 0
         self.sender: Sender | None = None
+        self.memory: TransferMemory | None = None
         self._has_waited = False
         self.has_sender_changed = False
         self._source = source
@@ -97,9 +100,12 @@ class BodyStream:
             last += data
         else:
             self._chunks.append(data)
-        if self._buffered >= HIGH_WATER_BYTES and not self._paused:
+        if not self._paused and self._is_full():
             self._paused = True
             self._source.pause_body()
+
+    def _is_full(self) -> bool:
+        return self._buffered >= (HIGH_WATER_BYTES if self.memory is None else self.memory.queue_bytes)
 
     def fail(self, error: CallFSError) -> bool:
         """
@@ -224,7 +230,7 @@ class BodyStream:
             size += len(chunks[-1])
         self._buffered -= size
         self._source.consumed(size)
-        if self._paused and self._buffered < HIGH_WATER_BYTES:
+        if self._paused and not self._is_full():
             self._paused = False
             self._source.resume_body()
         first = chunks[0]

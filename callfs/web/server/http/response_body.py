@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred
 from callfs.backends.interfaces import DetachedSocket, IBlobReader, ISocketReader, IVerifyingReader, prepare_read
 from callfs.backends.sidecars import Checksums
 from callfs.model import ByteRange
+from callfs.runtime.transfer_memory import SMALL_BYTES, TRANSFER_BYTES, TransferMemory
 from callfs.web.messages import BlobBody, Response, ResponseBody
 from callfs.web.server.http.caching import CREDENTIAL_HEADERS, with_cache_headers
 
@@ -20,6 +21,9 @@ SMALL_BODY_BYTES = 64 * 1024
 
 _MIN_SPLICE_BYTES = 4 * 1024 * 1024
 """The minimum range size for splicing, which costs a new connection to the node that holds the blob."""
+
+_READER_BYTES = 1024 * 1024
+"""The buffers of a reader that fetches, decodes or decrypts its content."""
 
 _BODYLESS_STATUSES = frozenset((204, 304))
 
@@ -133,7 +137,17 @@ def try_send_immediately(stream: ResponseStream, head: ResponseHead) -> bool:
     return True
 
 
-async def send(stream: ResponseStream, head: ResponseHead) -> None:
+def memory_cost(response: Response) -> int:
+    """Return the memory to reserve for streaming a response, or 0 if it is negligible."""
+    body = response.body
+    if not isinstance(body, BlobBody):
+        return response.memory_bytes
+    if body.length <= SMALL_BYTES:
+        return 0
+    return TRANSFER_BYTES if body.reader.fileno() is not None else TRANSFER_BYTES + _READER_BYTES
+
+
+async def send(stream: ResponseStream, head: ResponseHead, memory: TransferMemory) -> None:
     """
     Stream a response with back-pressure.
 
@@ -142,7 +156,7 @@ async def send(stream: ResponseStream, head: ResponseHead) -> None:
     """
     body = head.response.body
     if isinstance(body, BlobBody):
-        await _send_blob(stream, head, body)
+        await _send_blob(stream, head, body, memory)
     elif isinstance(body, bytes):
         stream.begin(head, body)
         await _wait_for_drain(stream)
@@ -159,7 +173,7 @@ async def prepare_body(body: BlobBody) -> None:
             break
 
 
-async def _send_blob(stream: ResponseStream, head: ResponseHead, body: BlobBody) -> None:
+async def _send_blob(stream: ResponseStream, head: ResponseHead, body: BlobBody, memory: TransferMemory) -> None:
     # Open the source before sending the headers, so that a read failure can still set the status.
     await prepare_body(body)
     if body.length <= SMALL_BODY_BYTES:
@@ -175,11 +189,11 @@ async def _send_blob(stream: ResponseStream, head: ResponseHead, body: BlobBody)
         else:
             if len(body.parts) > 1:
                 await prepare_read(body.reader, part.start, part.length)
-            await _send_range(stream, body.reader, part)
+            await _send_range(stream, body.reader, part, memory)
         await _wait_for_drain(stream)
 
 
-async def _send_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange) -> None:
+async def _send_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange, memory: TransferMemory) -> None:
     descriptor = reader.fileno()
     checksums = reader.checksums if IVerifyingReader.providedBy(reader) else None
     sending = None if descriptor is None else stream.send_file(descriptor, part.start, part.length, checksums)
@@ -188,7 +202,7 @@ async def _send_range(stream: ResponseStream, reader: IBlobReader, part: ByteRan
     else:
         rest = ByteRange(part.start + await sending, part.end)
     # If zero-copy I/O stopped early, the reader continues from another copy or raises the reason.
-    await _copy_range(stream, reader, rest)
+    await _copy_range(stream, reader, rest, memory)
 
 
 async def _splice_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange) -> ByteRange:
@@ -215,17 +229,26 @@ async def _splice_range(stream: ResponseStream, reader: IBlobReader, part: ByteR
     return ByteRange(position + (await sending if sending is not None else 0), part.end)
 
 
-async def _copy_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange) -> None:
+async def _copy_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange, memory: TransferMemory) -> None:
     """Copy a range to the stream, reading the next chunk while the previous one is being sent."""
     position = part.start
     data = b""
     while position < part.end or data:
-        if data:
+        if len(data) > memory.buffer_bytes:
+            await _write_in_slices(stream, data, memory.buffer_bytes)
+        elif data:
             stream.write(data)
         # Reads are cheapest if they match the chunks that have checksums.
         length = min(CHUNK_BYTES - position % CHUNK_BYTES, part.end - position)
         data = await _read(reader, ByteRange(position, position + length)) if length else b""
         position += length
+        await _wait_for_drain(stream)
+
+
+async def _write_in_slices(stream: ResponseStream, data: bytes, slice_bytes: int) -> None:
+    """Write data so that a client that stops reading pins only one copy of it, and no further chunk."""
+    for start in range(0, len(data), slice_bytes):
+        stream.write(data[start : start + slice_bytes])
         await _wait_for_drain(stream)
 
 

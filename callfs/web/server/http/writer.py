@@ -168,11 +168,13 @@ class ResponseWriter(Protocol):
         )
         self.headers_sent = True
         if self._chunked:
+            self._context.memory.limit_unsent(self._socket)
             self.write_raw(data)
             self.write(first)
             return
         self._count_sent(len(first))
         if self._remaining != 0 or not self._has_socket or len(first) > _MAX_BATCHED_BODY_BYTES:
+            self._context.memory.limit_unsent(self._socket)
             self.write_raw(data + first)
         else:
             self._pending_response = data + first

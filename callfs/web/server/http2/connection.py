@@ -114,6 +114,7 @@ class HTTP2Connection(Protocol):
         self._socket = underlying_socket(self.transport)
         if self._socket is not None:
             self.transport.setTcpNoDelay(True)
+        self._context.memory.limit_unsent(self._socket)
         self.transport.registerProducer(self, True)
         self._flush()
         self._idle_timer.start(self._context.settings.read_timeout_seconds)

@@ -1,0 +1,103 @@
+"""The memory that a process may use, and its division among transfers."""
+
+import pytest
+from twisted.internet.defer import CancelledError
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from callfs.runtime.memory import TRIM_AFTER_BYTES, TRIM_DELAY_SECONDS, HeapTrimmer, usable_memory
+from callfs.runtime.transfer_memory import MAX_BUFFER_BYTES, MIN_BUFFER_BYTES, TRANSFER_BYTES, TransferMemory
+
+MIB = 1 << 20
+
+
+@pytest.mark.parametrize(
+    ("groups", "files", "limit"),
+    [
+        ("0::/a/b", {"a/b/memory.max": "max"}, None),
+        ("0::/a/b", {"a/b/memory.max": 300 * MIB}, 300 * MIB),
+        ("0::/a/b", {"a/b/memory.max": 300 * MIB, "a/memory.high": 200 * MIB}, 200 * MIB),
+        ("4:memory:/a/b", {"a/b/memory.limit_in_bytes": 9223372036854771712}, None),
+        ("4:memory:/a/b", {"a/memory.limit_in_bytes": 300 * MIB}, 300 * MIB),
+    ],
+)
+def test_limits_of_cgroups(tmp_path, groups, files, limit):
+    machine = usable_memory(tmp_path)
+    (tmp_path / "groups/a/b").mkdir(parents=True)
+    for name, text in files.items():
+        (tmp_path / "groups" / name).write_text(f"{text}\n")
+    (tmp_path / "cgroup").write_text(f"{groups}\n")
+    kind = "cgroup2 cgroup rw" if groups.startswith("0") else "cgroup cgroup rw,memory"
+    (tmp_path / "mountinfo").write_text(f"33 32 0:30 / {tmp_path / 'groups'} rw - {kind}\n")
+    assert usable_memory(tmp_path) == (limit or machine)
+
+
+def test_heap_is_trimmed_once_after_a_burst():
+    class Jobs(list):
+        def run(self, function, *arguments):
+            self.append(function(*arguments))
+
+    clock, jobs = Clock(), Jobs()
+    memory = TransferMemory(on_freed=HeapTrimmer(clock, jobs).note_freed)
+    with memory.stream():
+        pass
+    assert not clock.getDelayedCalls()
+    streams = [memory.stream() for _ in range(8 * TRIM_AFTER_BYTES // MIB)]
+    for stream in streams:
+        stream.__enter__()
+    for stream in streams:
+        stream.__exit__(None, None, None)
+    clock.advance(TRIM_DELAY_SECONDS)
+    assert (len(jobs), clock.getDelayedCalls()) == (1, [])
+
+
+class TestTransferMemory(SynchronousTestCase):
+    def setUp(self):
+        self.memory = TransferMemory(40 * TRANSFER_BYTES)
+
+    def end(self, reserving):
+        with self.successResultOf(reserving):
+            pass
+
+    def test_transfers_beyond_the_limit_wait_in_order(self):
+        transfers = [self.memory.reserve("alice") for _ in range(33)]
+        assert self.memory.waiting == 3
+        transfers[30].cancel()
+        self.failureResultOf(transfers[30], CancelledError)
+        self.end(transfers[0])
+        assert [each.called for each in transfers[31:]] == [True, False]
+
+    def test_one_client_cannot_starve_another(self):
+        transfers = [self.memory.reserve("alice") for _ in range(100)]
+        others = [self.memory.reserve(number) for number in range(11)]
+        assert [each.called for each in others] == [True] * 10 + [False]
+        self.end(transfers[0])
+        assert others[10].called
+        assert self.memory.used_bytes == self.memory.limit_bytes
+
+    def test_some_transfers_never_wait(self):
+        self.successResultOf(self.memory.reserve("alone", 100 * TRANSFER_BYTES))
+        self.successResultOf(self.memory.reserve("another node", may_wait=False))
+        self.assertNoResult(self.memory.reserve("alice"))
+
+    def test_many_waiters_that_end_at_once(self):
+        first = self.memory.reserve("alice", self.memory.limit_bytes)
+        for _ in range(2000):
+            self.memory.reserve("alice").addCallback(lambda reservation: reservation.__exit__())
+        self.end(first)
+        assert (self.memory.waiting, self.memory.used_bytes) == (0, 0)
+
+    def test_only_half_is_spare(self):
+        assert self.memory.take_spare(self.memory.limit_bytes) == self.memory.limit_bytes // 2
+        assert self.memory.take_spare(1) == 0
+        transfers = [self.memory.reserve("alice") for _ in range(11)]
+        self.assertNoResult(transfers[-1])
+        self.memory.return_spare(TRANSFER_BYTES)
+        self.successResultOf(transfers[-1])
+
+    def test_buffers_shrink(self):
+        streams = [self.memory.stream() for _ in range(100)]
+        assert self.memory.buffer_bytes == self.memory.queue_bytes == MAX_BUFFER_BYTES
+        for stream in streams:
+            stream.__enter__()
+        assert self.memory.buffer_bytes == self.memory.queue_bytes == MIN_BUFFER_BYTES
