@@ -48,6 +48,7 @@ from benchmarks import (
     sftp,
     sftp_servers,
     small,
+    small_machines,
     stateless_cluster,
     thumbnails,
     tls,
@@ -68,6 +69,8 @@ _PACKAGES = {"nginx": "nginx-light libnginx-mod-http-dav-ext", "wrk": "wrk", "h2
 """The Debian packages of the programs that many benchmarks need."""
 _CONDA_PACKAGES = {
     "s3-objects": {"minio": "minio-server", "s5cmd": "s5cmd"},
+    "memory-bucket": {"minio": "minio-server"},
+    "bucket-uploads": {"minio": "minio-server"},
     "s3-cluster": {"garage": "garage", "s5cmd": "s5cmd"},
     "uploads": {"minio": "minio-server"},
 }
@@ -103,6 +106,9 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "rename": history.measure_renames,
     "purge": history.measure_purges,
     "memory": memory.measure,
+    "memory-bucket": small_machines.measure_slow_uploads,
+    "memory-limit": small_machines.measure_limit,
+    "bucket-uploads": small_machines.measure_fast_uploads,
     "import": importing.measure,
     "import-memory": importing.measure_memory,
     "backup": offline.measure,

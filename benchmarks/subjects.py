@@ -120,7 +120,7 @@ def subjects(
         }
         if MINIO in others and shutil.which("minio"):
             _, server = stack.enter_context(minio(directory / "minio", certificate))
-            found[MINIO] = _public_bucket(Subject(server.port, "", ca_file))
+            found[MINIO] = public_bucket(Subject(server.port, "", ca_file))
         if SEAWEEDFS in others and shutil.which("weed"):
             found[SEAWEEDFS] = stack.enter_context(_seaweedfs(directory / "seaweedfs"))
         yield found
@@ -168,7 +168,7 @@ def minio(directory: Path, certificate: tuple[Path, Path] | None = None) -> Iter
         yield server
 
 
-def _public_bucket(root: Subject) -> Subject:
+def public_bucket(root: Subject) -> Subject:
     """Create a bucket in MinIO that anyone can read and write."""
     signer = SigV4Auth(Credentials(USER, MINIO_KEY), "s3", "us-east-1")
     for name, body in (("bucket", b""), ("bucket?policy=", json.dumps(_PUBLIC_BUCKET).encode())):

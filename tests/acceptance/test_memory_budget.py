@@ -1,0 +1,73 @@
+"""A node stays within its memory budget."""
+
+import contextlib
+import random
+import re
+
+import pytest
+
+from tests.support.cgroups import CgroupUnavailable, memory_cgroup
+from tests.support.daemon import Daemon
+from tests.support.http import Client
+from tests.support.images import decoded, heic, plain
+from tests.support.procfs import children
+from tests.support.rush_hour import large_photos, rush_hour
+from tests.support.slow_transfers import SlowTransfers
+from tests.support.waiting import eventually
+
+MIB = 1 << 20
+SMALLEST = {"limits": {"memory": "256MiB"}}
+ADMITTED = 48
+"""The number of transfers of one user that run at once with that budget."""
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("is_whole", [False, pytest.param(True, marks=pytest.mark.full)])
+def test_default_node_under_a_limit_of_512_mib(tmp_path, is_whole):
+    photos = large_photos() if is_whole else {"a.jpg": plain((8000, 6000))}
+    with contextlib.ExitStack() as stack:
+        try:
+            group = stack.enter_context(memory_cgroup(512 * MIB))
+        except CgroupUnavailable as error:
+            pytest.skip(str(error))
+        settings = {"server": {"workers": "auto"}}
+        node = Daemon(tmp_path, settings, wrapper=group.wrapper, fresh=True, secure=True)
+        stack.callback(node.close)
+        assert children(node.start().pid) == []
+        with rush_hour(node, photos, *((200, 7 * MIB) if is_whole else (40, MIB))) as views:
+            assert views["a.jpg", "square"] == views["a.jpg", "1600"] == 200
+            if is_whole:
+                assert views["preview.heic", "square"] == 200
+                assert views["plain.heic", "square"] == views["preview.heic", "1600"] == 415
+        assert (group.kills(), node.running) == (0, True)
+
+
+def test_transfers_wait_without_starving_others(start_daemon):
+    node = start_daemon(SMALLEST)
+    content, count = random.Random(0).randbytes(300_000), ADMITTED + 10
+
+    def staged():
+        with contextlib.closing(Client((node.host, node.metrics_port), None)) as client:
+            metrics = client.request("GET", "/metrics").body.decode()
+        return int(re.search(r"^callfs_open_uploads (\d+)", metrics, re.MULTILINE)[1])
+
+    with SlowTransfers(node.port, {"Authorization": f"Bearer {node.keys['alice']}"}) as slow:
+        for number in range(count):
+            slow.upload(f"/v1/files/{number}", content)
+        eventually(lambda: staged() == ADMITTED, what="the admitted uploads")
+        with contextlib.closing(node.client("bob")) as bob, contextlib.closing(node.client()) as alice:
+            assert bob.request("PUT", "/v1/files/other", content).status == 201
+            assert alice.request("PUT", "/v1/files/small", content[:1000]).status == 201
+            assert alice.request("GET", "/v1/files/other").body == content
+        assert staged() == ADMITTED
+
+
+def test_heic_beyond_the_budget_has_only_its_preview(start_daemon):
+    node = start_daemon(SMALLEST)
+    with contextlib.closing(node.client()) as client:
+        client.request("PUT", "/v1/files/a.heic", heic(decoded(plain((4000, 3000))), thumbnails=[640]))
+        assert decoded(client.request("GET", "/v1/files/a.heic?thumbnail=640").body).size == (640, 480)
+        refusal = client.request("GET", "/v1/files/a.heic?thumbnail=1600")
+        assert (refusal.status, b"too many pixels" in refusal.body) == (415, True)
+        client.request("PUT", "/v1/files/a.png", plain((6000, 4000), kind="PNG"))
+        assert client.request("GET", "/v1/files/a.png?thumbnail=1600").status == 415
