@@ -20,6 +20,8 @@ services:
     logging: {driver: local}
     # Longer than server.shutdown_timeout, so that requests in flight can finish.
     stop_grace_period: 45s
+    # The node fits its workers and buffers into a limit; see docs/reference/memory.rst.
+    #mem_limit: 512m
     read_only: true
     tmpfs: [/tmp]
     security_opt: [no-new-privileges:true]

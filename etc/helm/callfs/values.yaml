@@ -151,7 +151,8 @@ extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# A node starts one worker per core, up to 8. To use fewer, set a CPU limit or config.server.workers.
+# A node fits its workers, thumbnail decoders and buffers into its CPU and memory limits; 512Mi is enough. It cannot
+# see the requests. Without limits.memory here or in config, it plans with three quarters of the machine's memory.
 resources:
   requests:
     cpu: 250m
