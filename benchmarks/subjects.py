@@ -119,8 +119,7 @@ def subjects(
             NGINX: Subject(stack.enter_context(nginx(directory / "nginx", certificate)).port, "", ca_file),
         }
         if MINIO in others and shutil.which("minio"):
-            _, server = stack.enter_context(minio(directory / "minio", certificate))
-            found[MINIO] = public_bucket(Subject(server.port, "", ca_file))
+            found[MINIO] = stack.enter_context(public_minio(directory / "minio", certificate))
         if SEAWEEDFS in others and shutil.which("weed"):
             found[SEAWEEDFS] = stack.enter_context(_seaweedfs(directory / "seaweedfs"))
         yield found
@@ -166,6 +165,13 @@ def minio(directory: Path, certificate: tuple[Path, Path] | None = None) -> Iter
         "minio", "server", *options, str(directory / "data"), port=port, environment=environment
     ) as server:
         yield server
+
+
+@contextlib.contextmanager
+def public_minio(directory: Path, certificate: tuple[Path, Path] | None = None) -> Iterator[Subject]:
+    """Run MinIO with one disk, and yield a bucket that anyone can read and write."""
+    with minio(directory, certificate) as (_, server):
+        yield public_bucket(Subject(server.port, "", certificate and certificate[0]))
 
 
 def public_bucket(root: Subject) -> Subject:

@@ -23,15 +23,21 @@ from callfs.storage.cluster_state import ALIVE_SECONDS, HEARTBEAT_SECONDS
 from callfs.storage.context import MICROSECONDS, microseconds
 from callfs.telemetry.metrics import Metrics
 
+_IDLE_TOLERANCE_BYTES = 1 << 20
+"""On an almost empty disk, the space that a heartbeat takes would otherwise be a reason for the next one."""
+
 _log = Logger()
 
 
-def _is_similar(new: NodeReport, old: NodeReport | None) -> bool:
+def _is_similar(new: NodeReport, old: NodeReport | None, tolerance_bytes: int = 0) -> bool:
     """Return whether two reports differ by at most 1% in each field. Logs alone change the free space."""
     if old is None:
         return False
-    pairs = zip(astuple(new), astuple(old), strict=True)
-    return all(one == other or math.isclose(one or 0, other or 0, rel_tol=0.01) for one, other in pairs)
+    for name, one, other in zip(new.__struct_fields__, astuple(new), astuple(old), strict=True):
+        tolerance = tolerance_bytes if name.endswith("_bytes") else 0
+        if one != other and not math.isclose(one or 0, other or 0, rel_tol=0.01, abs_tol=tolerance):
+            return False
+    return True
 
 
 class Heartbeat(Service):
@@ -198,7 +204,7 @@ class Heartbeat(Service):
     def _is_idle(self) -> bool:
         if self._commit_count is None or self._commit_count() != self._commits_at_beat:
             return False
-        return _is_similar(self._report(), self._published)
+        return _is_similar(self._report(), self._published, _IDLE_TOLERANCE_BYTES)
 
     def _may_omit(self) -> bool:
         slot, sent_slot = round(self._now() / self._interval), round(self._sent_at / self._interval)

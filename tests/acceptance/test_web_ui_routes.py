@@ -26,7 +26,8 @@ def test_disabled(start_daemon):
 def test_assets(nobody):
     for name, file in page_files().items():
         found = nobody.request("GET", f"/page/{name}")
-        assert (found["Content-Type"], found["Cache-Control"]) == (file.content_type, "no-cache")
+        assert found["Content-Type"] == file.content_type
+        assert found["Cache-Control"] == "no-cache" or name.endswith((".webmanifest", ".png", ".svg"))
         assert found.body == file.content or name == "index.html"  # see support/no_preloads.py
     for name in ("common", "common/missing.js", "../resource.py", "..%2Fresource.py", "common/../../resource.py"):
         assert nobody.request("GET", f"/page/{name}").status == 404

@@ -20,7 +20,6 @@ from callfs.web.ui.assets import INDEX_FILE, PageFile, is_version, version
 
 HTML = "text/html"
 _NOT_FOUND_MESSAGE = "no resource at this URL; file paths begin with /v1/files/"
-_FOREVER = "max-age=31536000, immutable"
 _CALLBACK = tuple(
     Parameter(name, "Added by the OpenID Connect provider.", is_reserved=False)
     for name in (
@@ -35,6 +34,13 @@ _CALLBACK = tuple(
         "error_description",
     )
 )
+
+
+def _cache_control(name: str) -> str:
+    if name.startswith(f"{version()}/"):
+        return "max-age=31536000, immutable"
+    # Browsers ask for the manifest and its icons at every visit, and none of them affects the page.
+    return "max-age=86400" if name.startswith(("manifest.", "icon")) else "no-cache"
 
 
 class WebUIResource:
@@ -78,7 +84,7 @@ class WebUIResource:
         file = self._files.get(rest if is_version(first) else name)
         if file is None:
             raise NotFound(_NOT_FOUND_MESSAGE)
-        headers = {"Cache-Control": _FOREVER if first == version() else "no-cache"}
+        headers = {"Cache-Control": _cache_control(name)}
         headers["Vary"] = "Accept, Accept-Encoding" if name == INDEX_FILE else "Accept-Encoding"
         encoding = {}
         if accepts_gzip(request.headers) and file.compressed is not None:

@@ -73,7 +73,7 @@ class TestPresence(EngineCase):
         heartbeat = self.presence(
             commit_count=lambda: state["commits"],
             on_omitted=omitted.append,
-            report=lambda: NodeReport(state["free"]),
+            report=lambda: NodeReport(state["free"] << 20, state["commits"]),
         )
         await heartbeat.register()
 

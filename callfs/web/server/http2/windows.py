@@ -2,8 +2,8 @@
 The receive windows of uploads. A window limits both the data in flight and the memory that an upload occupies.
 
 A client may send 64 KiB of a body before the route starts reading it. The window then opens to 1 MiB, on a limited
-number of streams per connection. It doubles whenever the route reads a whole window within half a second, so that
-latency does not limit a fast link. That growth is limited per stream, per connection and per process.
+number of streams per connection. It quadruples whenever the route reads a whole window within half a second, so
+that latency does not limit a fast link. That growth is limited per stream, per connection and per process.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class ReceiveWindows:
 
     def _grow(self, window: _Window) -> None:
         growth = min(
-            window.size,
+            3 * window.size,
             MAX_WINDOW_BYTES - window.size,
             MAX_CONNECTION_GROWTH_BYTES - self._growth,
             MAX_PROCESS_GROWTH_BYTES - self._context.window_growth_bytes,

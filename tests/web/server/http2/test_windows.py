@@ -32,9 +32,9 @@ def upload(peer: Peer, stream_id: int, reads: str = "all", round_trips: int = 0)
     return peer.credit[stream_id]
 
 
-@pytest.mark.parametrize(("round_trip_seconds", "expected"), [(0.1, [1, 2, 4, 8, 8]), (1.0, [1] * 5)])
+@pytest.mark.parametrize(("round_trip_seconds", "expected"), [(0.1, [1, 4, 8, 8, 8]), (1.0, [1] * 5)])
 def test_growth(round_trip_seconds: float, expected: list[int]) -> None:
-    """The window doubles every round trip while the upload is fast, up to a maximum."""
+    """The window quadruples every round trip while the upload is fast, up to a maximum."""
     site = Site(behave)
     peer = Peer(site)
     upload(peer, 1)
