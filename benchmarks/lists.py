@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
-from benchmarks.figures import Figure, Scale
+from benchmarks.figures import FULL, Figure, Scale
 from benchmarks.released import versions
 from benchmarks.servers import daemon
 from callfs.client import Client
@@ -27,7 +27,9 @@ _TRASH_KINDS = ("deleted", "replaced")
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Store links, grants, versions and deleted files, and list one of each."""
-    count, settings = scale.directory_entries // 2, {"backend": {"inline_max_size": "4KiB"}}
+    count = 50_000 if scale is FULL else 2000
+    limits = {"link_generate_rate": 100_000, "link_generate_burst": 100_000}
+    settings = {"backend": {"inline_max_size": "4KiB"}, "limits": limits}
     with daemon(directory / "node", settings, versions(directory)[PREVIOUS_RELEASE]) as (node, _):
         _populate(node, count)
         theirs = _time_lists(node)

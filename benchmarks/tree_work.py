@@ -52,7 +52,7 @@ def measure_bucket(directory: Path, scale: Scale) -> Iterator[Figure]:
 
 def measure_rollbacks(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Roll back a tree whose files a user has overwritten, deleted or renamed, on this machine's disk."""
-    count, results = 5000 if scale is FULL else 1000, {}
+    count, results = 5000 if scale is FULL else 500, {}
     for name, environment in versions(directory).items():
         with daemon(directory / name, None, environment) as (node, _):
             results[name] = _roll_back(node, count, lambda _: None)
@@ -61,7 +61,7 @@ def measure_rollbacks(directory: Path, scale: Scale) -> Iterator[Figure]:
 
 def measure_slow_rollbacks(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Like :func:`measure_rollbacks`, on a hard disk."""
-    count, results = 5000 if scale is FULL else 200, {}
+    count, results = 5000 if scale is FULL else 150, {}
     with slow_disk(directory) as disk:
 
         def set_slow(is_slow: bool) -> None:
@@ -72,8 +72,10 @@ def measure_slow_rollbacks(directory: Path, scale: Scale) -> Iterator[Figure]:
             settings["backend"]["localfs_root_path"] += str(number)
             settings["metadata_store"]["sqlite_path"] += str(number)
             (directory / name).mkdir()
-            with closing(Daemon(directory / name, settings, fresh=True, environment=environment)) as node:
-                node.start(launcher=disk.wrapper)
+            with closing(
+                Daemon(directory / name, settings, fresh=True, environment=environment, wrapper=disk.wrapper)
+            ) as node:
+                node.start()
                 results[name] = _roll_back(node, count, set_slow)
     yield from _figures(results, f"{count:,} files, hard disk")
 
