@@ -145,4 +145,5 @@ def test_a_released_server_gives_the_released_results(format_4_code):
         result = expected(case, [fsspec_reports_private_results])
         return result.replace("a/600/600/600", "a/644/600/644")  # fsspec closes only the top, as the CLI does
 
-    check(table_between(ROOT, format_4_code, "modes"), expect)
+    # When fsspec fails at the unreadable file, the copy of the readable one after it may already have started.
+    check(table_between(ROOT, format_4_code, "modes").replace("!755a/644/644", "!755a/644"), expect)
