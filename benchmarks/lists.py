@@ -21,6 +21,7 @@ from tests.support.daemon import ADMINS, Daemon
 from tests.support.releases import PREVIOUS_RELEASE
 
 _THREADS = 16
+_ROUNDS = 3
 _PER_DIRECTORY = 500
 _TRASH_KINDS = ("deleted", "replaced")
 
@@ -101,7 +102,7 @@ def _time_lists(node: Daemon) -> dict[str, float]:
             "recent": lambda: http.request("GET", "/v1/recent/").json()["items"],
             "uploads": alice.uploads,
         }
-        return {name: _seconds(each) for name, each in lists.items()}
+        return {name: min(_seconds(each) for _ in range(_ROUNDS)) for name, each in lists.items()}
 
 
 def _seconds(listing: Callable[[], object]) -> float:

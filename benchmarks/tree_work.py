@@ -72,8 +72,11 @@ def measure_slow_rollbacks(directory: Path, scale: Scale) -> Iterator[Figure]:
             settings["backend"]["localfs_root_path"] += str(number)
             settings["metadata_store"]["sqlite_path"] += str(number)
             (directory / name).mkdir()
+            # The other wrapper starts in the checkout, whose package would hide that of the release.
             with closing(
-                Daemon(directory / name, settings, fresh=True, environment=environment, wrapper=disk.wrapper)
+                Daemon(
+                    directory / name, settings, fresh=True, environment=environment, wrapper=disk.forking_wrapper
+                )
             ) as node:
                 node.start()
                 results[name] = _roll_back(node, count, set_slow)
@@ -147,6 +150,7 @@ def _roll_back(node: Daemon, count: int, set_slow: Callable[[bool], None]) -> Se
             else:
                 _for_each(paths[::2], lambda path: client.write(path, b"encrypted"))
                 _for_each(paths[1::2], client.remove)
+            os.sync()
             set_slow(True)
             with _timed(seconds, workload):
                 admin.rollback("/tree", to, renames=renames, user=user)
