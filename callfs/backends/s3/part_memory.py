@@ -20,8 +20,11 @@ from typing import NamedTuple, Protocol
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
+from callfs.backends.s3.parts import MEMORY_BYTES
+
 _CHECK_SECONDS = 0.1
 _CONGESTED_REQUESTS = 4
+_TURN_SECONDS = 1.0
 _GROWTH_SECONDS = 4.0
 """The time constant with which the growth of the allowance decays."""
 
@@ -50,6 +53,7 @@ class Holder(Protocol):
 class _Request(NamedTuple):
     holder: Holder
     size: int
+    is_urgent: bool
     granted: Deferred[None]
 
 
@@ -59,7 +63,7 @@ class PartMemory:
 
     :param limit_bytes: the limit on ``buffered_bytes`` plus ``sending_bytes``. One upload alone may exceed it.
     :param initial_bytes: the allowance for ``buffered_bytes`` before any growth.
-    :param on_freed: called with the peak of the memory in use, when none is in use or some is reclaimed.
+    :param on_freed: called with an estimate of the freed bytes, after a spill and when no memory is in use.
     :param on_congested: called with whether several uploads are waiting. Each holds what it has received so far.
     :ivar buffered_bytes: the memory of buffers, including content that is being spilled or has been read back.
     :ivar sending_bytes: the memory of the parts that were filled without a spill, and are being sent.
@@ -84,7 +88,7 @@ class PartMemory:
         self._on_freed = on_freed
         self._peak_bytes = 0
         self._growth_bytes = 0.0
-        self._grown_at = 0.0
+        self._grown_at = -math.inf
         self._requests: deque[_Request] = deque()
         self._check: IDelayedCall | None = None
         self._is_granting = False
@@ -95,7 +99,7 @@ class PartMemory:
         if self._has_sibling(holder) or ((is_urgent or not self._requests) and self._has_room(holder, size)):
             self._grant(holder, size)
             return succeed(None)
-        request = _Request(holder, size, Deferred(lambda _: self._withdraw(request)))
+        request = _Request(holder, size, is_urgent, Deferred(lambda _: self._withdraw(request)))
         self._requests.insert(0 if is_urgent else len(self._requests), request)
         if len(self._requests) == _CONGESTED_REQUESTS:
             self._on_congested(True)
@@ -152,7 +156,7 @@ class PartMemory:
             return  # a resumed upload has released memory, and the loop below continues
         self._is_granting = True
         while self._requests and self._has_room(self._requests[0].holder, self._requests[0].size):
-            holder, size, granted = self._requests.popleft()
+            holder, size, _, granted = self._requests.popleft()
             self._grant(holder, size)
             granted.callback(None)
         self._is_granting = False
@@ -161,7 +165,8 @@ class PartMemory:
             self._check = None
             self._on_congested(False)
         if not (self.buffered_bytes or self.sending_bytes):
-            self._on_freed(self._peak_bytes)
+            # The pages of one upload stay, because the next would be slower if it had to fault them in again.
+            self._on_freed(self._peak_bytes - MEMORY_BYTES)
             self._peak_bytes = 0
 
     def _reclaim(self) -> None:
@@ -170,12 +175,15 @@ class PartMemory:
         for holder in [each for each in self.holders if each.is_slow]:
             if self._requests and holder.is_slow:
                 holder.shrink()
-        for holder in sorted(self.holders, key=lambda each: -each.leased_bytes):
+        # While parts are being completed, a fast sender that has only been kept waiting will soon have its turn.
+        is_moving = self.clock.seconds() < self._grown_at + _TURN_SECONDS
+        spared = {each.holder for each in self._requests if each.is_urgent and is_moving}
+        for holder in sorted(self.holders - spared, key=lambda each: -each.leased_bytes):
             if not self._needs_spill():
                 break
             if holder.is_slow:
                 holder.spill()
-        self._on_freed(self._peak_bytes)  # the buffers that come and go fragment the heap
+                self._on_freed(self._peak_bytes)  # the buffers that come and go fragment the heap
 
     def _needs_spill(self) -> bool:
         """Return whether the waiting requests need more than the running spills and parts will free."""
