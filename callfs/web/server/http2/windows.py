@@ -63,7 +63,9 @@ class ReceiveWindows:
         """Remove the window of a stream that no longer buffers data, if it has one."""
         if (window := self._windows.pop(stream_id, None)) is not None:
             self._large.discard(stream_id)
-            self._count_growth(window, -window.growth)
+            growth = window.growth
+            self._count_growth(window, -growth)
+            self._context.memory.return_spare(growth)
 
     def receive(self, stream_id: int, count: int) -> None:
         """
@@ -81,6 +83,8 @@ class ReceiveWindows:
         window = self._windows[stream_id]
         if len(self._large) >= MAX_LARGE_WINDOW_STREAMS or window.size >= LARGE_WINDOW_BYTES:
             return 0
+        if self._context.memory.buffer_bytes < LARGE_WINDOW_BYTES // 8:
+            return 0  # memory is short, so the window has to earn its size by growing
         self._large.add(stream_id)
         window.unannounced += LARGE_WINDOW_BYTES - window.size
         window.size = LARGE_WINDOW_BYTES
@@ -107,6 +111,7 @@ class ReceiveWindows:
             MAX_CONNECTION_GROWTH_BYTES - self._growth,
             MAX_PROCESS_GROWTH_BYTES - self._context.window_growth_bytes,
         )
+        growth = self._context.memory.take_spare(growth)
         window.size += growth
         window.unannounced += growth
         self._count_growth(window, growth)

@@ -6,6 +6,7 @@ import pytest
 from hyperframe.frame import DataFrame, GoAwayFrame, RstStreamFrame, SettingsFrame
 from twisted.internet.defer import Deferred
 
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.messages import Request, Response
 from callfs.web.server.http2 import windows
 from tests.web.server.http2.peer import FIELDS, Peer, Site
@@ -120,3 +121,15 @@ def test_connection_window() -> None:
     before = peer.credit[0]
     peer.send(DataFrame(1, bytes(16_384)).serialize() * 1024)
     assert peer.credit[0] - before == 16 * MIB
+
+
+@pytest.mark.parametrize(("limit", "expected"), [(4 * MIB, 3 * MIB), (MIB, INITIAL + MIB // 2)])
+def test_memory_budget(limit: int, expected: int) -> None:
+    """Windows grow only into spare memory, and return it."""
+    site = Site(behave)
+    site.context.memory = memory = TransferMemory(limit)
+    peer = Peer(site)
+    upload(peer, 1, round_trips=5)
+    assert (peer.credit[1] <= expected, memory.used_bytes) == (True, limit // 2)
+    peer.send(RstStreamFrame(1))
+    assert memory.used_bytes == 0
