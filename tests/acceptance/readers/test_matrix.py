@@ -1,5 +1,6 @@
 """Every result equals that of 0.4.0, except for the differences that this module declares."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -146,4 +147,5 @@ def test_a_released_server_gives_the_released_results(format_4_code):
         return result.replace("a/600/600/600", "a/644/600/644")  # fsspec closes only the top, as the CLI does
 
     # When fsspec fails at the unreadable file, the copy of the readable one after it may already have started.
-    check(table_between(ROOT, format_4_code, "modes").replace("!755a/644/644", "!755a/644"), expect)
+    table = table_between(ROOT, format_4_code, "modes")
+    check(re.sub(r"(tree +fsspec +mixed +!755a/644)/644", r"\1", table), expect)
