@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 
 from callfs.client import older_servers
 from callfs.client.arguments import ServerPath, path_text
@@ -111,6 +112,9 @@ class CopyMethods(WriteMethods):
                 if not size:
                     return
                 try:
+                    if unread and size < entry.size:
+                        with suppress(IndexError):  # another part was faster
+                            unread.pop().close()
                     is_first = unread and size == entry.size
                     end = None if offset + size == entry.size else offset + size
                     with unread.pop() if is_first else server._open(source, None, offset, end, entry.etag) as file:

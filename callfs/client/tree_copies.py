@@ -55,7 +55,7 @@ class TreeCopy:
         self._path = path
         self._id = ""
 
-    def start(self, readers: str, *, stop_on_error: bool, jobs: int) -> bool:
+    def start(self, readers: str, *, stop_on_error: bool, jobs: int | None) -> bool:
         """
         Start the copy. Return false if the server does not take it, so that the caller must copy file by file.
 
@@ -68,7 +68,7 @@ class TreeCopy:
             "entries": [{"source": self._source, "name": self._path.rstrip("/").rpartition("/")[2]}],
             "in_place": True,
             "stop_on_error": stop_on_error,
-            "jobs": min(jobs, _MAX_JOBS),
+            **({} if jobs is None else {"jobs": min(jobs, _MAX_JOBS)}),
         }
         try:
             self._id = self._client._json(json_request("POST", COPIES, order, {READERS_HEADER: readers}))["id"]

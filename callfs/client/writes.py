@@ -37,8 +37,10 @@ from callfs.client.errors import (
     ApiError,
     CallFSError,
     ContentDamaged,
+    InsufficientStorage,
     NotFound,
     PreconditionFailed,
+    RateLimited,
 )
 from callfs.client.files import SEARCH, FileMethods, match_headers, parse_stored, private_headers
 from callfs.client.readers import DIRECTORY, KEEP, LOCAL, PRIVATE, check_intent
@@ -143,8 +145,9 @@ class WriteMethods(FileMethods):
             return self._put(path, body, media_type, conditions, mtime)
         try:
             return self._send_in_parts(None, body, path, media_type, conditions, mtime)
-        except (NotFound, PreconditionFailed) as error:
-            # The server has no resumable uploads, or a conflict, for which they have only one status.
+        except (NotFound, InsufficientStorage, RateLimited, PreconditionFailed) as error:
+            # The server has no resumable uploads, no room for one on its own disk, or a conflict, for which they
+            # have only one status.
             refusal = error
         try:
             return self._put(path, body, media_type, conditions, mtime)

@@ -1,6 +1,7 @@
 """Uploads through a link in several requests."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
@@ -81,6 +82,42 @@ def test_a_refusal_comes_before_the_content(daemon, alice, nobody, home):
         admin.set_policy(home, quota={"bytes": 100})
     begun(nobody, f"{link}/a", 60)
     assert begin(nobody, f"{link}/b", 60).code == "QUOTA_EXCEEDED"
+
+
+def test_a_repeated_last_request_stores_one_file(daemon, alice, nobody, home):
+    url = begun(nobody, f"{new_link(alice, home)}/f?rename=true", 1)
+    add(nobody, url, 0, b"x")
+    with ThreadPoolExecutor(4) as threads:
+        answers = list(threads.map(lambda _: finish_alone(daemon, url), range(4)))
+    assert 200 in {each.status for each in answers} <= {200, 404, 423}
+    assert finish(nobody, url).json()["file"] == {"name": "f", "path": "/f", "size": 1}
+    assert alice.names(home) == ["f"]
+
+
+def finish_alone(daemon, url):
+    with closing(daemon.client(None)) as visitor:
+        return finish(visitor, url)
+
+
+def test_only_the_last_request_takes_a_digest(alice, nobody, home):
+    link, digest = new_link(alice, home), {"Repr-Digest": f"sha-256=:{'A' * 43}=:"}
+    assert nobody.request("PATCH", f"{link}/f", b"", {"Upload-Length": "1", **digest}).status == 400
+    url = begun(nobody, f"{link}/f", 1)
+    assert nobody.request("PATCH", url, b"x", {**tus.BYTES, "Upload-Offset": "0", **digest}).status == 400
+
+
+def test_a_visitor_cannot_hold_the_quota_without_sending(start_daemon):
+    node = start_daemon()
+    with Client(node.origin, node.keys["carol"]) as admin:
+        admin.add_user("dora", restricted=False, quota={"bytes": 100})
+        node.keys["dora"] = admin.create_key(user="dora").key
+    with closing(node.client("dora")) as dora, closing(node.client(None)) as visitor:
+        dora.stored("/inbox/first", b"")
+        url = begun(visitor, f"{new_link(dora, '/inbox')}/f", 90)
+        tus.begun(dora, 50, {"Upload-Concat": "partial"})
+        add(visitor, url, 0, bytes(90))
+        dora.stored("/inbox/second", bytes(50))
+        assert [finish(visitor, url).status for _ in range(2)] == [507, 404]
 
 
 def test_a_wrong_digest_stores_nothing(alice, nobody, home):

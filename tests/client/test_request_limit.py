@@ -5,12 +5,14 @@ import os
 import random
 import subprocess
 import sys
+from base64 import b64encode
 from pathlib import Path
 
 import pytest
 
 from callfs.client import ApiError, ChecksumMismatch, Client, PreconditionFailed, piped_uploads, resumed_uploads
 from callfs.client.fsspec_adapter import CallFSFileSystem
+from tests.support import tus
 from tests.support.manual import block
 from tests.support.nginx import limiting_nginx
 from tests.support.s3_api import s3_endpoint, s3_settings
@@ -62,6 +64,15 @@ def test_every_way_to_write(proxied, files, daemon, home, tmp_path, monkeypatch,
             OPTIONS,
             True,
         )
+
+
+def test_one_request_if_there_is_no_room_for_parts(daemon, alice, files, home, monkeypatch):
+    monkeypatch.setattr(resumed_uploads, "MAX_REQUEST_BYTES", LIMIT)
+    with Client(daemon.origin, daemon.keys["carol"]) as admin:
+        admin.set_policy(home, quota={"bytes": 4 * LIMIT})
+    other = tus.begun(alice, 3 * LIMIT, {"Upload-Metadata": f"path {b64encode(f'{home}/other'.encode()).decode()}"})
+    assert files.read(files.write(f"{home}/f", CONTENT).path) == CONTENT
+    alice.request("DELETE", other, headers={"Tus-Resumable": "1.0.0"})
 
 
 def test_preconditions(proxied, files, home):

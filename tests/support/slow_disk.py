@@ -5,7 +5,7 @@ The disk is a FUSE file behind a loop device. The file system and the page cache
 any program. A read costs a seek unless the drive has read it ahead, and data moves at 150 MB/s. For example::
 
     with slow_disk(tmp_path) as disk:
-        node = Daemon(tmp_path / "node", disk.settings()).start(launcher=disk.wrapper)
+        node = Daemon(tmp_path / "node", disk.settings(), wrapper=disk.forking_wrapper).start()
         disk.slow_down()
 """
 

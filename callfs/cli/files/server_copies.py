@@ -24,7 +24,7 @@ def copy_on_server(
         return None
     leaves_home_or_share = not share and client._copy_intent(source.path, target.path) == SOURCE
     copy = TreeCopy(client, source.path, target.path)
-    start = partial(copy.start, KEEP if share else SOURCE, stop_on_error=False, jobs=pool.jobs)
+    start = partial(copy.start, KEEP if share else SOURCE, stop_on_error=False, jobs=pool.chosen_jobs)
     try:
         is_started = start()
     except FileNotFound:

@@ -61,6 +61,7 @@ class TransferPool:
     """
 
     def __init__(self, jobs: int | None, failures: Failures, max_queued: int | None = None) -> None:
+        self.chosen_jobs = jobs
         self.jobs = jobs or IN_FLIGHT
         self._max_queued = max_queued or MAX_QUEUED_TRANSFERS
         self._failures = failures

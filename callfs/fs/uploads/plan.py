@@ -61,6 +61,10 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
         """Whether this is a part for concatenation, which does not become a file on its own."""
         return not self.path
 
+    def claimed_bytes(self, received: int) -> int:
+        """Return what the upload takes from its user's quota. A link's visitor cannot claim more than was sent."""
+        return received if self.deferred or self.is_through_link else self.length
+
     @property
     def is_through_link(self) -> bool:
         """Whether a link's visitor sends this part in the name of the link's creator."""

@@ -39,7 +39,7 @@ class Reservation:
         plan = self._plan
         # A concatenation replaces its parts.
         return [
-            (other.path, received if other.deferred else other.length)
+            (other.path, other.claimed_bytes(received))
             for other, received in self._others()
             if other.user == plan.user and not (plan.is_final and other.is_part)
         ]

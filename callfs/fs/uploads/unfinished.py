@@ -184,7 +184,7 @@ class UnfinishedUploads:
         claims = {}
         for upload_id, upload in self._open.items():
             if (plan := upload.plan).user == user:
-                size = upload.content.size if plan.deferred else plan.length
+                size = plan.claimed_bytes(upload.content.size)
                 claims[upload_id] = Claim(upload_id, plan.path, size, plan.last_key_id)
         for upload_id in (found := await in_the_way(self.context, refusal, claims.values())):
             await self._remove_unless_resumed(upload_id, claims[upload_id].last_key_id)

@@ -7,6 +7,7 @@ file by itself. The last request reads it as the body of an ordinary upload thro
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from contextlib import aclosing, suppress
 
 from klein import Klein
@@ -19,6 +20,7 @@ from callfs.errors import (
     Conflict,
     InsufficientStorage,
     PayloadTooLarge,
+    QuotaExceeded,
     ResourceLocked,
 )
 from callfs.fs.filesystem import Filesystem
@@ -48,6 +50,8 @@ MAX_UNFINISHED = 32
 
 _MAX_ABANDONED = 2
 """The number of unfinished uploads that a link may have beyond its number of uses."""
+
+_MAX_RESULTS = 256
 
 
 class LinkChunks(Struct):
@@ -90,7 +94,11 @@ class LinkChunkResource:
         self._local = local
         self._remote = remote
         self._max_upload_bytes = max_upload_bytes
+        self._has_disk = has_disk
         self._beginning = Mutex()
+        self._finishing: set[str] = set()
+        self._results: OrderedDict[tuple[str, str], LinkUpload] = OrderedDict()
+        """The latest stored files by link and upload, for visitors whose proxy did not wait for the response."""
 
     @route(
         router,
@@ -123,8 +131,14 @@ class LinkChunkResource:
             is_chunk = upload is not None and request.header("upload-offset") is not None
             if not is_chunk and not await has_empty_body(request):
                 raise BadRequest("a chunk needs the parameter upload and the header Upload-Offset")
+            if upload is None or is_chunk:
+                _refuse_options(request)
             if upload is None:
                 return LinkChunks(await self._begin(request, found), 0)
+            if upload in self._finishing:
+                raise ResourceLocked("the file is being stored; retry shortly")
+            if not is_chunk and (stored := self._results.get((_mark(found), upload))) is not None:
+                return LinkChunks(upload, stored.size, stored)
             if (origin := tracing.current()) is not None:  # another node takes the user from it
                 tracing.enter(replace(origin, user=found.creator.user))
             as_creator = replace(request, principal=found.creator, audit=replace(request.audit))
@@ -137,7 +151,9 @@ class LinkChunkResource:
             offset = int(state["Upload-Offset"])
             if offset < int(state["Upload-Length"]):
                 return LinkChunks(upload, offset)
-            return LinkChunks(upload, offset, await self._finish(request, as_creator, found, upload, offset))
+            # Copying a large file can outlast a proxy's timeout, and must not start again at each retry.
+            finishing = self._finish_once(request, as_creator, found, upload, offset)
+            return LinkChunks(upload, offset, await self._filesystem.context.background.run(finishing))
 
     async def _begin(self, request: Request, found: FoundLink) -> str:
         """Create an upload, if it could be stored together with the link's other unfinished ones."""
@@ -152,13 +168,32 @@ class LinkChunkResource:
             others = [plan for plan in await self._local.plans(found.creator) if plan.said == mark]
             if len(others) >= limit:
                 raise Conflict("the link has too many unfinished uploads; send the file in one request")
-            spec = replace(spec, size=length + sum(plan.length for plan in others))
+            # A shared upload counts against the quota until its file is stored.
+            needed = length if self._has_disk else 2 * length
+            spec = replace(spec, size=needed + sum(plan.length for plan in others))
             with masked_conflicts():
                 await self._filesystem.session(found.creator).check_write(path, spec, wants_rename(request))
             plan = UploadPlan(
                 user=found.creator.user, length=length, path="", content_id="", sub=mark, said=mark, concat=PARTIAL
             )
             return await self._local.begin(found.creator, plan)
+
+    async def _finish_once(
+        self, request: Request, as_creator: Request, found: FoundLink, upload: str, size: int
+    ) -> LinkUpload:
+        key = _mark(found), upload
+        if key in self._results:
+            return self._results[key]
+        if upload in self._finishing:
+            raise ResourceLocked("the file is being stored; retry shortly")
+        self._finishing.add(upload)
+        try:
+            stored = self._results[key] = await self._finish(request, as_creator, found, upload, size)
+        finally:
+            self._finishing.remove(upload)
+        if len(self._results) > _MAX_RESULTS:
+            self._results.popitem(last=False)
+        return stored
 
     async def _finish(
         self, request: Request, as_creator: Request, found: FoundLink, upload: str, size: int
@@ -172,6 +207,9 @@ class LinkChunkResource:
         try:
             async with aclosing(self._local.read_part(as_creator, upload, self._remote)) as content:
                 stored = await self._whole.publish(request, found, Source(content, self._max_upload_bytes, size))
+        except (InsufficientStorage, QuotaExceeded):
+            await remove()  # the chunks may be what takes the space, and one PUT would then succeed
+            raise
         except (*TRANSIENT_ERRORS, ResourceLocked):
             raise
         except CallFSError:
@@ -197,6 +235,13 @@ class LinkChunkResource:
                 raise InsufficientStorage("there is not enough free space to store this file")
             case _:
                 raise BadRequest("the chunk was refused; check its size and its headers")
+
+
+def _refuse_options(request: Request) -> None:
+    """Refuse the options of a write, which only the last request can honor. Every request may have a type."""
+    for option in write_options.LINK.honors:
+        if option.name.lower() != "content-type" and request.header(option.name) is not None:
+            raise BadRequest(f"send {option.name} with the last request, which stores the file")
 
 
 def _mark(found: FoundLink) -> str:

@@ -218,7 +218,8 @@ class TestFiles(HttpCase):
         assert len(array.json()) == 1100
         assert page.json()["items"] == array.json()
         assert [json.loads(line) for line in lines.body.splitlines()] == array.json()
-        assert (array.length, page.length, lines.length) == (None, len(page.body), None)
+        small = await self.ask("GET", "/v1/directories/d?limit=10")  # treq asks for the large one compressed
+        assert (array.length, small.length, lines.length) == (None, len(small.body), None)
 
     async def test_paths_are_decoded_once(self) -> None:
         """%2F is a slash, %252F a percent sign and two characters; what climbs out is refused."""

@@ -87,7 +87,7 @@ async function send(item) {
   return whole.status === 413 && item.refusal ? item.refusal : whole;
 }
 
-/** Continue or begin an upload in chunks. Return undefined if the server refuses to begin one. */
+/** Continue or begin an upload in chunks. Return undefined if the server refuses it, but may accept one request. */
 async function sendChunks(item, type) {
   const { file, url } = item;
   const patch = (headers, ...body) => transmit("PATCH", `${url}&upload=${encodeURIComponent(item.upload)}`, headers, ...body);
@@ -106,8 +106,10 @@ async function sendChunks(item, type) {
     const headers = { "Content-Type": "application/offset+octet-stream", "Upload-Offset": start };
     outcome = await (start < file.size ? patch(headers, file.slice(start, start + CHUNK_BYTES), (bytes) => item.show(start + bytes)) : patch(type));
   }
-  if (outcome.file) saved((storage) => storage.removeItem(item.key));
-  return outcome;
+  if (outcome.file || outcome.status === 507) saved((storage) => storage.removeItem(item.key));
+  // Chunks need twice the space.
+  if (outcome.status === 507) item.refusal = outcome;
+  return outcome.status === 507 ? undefined : outcome;
 }
 
 /** Use the tab's storage, which lets an upload continue after a reload. A browser can forbid it. */
