@@ -114,8 +114,10 @@ def test_a_visitor_cannot_hold_the_quota_without_sending(start_daemon):
     with closing(node.client("dora")) as dora, closing(node.client(None)) as visitor:
         dora.stored("/inbox/first", b"")
         url = begun(visitor, f"{new_link(dora, '/inbox')}/f", 90)
-        tus.begun(dora, 50, {"Upload-Concat": "partial"})
-        add(visitor, url, 0, bytes(90))
+        own = tus.begun(dora, 50, {"Upload-Concat": "partial"})
+        assert add(visitor, url, 0, bytes(90)).status == 507
+        dora.request("DELETE", own, headers={"Tus-Resumable": "1.0.0"})
+        assert add(visitor, url, 0, bytes(90)).status == 200
         dora.stored("/inbox/second", bytes(50))
         assert [finish(visitor, url).status for _ in range(2)] == [507, 404]
 

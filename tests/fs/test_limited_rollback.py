@@ -6,7 +6,9 @@ from msgspec.structs import replace
 
 from callfs.errors import BadRequest, FileNotFound, NotFound, PermissionDenied
 from callfs.fs.history.access_report import AccessReport
+from callfs.fs.history.batch import Batch
 from callfs.fs.history.limited.selection import Selection
+from callfs.fs.types import MoveRequest
 from callfs.metadata.buckets.versions import SetVersioning
 from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason, SetDirectory
 from callfs.metadata.decisions.namespace.grants import SetAccess
@@ -55,6 +57,20 @@ class TestOthersWork(Case):
             "/s/deleted": "ben deleted it later",
             "/s/other": "ben moved it later",
         }
+
+    async def test_a_file_that_is_moved_while_its_return_is_queued_stays(self):
+        to = await self.originals("a")
+        await self.rename("/s/a", "/s/b")
+        run = Batch.run
+
+        async def move_first(batch):
+            if batch and await self.store.get("/s/b"):
+                await self.filesystem.session(MEMBER).move(MoveRequest(source="/s/b", destination="/s/c"))
+            await run(batch)
+
+        self.patch(Batch, "run", move_first)
+        assert [bool(step.problem) for step in await self.steps(to)] == [True]
+        assert await self.files() == {"c": "a"}
 
     async def test_the_time_can_lie_within_the_work_of_the_device(self):
         await self.put("/s/a", b"draft", LAPTOP)

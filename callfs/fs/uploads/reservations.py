@@ -64,7 +64,7 @@ class Reservation:
             raise with_unfinished_uploads(error) from None
 
     async def append(self, content: IPartialUpload, body: Source, checksum: ExpectedDigest | None) -> None:
-        """Append a body to an upload whose length is not known yet, and stop once it cannot fit."""
+        """Append a body to an upload whose length is not reserved, and stop once it cannot fit."""
         offset = content.size
         max_size = await self.check(offset + (body.declared_length or 0))
         limit = self._plan.length if max_size is None else min(max_size, self._plan.length)

@@ -331,7 +331,7 @@ class UnfinishedUploads:
             if body.declared_length is not None and body.declared_length > remaining:
                 raise length_exceeded(remaining)
             with await self.context.memory.reserve(("upload", Uploader.of(principal))):
-                if upload.plan.deferred:
+                if upload.plan.deferred or upload.plan.is_through_link:
                     await self._reservation(principal, upload.plan).append(upload.content, body, checksum)
                 else:
                     await append_body(upload.content, remaining, body, checksum)

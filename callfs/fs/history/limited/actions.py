@@ -182,14 +182,14 @@ class Actions:
         step: Step | None = Step(spot.path, entry.inode.is_directory, version, None, is_move, displaced_to)
         if gets_content and displaced_to is None:
             step = None  # the step for its content stands for both, so that the file counts once
-        take_name = partial(self._take_name, inode_id, spot, placement.occupant or placement.leaver)
         if await self._may_queue(entry, placement):
-            self._queue(_subjects(entry) | {spot.path}, _Change(spot.path, take_name, step, ways))
+            change = _Change(spot.path, partial(self._take_free_name, entry, spot), step, ways)
+            self._queue(_subjects(entry) | {spot.path}, change)
             return
         if self.dry_run:
             await self._report.predict(ways, spot.chain)
         else:
-            await take_name()
+            await self._take_name(inode_id, spot, placement.occupant or placement.leaver)
             await self._report.verify(ways, spot.path)
         if step is not None:
             self.steps.append(step)
@@ -206,6 +206,14 @@ class Actions:
         if not self.dry_run:  # a dry run meets the file again
             await self._trash(occupant, own_spot)
         return None
+
+    async def _take_free_name(self, judged: Entry, spot: Spot) -> None:
+        """Put a file at a free spot, unless it has moved or changed while this step was queued."""
+        current = await self._current(judged.inode.id)
+        is_unchanged = (current.inode.path, _tags(current)) == (judged.inode.path, _tags(judged))
+        if not is_unchanged or await self.entries.at(spot.path) is not None:
+            raise Conflict(_CHANGED)
+        await self._put(judged, spot.path)
 
     async def _take_name(self, inode_id: str, spot: Spot, judged: Entry | None) -> None:
         """Put an entry at a spot. The one that gives way moves aside, and returns to its own name in its turn."""

@@ -161,6 +161,7 @@ class LimitedRollback:
         if entry is None:
             await self._report(departure, _UNTRACKED)
             return
+        await self._actions.batch.run()  # the entries of others may be about to leave it
         former = departure.place.slot[:-1]
         has_left = leaves_private(former, entry.chain) or leaves_private(entry.chain[:-1], former)
         if (has_left or not self._placements.contains(entry.path)) and await self._holds_others_work(entry.inode):

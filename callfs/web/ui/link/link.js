@@ -106,10 +106,11 @@ async function sendChunks(item, type) {
     const headers = { "Content-Type": "application/offset+octet-stream", "Upload-Offset": start };
     outcome = await (start < file.size ? patch(headers, file.slice(start, start + CHUNK_BYTES), (bytes) => item.show(start + bytes)) : patch(type));
   }
-  if (outcome.file || outcome.status === 507) saved((storage) => storage.removeItem(item.key));
-  // Chunks need twice the space.
-  if (outcome.status === 507) item.refusal = outcome;
-  return outcome.status === 507 ? undefined : outcome;
+  // The last request needs the space a second time. Without it, the server deletes the chunks.
+  const isDeleted = outcome.status === 507 && item.offset === file.size;
+  if (outcome.file || isDeleted) saved((storage) => storage.removeItem(item.key));
+  if (isDeleted) item.refusal = outcome;
+  return isDeleted ? undefined : outcome;
 }
 
 /** Use the tab's storage, which lets an upload continue after a reload. A browser can forbid it. */
