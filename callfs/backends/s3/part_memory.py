@@ -61,7 +61,8 @@ class PartMemory:
     """
     The accounts of the memory for parts. Requests are served in order, but fast senders finish their parts first.
 
-    :param limit_bytes: the limit on ``buffered_bytes`` plus ``sending_bytes``. One upload alone may exceed it.
+    :param limit_bytes: the limit on ``buffered_bytes`` plus ``sending_bytes``. One upload alone may exceed it,
+        and the shards of an upload are filled as long as ``sending_bytes`` is within it.
     :param initial_bytes: the allowance for ``buffered_bytes`` before any growth.
     :param on_freed: called with an estimate of the freed bytes, after a spill and when no memory is in use.
     :param on_congested: called with whether several uploads are waiting. Each holds what it has received so far.
@@ -90,16 +91,22 @@ class PartMemory:
         self._growth_bytes = 0.0
         self._grown_at = -math.inf
         self._requests: deque[_Request] = deque()
+        self._siblings: deque[_Request] = deque()
+        """The requests of further shards. They wait only for parts to be sent, which needs no memory."""
         self._check: IDelayedCall | None = None
         self._is_granting = False
 
     def lease(self, holder: Holder, size: int) -> Deferred[None]:
         """Add to a buffer's ``leased_bytes`` as soon as there is room. The wait can be cancelled."""
         is_urgent = holder.leased_bytes > 0 and not holder.is_slow
-        if self._has_sibling(holder) or ((is_urgent or not self._requests) and self._has_room(holder, size)):
+        is_sibling = self._has_sibling(holder)
+        if (is_sibling or is_urgent or not self._requests) and self._has_room(holder, size):
             self._grant(holder, size)
             return succeed(None)
         request = _Request(holder, size, is_urgent, Deferred(lambda _: self._withdraw(request)))
+        if is_sibling:
+            self._siblings.append(request)
+            return request.granted
         self._requests.insert(0 if is_urgent else len(self._requests), request)
         if len(self._requests) == _CONGESTED_REQUESTS:
             self._on_congested(True)
@@ -133,8 +140,10 @@ class PartMemory:
 
     def _has_room(self, holder: Holder, size: int) -> bool:
         used = self.buffered_bytes + self.sending_bytes
-        if used == holder.leased_bytes or self._has_sibling(holder):
+        if used == holder.leased_bytes:
             return True
+        if self._has_sibling(holder):
+            return self.sending_bytes <= self._limit_bytes
         return used + size <= self._limit_bytes and self.buffered_bytes - holder.leased_bytes < self._allowance()
 
     def _has_sibling(self, holder: Holder) -> bool:
@@ -148,17 +157,24 @@ class PartMemory:
         self._peak_bytes = max(self._peak_bytes, self.buffered_bytes + self.sending_bytes)
 
     def _withdraw(self, request: _Request) -> None:
-        self._requests.remove(request)
+        queue = self._siblings if request in self._siblings else self._requests
+        queue.remove(request)
         self._serve()
+
+    def _pop_ready(self) -> _Request | None:
+        if self._siblings and self.sending_bytes <= self._limit_bytes:
+            return self._siblings.popleft()
+        if self._requests and self._has_room(self._requests[0].holder, self._requests[0].size):
+            return self._requests.popleft()
+        return None
 
     def _serve(self) -> None:
         if self._is_granting:
             return  # a resumed upload has released memory, and the loop below continues
         self._is_granting = True
-        while self._requests and self._has_room(self._requests[0].holder, self._requests[0].size):
-            holder, size, _, granted = self._requests.popleft()
-            self._grant(holder, size)
-            granted.callback(None)
+        while (request := self._pop_ready()) is not None:
+            self._grant(request.holder, request.size)
+            request.granted.callback(None)
         self._is_granting = False
         if not self._requests and self._check is not None:
             self._check.cancel()

@@ -106,6 +106,22 @@ class SlowSenderTests(FaultyServer, TestCase):
             self.successResultOf(shard.write(DATA))
         await put(backend, DATA[:FREE_BYTES])
 
+    async def test_further_shards_wait_while_too_much_is_being_sent(self):
+        backend = await self.begun()
+        shard_ids = new_shard_ids(wall_clock(), os.urandom, 3)
+        first, *others = [await backend.stage(each, len(DATA)) for each in shard_ids]
+        await first.write(DATA)
+        self.memory.sending_bytes += 3 * MIB  # earlier parts, which a slow bucket has yet to take
+        aborted, waiting = [shard.write(DATA) for shard in others]
+        await others[0].abort()
+        self.failureResultOf(aborted, CancelledError)
+        self.assertNoResult(waiting)
+        self.memory.finish_sending(3 * MIB)
+        self.successResultOf(waiting)
+        await first.abort()
+        await others[1].abort()
+        self.assert_nothing_is_left()
+
     async def test_sweep_removes_only_the_old_spills_of_a_crashed_node(self):
         backend = await self.begun()
         await self.spilled(backend)
