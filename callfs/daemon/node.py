@@ -377,6 +377,7 @@ def build(
     )
     heap = HeapTrimmer(reactor, ThreadRunner(reactor, pools.disk))
     memory = TransferMemory(budget.transfer_bytes, heap.note_freed)
+    metrics.waiting_transfers(lambda: memory.waiting)
     keyring = Keyring(path=config.encryption.key_file)  # NodeKeys fills it
     quotas = QuotaSettings(
         config.limits.protect_fresh_history, config.limits.protect_history_for or 0, config.auth.single_key_users()

@@ -1,5 +1,5 @@
 """
-The limit on the number of unfinished uploads.
+The parties that limits on uploads apply to, and the limit on the number of unfinished uploads.
 
 The uploads of tokens count by ``sub``, apart from their user's own. One customer of an application therefore cannot
 block the others, or its back end.
@@ -8,11 +8,12 @@ block the others, or its back end.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
 from callfs.model import Principal
+from callfs.runtime.transfer_memory import Visitor
 
 MAX_UPLOADS_PER_SUB = 100
 
@@ -35,6 +36,13 @@ class Uploader(NamedTuple):
     def limit(self, per_user: int) -> int:
         """Return the maximum number of its uploads."""
         return MAX_UPLOADS_PER_SUB if self.sub else per_user
+
+
+def memory_client(principal: Principal) -> Hashable:
+    """Return the client whose memory an upload uses. The visitors of a user's links are apart from that user."""
+    if principal.via == "link":
+        return Visitor("upload", principal.user)
+    return "upload", Uploader.of(principal)
 
 
 class UploadCounts:

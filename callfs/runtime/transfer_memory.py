@@ -7,6 +7,7 @@ memory that it needs at the smallest buffer size, and waits if there is none. Th
 - A transfer reserves once, before it involves another node or starts a timeout.
 - Requests from other nodes never wait, nor does the reading side of a copy, so no cycle of waits can form.
 - The last quarter is kept for clients that have few transfers, so that one client's slow ones cannot starve others.
+  Visitors get only half of it, because one person can appear as many.
 """
 
 from __future__ import annotations
@@ -16,8 +17,11 @@ import sys
 from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
+
+from callfs.errors import ServiceUnavailable
 
 TRANSFER_BYTES = 512 * 1024
 """The cost of an ordinary transfer with the smallest buffers, including its TLS connection."""
@@ -28,11 +32,28 @@ SMALL_BYTES = 256 * 1024
 MIN_BUFFER_BYTES = 32 * 1024
 MAX_BUFFER_BYTES = 1024 * 1024
 FEW_TRANSFERS = 4
+MAX_WAITING = 512
+"""The number of one client's transfers that may wait. A burst of 400 is never refused, whatever each one costs."""
+MAX_WAITING_PER_VISITOR = 64
+"""The same for a visitor. A download through a link holds its first chunk while it waits."""
+_RETRY_SECONDS = 5
 
 _BUFFER_SHARE = 16
 """The sum of the transfers' buffer sizes is the limit divided by this. Each has up to four such buffers."""
 _MAX_QUEUED_BYTES = 8 * 1024 * 1024
 """The sum of the sizes of the queues for received data. Longer queues do not make a busy process faster."""
+
+
+@dataclass(frozen=True)
+class Visitor:
+    """
+    A client without credentials.
+
+    :param name: what tells it from other visitors, such as its address.
+    """
+
+    direction: str
+    name: str
 
 
 class Reservation:
@@ -136,18 +157,29 @@ class TransferMemory:
         :param client: the party whose transfers take turns with those of others. Include the direction, so that a
             client that uploads what it is downloading cannot block itself.
         :param may_wait: false for a transfer that others may be waiting for. It exceeds the limit if necessary.
+        :raises callfs.errors.ServiceUnavailable: too many of the client's transfers are waiting already.
         """
-        if not may_wait or (client not in self._waiting and self._has_room(client, cost)):
+        if not may_wait or self.would_admit(client, cost):
             return succeed(self._grant(client, cost))
+        limit = MAX_WAITING_PER_VISITOR if isinstance(client, Visitor) else MAX_WAITING
+        if len(self._waiting.get(client, ())) >= limit:
+            message = f"{limit} transfers are already waiting for this node's memory; run fewer at once"
+            return fail(ServiceUnavailable(message, _RETRY_SECONDS))
         waiter: Deferred[Reservation] = Deferred(lambda _: self._leave(client, (cost, waiter)))
         self._waiting.setdefault(client, deque()).append((cost, waiter))
         return waiter
+
+    def would_admit(self, client: Hashable, cost: int = TRANSFER_BYTES) -> bool:
+        """Return whether a transfer could start now without waiting."""
+        return client not in self._waiting and self._has_room(client, cost)
 
     def _has_room(self, client: Hashable, cost: int) -> bool:
         if not self._held:
             return True  # whatever the cost, because no release would end the wait
         if self._held[client] >= FEW_TRANSFERS:
             return self.used_bytes + cost <= self.limit_bytes * 3 // 4
+        if isinstance(client, Visitor):
+            return self.used_bytes + cost <= self.limit_bytes * 7 // 8
         return self.used_bytes + cost <= self.limit_bytes
 
     def _grant(self, client: Hashable, cost: int) -> Reservation:

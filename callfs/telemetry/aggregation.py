@@ -15,6 +15,7 @@ _SUMMED_GAUGES = frozenset(
         "callfs_http_requests_in_progress",
         "callfs_open_uploads",
         "callfs_open_websockets",
+        "callfs_waiting_transfers",
         "callfs_active_locks",
         "process_virtual_memory_bytes",
         "process_resident_memory_bytes",

@@ -74,6 +74,7 @@ class Metrics(MetricRegistry):
         self._auth_failures = self._counter("callfs_auth_failures_total", "Requests with an invalid API key.")
         self._rate_limited = self._counters("callfs_rate_limited_total", "Requests refused with 429.", "limit")
         self._open_uploads = self._gauge("callfs_open_uploads", "Uploads in flight.")
+        self._waiting_transfers = self._gauge("callfs_waiting_transfers", "Transfers that are waiting for memory.")
         self._unfinished_uploads = self._gauge(
             "callfs_unfinished_uploads", "Unfinished resumable uploads on this node."
         )
@@ -314,6 +315,10 @@ class Metrics(MetricRegistry):
     def upload_ended(self) -> None:
         """Record the end of a started upload, whatever its outcome."""
         self._open_uploads.dec()
+
+    def waiting_transfers(self, count: Callable[[], int]) -> None:
+        """Set the function that returns the number of transfers that are waiting for memory."""
+        self._waiting_transfers.set_function(count)
 
     def unfinished_uploads(self, count: int) -> None:
         """Set the number of unfinished resumable uploads."""

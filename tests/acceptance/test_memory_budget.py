@@ -3,10 +3,14 @@
 import contextlib
 import random
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.support.cgroups import CgroupUnavailable, memory_cgroup
+from callfs.telemetry.tracing import REQUEST_ID_HEADER, USER_HEADER
+from tests.acceptance.test_link_chunks import add, begun, new_link
+from tests.support import tus
+from tests.support.cgroups import CgroupUnavailable, NotDelegated, memory_cgroup
 from tests.support.daemon import Daemon
 from tests.support.http import Client
 from tests.support.images import decoded, heic, plain
@@ -21,6 +25,12 @@ ADMITTED = 48
 """The number of transfers of one user that run at once with that budget."""
 
 
+def gauge(node, name):
+    with contextlib.closing(Client((node.host, node.metrics_port), None)) as client:
+        metrics = client.request("GET", "/metrics").body.decode()
+    return int(re.search(rf"^{name} (\d+)", metrics, re.MULTILINE)[1])
+
+
 @pytest.mark.root
 @pytest.mark.parametrize("is_whole", [False, pytest.param(True, marks=pytest.mark.full)])
 def test_default_node_under_a_limit_of_512_mib(tmp_path, is_whole):
@@ -28,8 +38,10 @@ def test_default_node_under_a_limit_of_512_mib(tmp_path, is_whole):
     with contextlib.ExitStack() as stack:
         try:
             group = stack.enter_context(memory_cgroup(512 * MIB))
+        except NotDelegated as error:
+            pytest.skip(str(error))  # no installation could provide this prerequisite
         except CgroupUnavailable as error:
-            pytest.skip(str(error))
+            pytest.fail(f"cannot limit memory ({error}); run as root, with a writable /sys/fs/cgroup")
         settings = {"server": {"workers": "auto"}}
         node = Daemon(tmp_path, settings, wrapper=group.wrapper, fresh=True, secure=True)
         stack.callback(node.close)
@@ -47,9 +59,7 @@ def test_transfers_wait_without_starving_others(start_daemon):
     content, count = random.Random(0).randbytes(300_000), ADMITTED + 10
 
     def staged():
-        with contextlib.closing(Client((node.host, node.metrics_port), None)) as client:
-            metrics = client.request("GET", "/metrics").body.decode()
-        return int(re.search(r"^callfs_open_uploads (\d+)", metrics, re.MULTILINE)[1])
+        return gauge(node, "callfs_open_uploads")
 
     with SlowTransfers(node.port, {"Authorization": f"Bearer {node.keys['alice']}"}) as slow:
         for number in range(count):
@@ -59,7 +69,43 @@ def test_transfers_wait_without_starving_others(start_daemon):
             assert bob.request("PUT", "/v1/files/other", content).status == 201
             assert alice.request("PUT", "/v1/files/small", content[:1000]).status == 201
             assert alice.request("GET", "/v1/files/other").body == content
+            assert_resumable_uploads_do_not_wait(node, alice, content)
         assert staged() == ADMITTED
+
+
+def assert_resumable_uploads_do_not_wait(node, alice, content):
+    """Send a small chunk, and a large one as another node would relay it."""
+    url = tus.begun(alice, len(content) + 1, {"Upload-Concat": "partial"})
+    assert tus.add(alice, url, 0, b"x").status == 204
+    with contextlib.closing(node.client(None)) as peer:
+        headers = {
+            "Authorization": f"Bearer {node.internal_secret}",
+            USER_HEADER: "alice",
+            REQUEST_ID_HEADER: "0" * 16,
+        }
+        relayed = tus.add(peer, f"/v1/internal/uploads/{url.rpartition('/')[2]}", 1, content, headers)
+        assert relayed.status == 204, relayed.body
+
+
+def test_visitors_of_a_link_do_not_block_its_creator(start_daemon):
+    node = start_daemon({"limits": {**SMALLEST["limits"], "download_burst": 100}})
+    content = random.Random(0).randbytes(300_000)
+    with (
+        contextlib.closing(node.client()) as alice,
+        contextlib.closing(node.client(None)) as visitor,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        alice.request("POST", "/v1/files/inbox/")
+        link = new_link(alice, "/inbox")
+        chunked = begun(visitor, f"{link}/chunked", len(content))
+        with SlowTransfers(node.port, {}) as slow:
+            for number in range(ADMITTED + 1):
+                slow.upload(f"{link}/{number}", content)
+            eventually(lambda: gauge(node, "callfs_waiting_transfers") == 1, what="a waiting upload")
+            chunk = thread.submit(add, visitor, chunked, 0, content)
+            eventually(lambda: gauge(node, "callfs_waiting_transfers") == 2, what="a waiting chunk")
+            assert alice.request("PUT", "/v1/files/own", content).status == 201
+        assert chunk.result().status == 200
 
 
 def test_heic_beyond_the_budget_has_only_its_preview(start_daemon):

@@ -118,6 +118,14 @@ class TestHandles(HandlesCase):
             await self.table.close(handle)
             assert await self.content(f"/{number}") == LARGE
 
+    async def test_uploads_do_not_wait_for_memory(self):
+        memory = self.filesystem.context.memory
+        with await memory.reserve("another user", memory.limit_bytes):
+            handle = await self.streaming("/file")
+            assert (len(self.backend.stages), len(self.scratch_files())) == (0, 1)
+            await self.table.close(handle)
+        assert await self.content("/file") == LARGE
+
     async def test_the_end_of_a_session_publishes_nothing(self):
         await self.put("/old", b"old")
         await self.streaming("/old")

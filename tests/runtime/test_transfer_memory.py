@@ -5,8 +5,17 @@ from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from callfs.errors import ServiceUnavailable
 from callfs.runtime.memory import TRIM_AFTER_BYTES, TRIM_DELAY_SECONDS, HeapTrimmer, usable_memory
-from callfs.runtime.transfer_memory import MAX_BUFFER_BYTES, MIN_BUFFER_BYTES, TRANSFER_BYTES, TransferMemory
+from callfs.runtime.transfer_memory import (
+    MAX_BUFFER_BYTES,
+    MAX_WAITING,
+    MAX_WAITING_PER_VISITOR,
+    MIN_BUFFER_BYTES,
+    TRANSFER_BYTES,
+    TransferMemory,
+    Visitor,
+)
 
 MIB = 1 << 20
 
@@ -75,6 +84,20 @@ class TestTransferMemory(SynchronousTestCase):
         assert others[10].called
         assert self.memory.used_bytes == self.memory.limit_bytes
 
+    def test_visitors_cannot_starve_a_user(self):
+        visitors = [self.memory.reserve(Visitor("download", str(number))) for number in range(40)]
+        assert sum(each.called for each in visitors) == 35
+        self.successResultOf(self.memory.reserve("alice"))
+
+    def test_waiters_are_limited_for_each_client(self):
+        self.memory.reserve("bob", self.memory.limit_bytes)
+        assert MAX_WAITING >= 400
+        for client, limit in (("alice", MAX_WAITING), (Visitor("upload", "alice"), MAX_WAITING_PER_VISITOR)):
+            waiters = [self.memory.reserve(client) for _ in range(limit)]
+            self.assertNoResult(waiters[-1])
+            self.failureResultOf(self.memory.reserve(client), ServiceUnavailable)
+            self.successResultOf(self.memory.reserve(client, may_wait=False))
+
     def test_some_transfers_never_wait(self):
         self.successResultOf(self.memory.reserve("alone", 100 * TRANSFER_BYTES))
         self.successResultOf(self.memory.reserve("another node", may_wait=False))
@@ -82,8 +105,8 @@ class TestTransferMemory(SynchronousTestCase):
 
     def test_many_waiters_that_end_at_once(self):
         first = self.memory.reserve("alice", self.memory.limit_bytes)
-        for _ in range(2000):
-            self.memory.reserve("alice").addCallback(lambda reservation: reservation.__exit__())
+        for number in range(2000):
+            self.memory.reserve(number % 4).addCallback(lambda reservation: reservation.__exit__())
         self.end(first)
         assert (self.memory.waiting, self.memory.used_bytes) == (0, 0)
 

@@ -16,6 +16,10 @@ class CgroupUnavailable(Exception):
     """This machine does not let the process create a cgroup with a memory limit."""
 
 
+class NotDelegated(CgroupUnavailable):
+    """With cgroup v2, only the root cgroup can both have processes and limit the memory of its children."""
+
+
 class MemoryCgroup:
     """
     A cgroup with a memory limit.
@@ -69,7 +73,7 @@ def memory_cgroup(limit_bytes: int) -> Iterator[MemoryCgroup]:
     group = MemoryCgroup(directory)
     try:
         if not (group.is_v1 or (directory / "memory.max").exists()):
-            raise CgroupUnavailable(f"{own} does not delegate the memory controller")
+            raise NotDelegated(f"{own} does not delegate the memory controller")
         group.limit(limit_bytes)
         yield group
     finally:

@@ -39,6 +39,7 @@ from callfs.fs.handles.upload import Upload
 from callfs.fs.handles.write import HandlePublisher, Stream, despite_outage, store_staged
 from callfs.fs.leftovers import with_room
 from callfs.fs.quotas import check_size
+from callfs.fs.upload_limits import memory_client
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import CHECKSUMS_HEADER, WriteSpec
@@ -52,6 +53,7 @@ from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.quantities import size_text
 from callfs.sharing import closed, is_private
 from callfs.storage.content.new_content import CopiesPlan
+from callfs.storage.placement.rules import LOCAL_BACKEND
 
 MAX_STREAMS = 4
 """Maximum number of a session's files that stream at once. Each stream has buffers of several MiB."""
@@ -378,7 +380,12 @@ class File:
             self._is_edit = False
 
     def _may_stream(self) -> bool:
-        return sum(each._stream is not None for each in self._state.files) < MAX_STREAMS
+        state = self._state
+        if sum(each._stream is not None for each in state.files) >= MAX_STREAMS:
+            return False
+        if LOCAL_BACKEND not in state.context.backends:
+            return True  # the staged copy would be in the temporary directory, which may be small or in memory
+        return state.context.memory.would_admit(memory_client(state.principal))
 
     async def _stop_streaming(self) -> None:
         if self._stream is not None:

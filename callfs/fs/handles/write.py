@@ -115,9 +115,9 @@ class HandlePublisher(FreeNamePublisher):
 
 
 async def store_staged(publisher: HandlePublisher, staged: StagedCopy, limit: int) -> Written:
-    """Write the content of a staged copy."""
+    """Write the content of a staged copy. A wait for memory would block the session's other requests."""
     body = staged.chunks() if staged.size > MAX_INLINE_BYTES else b"".join([c async for c in staged.chunks()])
-    return await Write(publisher).store(Source(body, limit, staged.size))
+    return await Write(publisher).store(Source(body, limit, staged.size, may_wait=False))
 
 
 class _NotPublished(Exception):
@@ -158,7 +158,7 @@ class Stream(HandlePublisher):
         self._outcome: Written | Failure | None = None
         self._has_input, self._has_progressed = Signal(), Signal()
         self._timer = context.clock.callLater(IDLE_SECONDS, self._check_idle, 0)
-        Deferred.fromCoroutine(Write(self).store(Source(self._body(), limit))).addBoth(self._ended)
+        Deferred.fromCoroutine(Write(self).store(Source(self._body(), limit, may_wait=False))).addBoth(self._ended)
 
     @property
     def is_open(self) -> bool:

@@ -35,7 +35,7 @@ from callfs.errors import (
 )
 from callfs.fs.context import FileContext
 from callfs.fs.leftovers import Claim, Endings, in_the_way, make_room
-from callfs.fs.upload_limits import UploadCounts, Uploader
+from callfs.fs.upload_limits import UploadCounts, Uploader, memory_client
 from callfs.fs.uploads.errors import (
     TRANSIENT_ERRORS,
     length_exceeded,
@@ -54,6 +54,7 @@ from callfs.metadata.buckets.multipart import RESULT_RETENTION_SECONDS, offset_m
 from callfs.model import LocalPlacement, Principal
 from callfs.runtime.deferreds import Signal, returns_deferred
 from callfs.runtime.periodic_job import PeriodicJob
+from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.storage.content.copy_blob import iter_chunks
 from callfs.storage.context import microseconds
 
@@ -297,6 +298,7 @@ class UnfinishedUploads:
         body: Source,
         checksum: ExpectedDigest | None = None,
         length: int | None = None,
+        is_relayed: bool = False,
     ) -> Progress:
         """
         Append to an upload, taking it over from any earlier request.
@@ -304,6 +306,7 @@ class UnfinishedUploads:
         :param offset: the upload's offset according to the client.
         :param checksum: the digest of the body. If given, the body is appended in full or not at all.
         :param length: the total length of the upload, if the client had deferred it.
+        :param is_relayed: whether another node sends the body, which therefore must not wait for memory.
         :raises callfs.errors.BadRequest: the upload has a different length.
         :raises callfs.errors.Conflict: the upload is at a different offset.
         :raises callfs.errors.ChecksumMismatch: the body does not match the checksum.
@@ -330,7 +333,9 @@ class UnfinishedUploads:
             remaining = upload.plan.length - stored_bytes
             if body.declared_length is not None and body.declared_length > remaining:
                 raise length_exceeded(remaining)
-            with await self.context.memory.reserve(("upload", Uploader.of(principal))):
+            size = remaining if body.declared_length is None else body.declared_length
+            client = "relayed upload" if is_relayed else memory_client(principal)
+            with await self.context.memory.reserve(client, may_wait=not is_relayed and size > SMALL_BYTES):
                 if upload.plan.deferred or upload.plan.is_through_link:
                     await self._reservation(principal, upload.plan).append(upload.content, body, checksum)
                 else:

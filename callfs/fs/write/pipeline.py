@@ -44,7 +44,7 @@ from callfs.errors import (
 )
 from callfs.fs.context import FileContext
 from callfs.fs.types import OpenFile
-from callfs.fs.upload_limits import Uploader
+from callfs.fs.upload_limits import memory_client
 from callfs.fs.write.publisher import Admission, Publisher, StoredContent
 from callfs.fs.write.spec import CHECKSUMS_HEADER, MAX_COLLECTED_BYTES, ExpectedDigest, Source
 from callfs.ids import key_number
@@ -319,8 +319,8 @@ class Write:
     async def _stream(self, writer: CopyWriter | ShardWriter, goal: Goal) -> Written:
         """Stream the body into a staged blob in each location, once there is memory for that."""
         context, size = self.context, self._publisher.size
-        client = "upload", Uploader.of(self._publisher.principal)
-        with await context.memory.reserve(client, writer.memory_bytes, may_wait=size is None or size > SMALL_BYTES):
+        may_wait = self._source.may_wait and (size is None or size > SMALL_BYTES)
+        with await context.memory.reserve(memory_client(self._publisher.principal), writer.memory_bytes, may_wait):
             await self._fill(writer)
         return await context.background.run(self._commit(writer, goal, self._streamed_bytes))
 

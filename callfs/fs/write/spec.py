@@ -97,6 +97,7 @@ class Source(msgspec.Struct, frozen=True):
     :param final_headers: a function that returns further headers to store, once the body has been read.
     :param may_collect: whether a small body may be read before its copies are staged. This is false for a client
         that waits to hear of a full disk or a missing node before it sends the body.
+    :param may_wait: whether the write may wait for memory, or be refused for lack of it.
     """
 
     body: bytes | AsyncIterator[bytes]
@@ -104,6 +105,7 @@ class Source(msgspec.Struct, frozen=True):
     size: int | None = None
     final_headers: Callable[[], dict[str, str]] | None = None
     may_collect: bool = False
+    may_wait: bool = True
 
     def chunks(self) -> AsyncIterator[bytes]:
         """Return an iterator over the body in non-empty chunks."""

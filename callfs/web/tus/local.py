@@ -206,13 +206,14 @@ class LocalUploads:
             progress = await self._receive_initial_body(request, progress.id)
         return self._created_response(progress)
 
-    async def handle(self, request: Request, method: str, upload: str) -> Response:
+    async def handle(self, request: Request, method: str, upload: str, is_relayed: bool = False) -> Response:
         """
         Report an upload's progress, append to it, or terminate it.
 
         POST, which only other nodes send, converts a completed partial upload into a blob.
 
         :param upload: the last segment of the upload's URL.
+        :param is_relayed: whether another node has forwarded the request.
         """
         if not self.is_local(upload):
             raise FileNotFound("upload not found on this node")
@@ -224,7 +225,7 @@ class LocalUploads:
             progress = await self._service_of(upload_id).progress(request.principal, upload_id)
             return Response(headers={"Cache-Control": "no-store", **_headers(progress, full=True)})
         if method == "PATCH":
-            return await self._append(request, upload_id)
+            return await self._append(request, upload_id, is_relayed)
         if method == "POST":
             blob_id, size = await self._uploads.part_as_blob(request.principal, upload_id)
             return Response(headers={BLOB_HEADER: blob_id, "Upload-Length": str(size)})
@@ -320,7 +321,7 @@ class LocalUploads:
             concat=concat,
         )
 
-    async def _append(self, request: Request, upload_id: str) -> Response:
+    async def _append(self, request: Request, upload_id: str, is_relayed: bool) -> Response:
         if await self._is_final(request, upload_id):
             raise PermissionDenied("a final upload is assembled from its partial uploads and cannot be appended to")
         if not _has_upload_data(request):
@@ -329,8 +330,11 @@ class LocalUploads:
         checksum = tus.parse_checksum(request.header("upload-checksum"))
         length_header = request.header("upload-length")
         length = None if length_header is None else tus.parse_byte_count("Upload-Length", length_header)
-        service = self._service_of(upload_id)
-        progress = await service.receive(request.principal, upload_id, offset, request.body, checksum, length)
+        arguments = request.principal, upload_id, offset, request.body, checksum, length
+        if _is_shared(upload_id):
+            progress = await self._shared.receive(*arguments)
+        else:
+            progress = await self._uploads.receive(*arguments, is_relayed)
         return Response(status=204, headers=_headers(progress))
 
     async def _is_final(self, request: Request, upload_id: str) -> bool:

@@ -221,7 +221,7 @@ class InternalUploadResource:
             user = replace(user, token=token)
             with suppress(AuthenticationFailed):
                 return await self._local.handle(
-                    replace(request, principal=user), request.method, request.captured["id"]
+                    replace(request, principal=user), request.method, request.captured["id"], is_relayed=True
                 )
         # The other node would take a 401 to mean that the internal secrets differ.
         raise PermissionDenied("the credentials are no longer valid")

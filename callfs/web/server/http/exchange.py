@@ -14,7 +14,7 @@ from callfs.errors import BadRequest, CallFSError
 from callfs.model import INTERNAL_USER, Principal
 from callfs.paths import IS_STRICT
 from callfs.runtime.deferreds import Task
-from callfs.runtime.transfer_memory import SMALL_BYTES
+from callfs.runtime.transfer_memory import SMALL_BYTES, Visitor
 from callfs.telemetry import tracing
 from callfs.telemetry.audit import AuditDetails, RequestSummary
 from callfs.web.application import Target
@@ -265,7 +265,7 @@ class Exchange:
         if not cost:
             await send(self._transport, head, memory)
             return
-        client = "download", self.user or self.client_address
+        client = ("download", self.user) if self.user else Visitor("download", self.client_address)
         with await memory.reserve(client, cost, may_wait=self.user != INTERNAL_USER), memory.stream():
             await send(self._transport, head, memory)
 
