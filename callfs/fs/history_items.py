@@ -147,6 +147,13 @@ class ItemReader:
             self._first_pages.clear()
             self._prefixes.clear()
 
+    async def read_chain(self, path: str) -> Sequence[Inode]:
+        """Read the existing inodes along a path afresh, and keep them for the search for its versions."""
+        chain, _ = await self._metadata.get_likely_chain(path, False)
+        if not self._facts.has_chain(path):
+            self._facts.add_chain(path, chain)
+        return chain
+
     async def find(self, path: str, version: str) -> FoundItem:
         """
         Return a version of a path as it is stored now.

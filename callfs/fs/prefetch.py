@@ -42,6 +42,10 @@ class Prefetched:
         """Supply the inodes along a path, which saves a restart."""
         self._facts["get_chain", path] = chain
 
+    def has_chain(self, path: str) -> bool:
+        """Return whether the inodes along a path have been read or supplied."""
+        return ("get_chain", path) in self._facts
+
     def _fact(self, *query: Any) -> Any:
         if query not in self._facts:
             raise _NotPrefetched(*query)

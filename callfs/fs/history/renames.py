@@ -178,7 +178,7 @@ class Renames:
         return False
 
     async def _timeline(self, path: str) -> Timeline:
-        return await read_timeline(self._context.metadata, self._reader, path, self._to)
+        return await read_timeline(self._reader, path, self._to)
 
     async def _current(self, departure: FoundItem) -> Inode | FoundItem | None:
         """Return the live or retained entry that a moved one has become, if the principal can see it."""

@@ -464,7 +464,7 @@ class Rollback:
         """Restore the deleted ancestors of a path. After a rename, the history can list them behind it."""
         if self._dry_run:
             return
-        existing = len(await self._context.metadata.get_chain(paths.parent(path)))
+        existing = len(await self._live_ancestors(path))
         for parent in tuple(paths.ancestors(path))[existing:]:
             if paths.is_within(parent, self._path):
                 await self._batch.run()
@@ -472,6 +472,11 @@ class Rollback:
                 await self._settle([each for each in timeline.versions if each.inode.is_directory], timeline)
                 # An item that is still in the history gets its own step.
                 self.steps[known:] = [each for each in self.steps[known:] if each.problem in (None, _PARTIAL)]
+
+    async def _live_ancestors(self, path: str) -> Sequence[Inode]:
+        """Return the existing inodes along the parent of a path."""
+        chain, _ = await self._context.metadata.get_likely_chain(paths.parent(path), False)
+        return chain
 
     async def _visit_entry(self, tree: FoundItem, inode: Inode) -> None:
         """Settle the path of an entry of a tree, unless the step for its parent includes it."""
@@ -491,7 +496,7 @@ class Rollback:
         )
 
     async def _timeline(self, path: str, *also: str) -> Timeline:
-        return await read_timeline(self._context.metadata, self._reader, path, self._to, also)
+        return await read_timeline(self._reader, path, self._to, also)
 
     async def _settle_soon(self, path: str, former: str, is_candidate: Callable[[FoundItem], bool]) -> str:
         """Like :meth:`_settle`, but queue the restore of a file into an existing directory."""
@@ -637,7 +642,7 @@ class Rollback:
 
     async def _check_readers(self, entry: FoundItem, path: str) -> None:
         """Check that an entry keeps its readers. A dry run counts on the directories that would return or leave."""
-        live = await self._context.metadata.get_chain(paths.parent(path))
+        live = await self._live_ancestors(path)
         try:
             check_keeps_readers(entry, live)
         except Conflict:

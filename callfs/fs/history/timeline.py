@@ -21,7 +21,6 @@ from callfs.metadata.history.periods import (
     with_inherited_gaps,
 )
 from callfs.metadata.history.traces import SUMMARY_NAME, Cause
-from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode
 from callfs.permissions import OTHERS_MAY_READ
 
@@ -163,15 +162,13 @@ async def may_lack_traces(reader: ItemReader, chain: Sequence[Inode], path: str,
     return False
 
 
-async def read_timeline(
-    metadata: IMetadataStore, reader: ItemReader, path: str, at: int, also: Sequence[str] = ()
-) -> Timeline:
+async def read_timeline(reader: ItemReader, path: str, at: int, also: Sequence[str] = ()) -> Timeline:
     """
     Return the timeline of a path. It omits the versions that tell nothing about the time, which may be very many.
 
     :param also: see :meth:`callfs.fs.history_items.ItemReader.versions_since`.
     """
-    chain = await metadata.get_chain(path)
+    chain = await reader.read_chain(path)
     live = with_inherited_gaps(chain[-1], chain[:-1]) if chain[-1].path == path else None
     found, has_changed = [], False
     async with aclosing(reader.versions_since(path, at, also)) as versions:
