@@ -51,6 +51,12 @@ class DiskWaits:
         if now >= self._spare_from:
             self._spare_from = max(self._spare_from, now - _MAX_SPARE_SECONDS) + 1 / _SPARE_PER_SECOND
 
+    def note_start(self, now: float) -> None:
+        """Exclude a thread's earlier reads, such as imports, from its next query. Call this on that thread."""
+        if now - getattr(_blocks_read, "counted_at", -math.inf) > _SLOW_SECONDS:  # too costly for every query
+            _blocks_read.counted_at = now
+            _has_read_from_disk()
+
     def note_query(self, started: float, ended: float) -> None:
         """Record the duration of a query. Call this on the thread that ran it."""
         seconds = ended - started

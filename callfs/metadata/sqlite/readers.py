@@ -101,10 +101,11 @@ class Readers:
         return self._run_timed(self._inline, query, *args)
 
     def _run_timed(self, connection: sqlite3.Connection, query: Query[T], *args: Any) -> T:
-        started = time.monotonic()
+        if self._lookups is None:
+            return query(connection, *args)
+        self._lookups.waits.note_start(started := time.monotonic())
         result = query(connection, *args)
-        if self._lookups is not None:
-            self._lookups.waits.note_query(started, time.monotonic())
+        self._lookups.waits.note_query(started, time.monotonic())
         return result
 
     def inline(self, query: Query[T], *args: Any) -> Deferred[T]:

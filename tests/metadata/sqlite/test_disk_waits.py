@@ -1,5 +1,9 @@
 """The decision whether a short query may run on the reactor thread."""
 
+import threading
+from types import SimpleNamespace
+
+from callfs.metadata.sqlite import disk_waits
 from callfs.metadata.sqlite.disk_waits import DiskWaits
 from callfs.runtime.block_devices import is_on_hard_disk
 
@@ -33,6 +37,18 @@ def test_a_stalled_query_starts_a_minute_of_distrust():
     waits.note_query(2, 3)
     assert handoffs(waits, 3, 60, 1000) == 60_000
     assert handoffs(waits, 64, 10, 1000) < 1100
+
+
+def test_a_slow_query_starts_distrust_only_if_it_has_read_from_the_disk(monkeypatch):
+    usage, waits = SimpleNamespace(ru_inblock=800), DiskWaits(False, 0)
+    monkeypatch.setattr(disk_waits, "resource", SimpleNamespace(getrusage=lambda _: usage, RUSAGE_THREAD=None))
+    monkeypatch.setattr(disk_waits, "_blocks_read", threading.local())
+    for started, blocks in ((1, 0), (2, 0), (3, 8)):
+        usage.ru_inblock += 8  # the thread reads something else between queries
+        waits.note_start(started)
+        usage.ru_inblock += blocks
+        waits.note_query(started, started + 0.01)
+        assert waits.are_likely(started + 0.5) == bool(blocks)
 
 
 def test_virtual_disks_do_not_count_as_rotating(tmp_path):
