@@ -108,6 +108,7 @@ def _slowest_health_check(server: Subject, disk: SlowDisk, target: str) -> float
 
 
 def _refused_uploads(server: Subject, disk: SlowDisk) -> int:
+    server.store([f"new-{_UPLOADS}"], b"")  # otherwise a cold read could take the wait
     disk.spin_down(_SPIN_UP_SECONDS)
     with ThreadPoolExecutor(_UPLOADS) as threads:
         uploads = []

@@ -68,8 +68,8 @@ def _visit_twice(browser: Browser, port: int, key: str) -> tuple[float, int, flo
         page.goto(f"https://127.0.0.1:{port}/")
         page.wait_for_selector("#sign-in")
         first_seconds, depth = time.perf_counter() - started, 1 + _longest_chain(page.evaluate(_TIMES))
-        enter_key(page, key)
-        page.wait_for_selector("#entry-0")
+        with page.expect_request(lambda request: "wait=" in request.url):  # the last request of a visit
+            enter_key(page, key)
         requests: list[object] = []
         session = context.new_cdp_session(page)
         session.on("Network.requestWillBeSentExtraInfo", lambda each: requests.append(each))

@@ -33,8 +33,8 @@ def test_requests_of_two_visits(blank, start_daemon):
     assert set(loaded) - announced == {f"{node.origin}/v1/login", f"{node.origin}/v1/oidc"}
     assert len(loaded) > 50
 
-    enter_key(blank, node.keys["alice"])
-    expect(blank.locator("#entry-0")).to_be_visible()
+    with blank.expect_request(re.compile("wait=")):  # the last request of a visit waits for changes
+        enter_key(blank, node.keys["alice"])
     asked = []
     session = blank.context.new_cdp_session(blank)
     session.on("Network.requestWillBeSentExtraInfo", asked.append)  # only for requests that leave the browser

@@ -52,9 +52,11 @@ class SlowDisk(LoopDisks):
     """An ext4 file system on the drive, which runs at full speed until :meth:`slow_down` is called."""
 
     state: State
+    server_pid: int
 
     def attach(self, name):
-        self.devices[name] = self.run(f"losetup --find --show --direct-io=on {self.folder / 'drive'}")
+        losetup = f"losetup --find --show --direct-io=on {self.folder / 'drive'}"
+        self.devices[name] = self.run(f"nsenter --target {self.server_pid} --mount {losetup}")
         return self.devices[name]
 
     def slow_down(self, seek_ms=10, flush_ms=25):
@@ -94,8 +96,11 @@ def slow_disk(folder):
         os.truncate(path, size)
     with loop_disks(folder, SlowDisk) as disk:
         disk.state = _map_state(state)
-        command = [*disk.wrapper, sys.executable, "-m", __name__, image, drive, state]
+        # The server needs its own namespace. If it were the last process in that of the file system, its exit would
+        # unmount that, and wait forever for writes that only it can answer. That would block every later sync.
+        command = ["unshare", "--mount", sys.executable, "-m", __name__, image, drive, state]
         with subprocess.Popen(command, stdout=subprocess.PIPE, preexec_fn=die_with_parent) as server:
+            disk.server_pid = server.pid
             try:
                 assert server.stdout.readline() == b"ready\n", "this test needs /dev/fuse: run it as root"
                 # Without these options, the kernel would initialize the file system in the background.
@@ -103,7 +108,6 @@ def slow_disk(folder):
                 yield disk
             finally:
                 disk.release()
-                disk.run(f"! mountpoint -q {drive} || umount --lazy {drive}")
                 server.kill()
 
 
