@@ -401,6 +401,8 @@ def parse_error_response(status: int, reason: str, headers: Mapping[str, str], b
         code, message = str(details.pop("code")), str(details.pop("message"))
     except (ValueError, KeyError, TypeError, AttributeError):
         code, message, details = "", f"the server responded with {status} {reason}", {}
+        if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+            message += "; a proxy probably limits requests, and must allow 100 MB"
         if "Location" in headers:
             message += f"; it may have moved to {headers['Location']}"
     retry_after = headers.get("Retry-After") or ""

@@ -19,6 +19,8 @@ RELOADABLE_KEYS = (
     *CERTIFICATE_KEYS,
 )
 """Keys and key prefixes that take effect on SIGHUP. All other keys require a restart."""
+_MEMORY = "limits.memory"
+"""An exception, because it has decided the number of processes."""
 
 
 @dataclass(frozen=True)
@@ -43,10 +45,8 @@ def reloadable_changes(old: Config, new: Config) -> Changes:
         if _can_reload_certificate(old, new)
         else tuple(name for name in RELOADABLE_KEYS if name not in CERTIFICATE_KEYS)
     )
-    return Changes(
-        tuple(key for key in changed if key.startswith(reloadable)),
-        tuple(key for key in changed if not key.startswith(reloadable)),
-    )
+    immediate = tuple(key for key in changed if key.startswith(reloadable) and key != _MEMORY)
+    return Changes(immediate, tuple(key for key in changed if key not in immediate))
 
 
 def _can_reload_certificate(old: Config, new: Config) -> bool:
@@ -65,7 +65,7 @@ def apply_reload(old: Config, new: Config) -> Config:
         server=server,
         auth=new.auth,
         log=log,
-        limits=new.limits,
+        limits=replace(new.limits, memory=old.limits.memory),
         webhooks=new.webhooks,
         notifications=new.notifications,
         encryption=new.encryption,

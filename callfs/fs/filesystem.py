@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Coroutine, Iterable, Sequence
+from typing import Any, TypeVar
+
+from twisted.internet.defer import Deferred
 
 from callfs.backends.interfaces import IBlobReader, IPartialUploadStore
 from callfs.fs import read, write_locks
@@ -39,6 +42,8 @@ from callfs.fs.write.publisher import Recheck
 from callfs.metadata.commands import WriteLock
 from callfs.model import Inode, Principal, Shard
 from callfs.storage.content.shard import open_shard
+
+T = TypeVar("T")
 
 
 class Filesystem:
@@ -119,6 +124,10 @@ class Filesystem:
     def drive_session(self, principal: Principal, recheck: Recheck | None = None) -> DriveSession:
         """Like :meth:`session`, but for a WebDAV client, whose upload takes several requests."""
         return DriveSession(self.context, principal, recheck)
+
+    def run_to_end(self, change: Coroutine[Any, Any, T]) -> Deferred[T]:
+        """Start a change that continues if its client disconnects, and return its result."""
+        return self.context.background.run(change)
 
     async def wait_for_background_tasks(self) -> None:
         """

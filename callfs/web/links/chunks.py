@@ -153,7 +153,7 @@ class LinkChunkResource:
                 return LinkChunks(upload, offset)
             # Copying a large file can outlast a proxy's timeout, and must not start again at each retry.
             finishing = self._finish_once(request, as_creator, found, upload, offset)
-            return LinkChunks(upload, offset, await self._filesystem.context.background.run(finishing))
+            return LinkChunks(upload, offset, await self._filesystem.run_to_end(finishing))
 
     async def _begin(self, request: Request, found: FoundLink) -> str:
         """Create an upload, if it could be stored together with the link's other unfinished ones."""

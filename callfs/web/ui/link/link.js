@@ -9,6 +9,7 @@ const CHUNK_BYTES = 64 * 1024 * 1024;
 const MAX_SENDERS = 4;
 let sending = 0;
 let sent = 0;
+let failed = 0;
 
 /** Queue files, each with its destination path within the folder. */
 function add(files) {
@@ -47,10 +48,12 @@ async function sendAll() {
     const problem = await sendWithRetries(path, file, row, result);
     result.textContent = problem || "sent";
     row.classList.toggle("failed", Boolean(problem));
-    sent += problem ? 0 : 1;
+    if (problem) failed += 1;
+    else sent += 1;
   }
   sending -= 1;
-  if (!sending) state.textContent = sent === 1 ? "1 file sent." : `${sent} files sent.`;
+  const summary = sent === 1 ? "1 file sent." : `${sent} files sent.`;
+  if (!sending) state.textContent = failed ? `${summary} ${failed} failed.` : summary;
 }
 
 /** Retry a file until it is stored or rejected. Return the error message, if any. */
