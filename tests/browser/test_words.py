@@ -11,7 +11,7 @@ from tests.support import words
 
 BOTH = """async ([texts, names, folder]) => {
   const { matcher, searchQuery } = await import("./page/common/words.js");
-  const { get, urlOf } = await import("./page/common/api.js");
+  const { get, urlOf } = await import(new URL("common/api.js", document.querySelector("script[src]").src));
   const namesOf = (page) => page.items.map((item) => item.name);
   const search = (text) => get(urlOf(folder, searchQuery(text), "search")).then(namesOf);
   const results = [];
