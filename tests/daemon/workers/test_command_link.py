@@ -13,6 +13,7 @@ from twisted.trial.unittest import TestCase
 
 from callfs.daemon.workers.command_link import CommandReceiver, CommandSender
 from callfs.errors import FileAlreadyExists, InternalError, MetadataUnavailable, OutcomeUnknown
+from callfs.metadata.sqlite.disk_waits import SPIN_UP_FACTOR
 from callfs.model import MAX_INLINE_BYTES
 from tests.contract.metadata_base import failure
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
@@ -100,8 +101,7 @@ class CommandLinkTests(SqliteBinding, TestCase):
         self.clock.advance(1)
         late = self.worker.submit(self.make.create("/late"))
         await deferLater(reactor, 0)
-        self.clock.advance(TIMEOUT - 1)
-        self.clock.advance(1)
+        self.clock.pump([1] * int(SPIN_UP_FACTOR * TIMEOUT))
         await failure(late, MetadataUnavailable)
         assert not taken.called
         self.gate.set()
