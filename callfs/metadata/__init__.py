@@ -29,6 +29,7 @@ characters. Moves can nest directories to any depth, but a request walks at most
 - ``decisions/``: the semantics of each command, as pure functions
 - ``reads``: the read methods shared by all stores
 - ``search``, ``name_patterns``: the criteria and the steps of a search, and the matching of names
+- ``selections``: the sets of inodes that a store can find by an index
 - ``sqlite/``, ``postgres/``, ``redis/``, ``raft/``: the stores
 - ``go_server``: recognizes the database of the original Go server
 - ``sql/``: code shared by the SQLite and PostgreSQL stores

@@ -15,6 +15,7 @@ from callfs.metadata.export_format import Record
 from callfs.metadata.features import Feature
 from callfs.metadata.records import Row
 from callfs.metadata.search import Found, Search
+from callfs.metadata.selections import Selection
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 
 R = TypeVar("R")
@@ -217,6 +218,14 @@ class IMetadataStore(Interface):
 
     def with_foreign_entries(directory_ids: Sequence[str]) -> Deferred[frozenset[str]]:
         """Return the IDs of those directories that have a descendant with another owner."""
+
+    def select(selection: Selection, owner: str | None, limit: int) -> Deferred[Sequence[Inode] | None]:
+        """
+        Return the inodes of a selection, in any order. A path that is too long for a request may be truncated.
+
+        :param owner: the only owner of interest.
+        :return: ``None`` if there are more than ``limit``, or if the store has no index for them.
+        """
 
     def records(start: str, end: str, limit: int = 1000, reverse: bool = False) -> Deferred[Sequence[Row]]:
         """

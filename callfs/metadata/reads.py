@@ -16,6 +16,7 @@ from callfs.metadata.history.items import HIDDEN_DIRECTORIES, HISTORY_PATH
 from callfs.metadata.interfaces import BlobScan, ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
 from callfs.metadata.records import Row, prefix_range
 from callfs.metadata.search import Found, Search
+from callfs.metadata.selections import Selection
 from callfs.model import ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 from callfs.paths import AFTER_HIDDEN, ELLIPSIS, ROOT
 from callfs.permissions import passes_ancestors
@@ -137,6 +138,10 @@ class StoreReads(ABC):
     def with_foreign_entries(self, directory_ids: Sequence[str]) -> Deferred[frozenset[str]]:
         """Return the IDs of those directories that have a descendant with another owner."""
         return self._threaded(self.queries.with_foreign_entries, directory_ids)
+
+    def select(self, selection: Selection, owner: str | None, limit: int) -> Deferred[Sequence[Inode] | None]:
+        """Return the inodes of a selection, if they are few and have an index."""
+        return self._threaded(self.queries.select, selection, owner, limit)
 
     def records(self, start: str, end: str, limit: int = 1000, reverse: bool = False) -> Deferred[Sequence[Row]]:
         """Return a page of the record table."""

@@ -33,3 +33,13 @@ class UpgradeProgress:
                 total=total,
                 what=what,
             )
+
+
+def log_missing_index(name: str, reason: str) -> None:
+    """Warn that an optional index could not be added."""
+    _log.warn(
+        "cannot create the database index {index}: {reason}. Some lists stay slow; the next start tries again",
+        event="index_not_created",
+        index=name,
+        reason=reason,
+    )

@@ -35,6 +35,7 @@ from callfs.metadata.history.traces import TRACE_ENDS, TRACES, Cause
 from callfs.metadata.postgres.store import PostgresStore
 from callfs.metadata.quotas import writer_of
 from callfs.metadata.redis.store import RedisStore
+from callfs.metadata.selections import Selection
 from callfs.metadata.storage.policy import StoragePolicy, policy_of
 from callfs.model import FIRM_ID, HISTORY_ID, ROOT_INODE_ID, Level, Principal
 from callfs.storage.context import QuotaSettings
@@ -54,6 +55,28 @@ class HistoryContract(StoreTests):
 
     async def deleted(self, path, **fields):
         return (await self.apply(self.make.remove(path, recursive=True, **({"principal": ADMIN} | fields)))).item
+
+    async def test_a_selection_is_complete_or_unknown(self):
+        await self.keep("/d", overwrites=True)
+        await self.keep("/firm", firm=True)
+        for path, owner in (("/d/a", "alice"), ("/d/b", "bob"), ("/firm/c", "bob"), ("/d/tree/f", "alice")):
+            await self.apply(self.make.create(path, owner))
+        await self.apply(self.make.change("/d/tree", ADMIN, mode=0o700))
+        a, b, c, tree = [(await self.deleted(path)).path for path in ("/d/a", "/d/b", "/firm/c", "/d/tree")]
+
+        async def selected(selection, owner=None, limit=10):
+            found = await self.store.select(selection, owner, limit)
+            return None if found is None else {each.path for each in found}
+
+        assert await selected(Selection.TRASH, limit=3) is None
+        if (trash := await selected(Selection.TRASH, limit=4)) is None:
+            assert type(self.store).__name__ == "RedisStore"
+            return
+        assert trash == {a, b, c, tree}
+        assert await selected(Selection.TRASH, "bob") == {b, c}
+        assert await selected(Selection.VERSIONS) == set()
+        assert tree in await selected(Selection.PRIVATE_DIRECTORIES)
+        assert await selected(Selection.POLICIES) - {"/"} == {"/d", "/firm"}
 
     async def test_newest_first(self):
         """The order by time has the items of the order by path, whatever their intervals and the reader's clock."""

@@ -155,6 +155,13 @@ def newest_paths(candidates: Iterable[str]) -> tuple[str, ...]:
     return tuple(reversed(kept))
 
 
+def may_have_forgotten(inode: Inode) -> bool:
+    """Return whether an inode's lineage is so full that it may lack some of its former paths."""
+    former = lineage_of(inode).paths
+    size = sum(len(each.encode()) for each in former)
+    return len(former) == MAX_FORMER_PATHS or size > _MAX_FORMER_PATH_BYTES - paths.MAX_PATH_BYTES
+
+
 def arrival_name(directory: str, source: str) -> str:
     """Return the name in :data:`ARRIVALS` of an entry that came to a directory from a path."""
     return key_part(paths.subtree_start(directory)) + SEPARATOR + hashlib.sha256(source.encode()).hexdigest()[:32]

@@ -3,6 +3,7 @@ The PostgreSQL metadata store (``metadata_store.type: postgres``).
 
 - ``store``: the store class
 - ``migrations``, ``schema/``: the tables, and the code that creates and upgrades them
+- ``indexes``: the optional indexes for lists
 - ``apply``: applies a command, retrying after a write conflict or a lost connection
 - ``batches``: groups concurrent deletions into one transaction
 - ``commit``: a single attempt to apply a command, and the lookup of its outcome

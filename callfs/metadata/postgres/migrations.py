@@ -11,6 +11,7 @@ import psycopg
 from callfs.ids import TokenBytes, new_store_id
 from callfs.metadata.go_server import GO_TABLES, refuse_go_tables
 from callfs.metadata.interfaces import StoreUnusable, WrongStore
+from callfs.metadata.postgres import indexes
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.queries import is_empty
 from callfs.metadata.upgrade_progress import UpgradeProgress
@@ -122,6 +123,8 @@ def prepare(
         )
     if version != latest:
         _upgrade(connection, token_bytes, scripts, expected_id)
+    if not read_only:
+        indexes.add_missing(connection, is_in_use=version == latest)
     store_id, import_id = connection.execute("SELECT id, import_id FROM callfs_store").fetchall()[0]
     (schema,) = connection.execute(
         "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = 'callfs_tree'::regclass"

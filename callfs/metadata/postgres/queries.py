@@ -13,12 +13,13 @@ from itertools import islice
 from typing import Any
 
 from callfs.errors import MetadataUnavailable
-from callfs.metadata.interfaces import ReplicationBacklog, StoreStatistics
-from callfs.metadata.postgres import feed, lookup, tree
+from callfs.metadata.interfaces import ANY_CREATOR, ReplicationBacklog, StoreStatistics
+from callfs.metadata.postgres import feed, indexes, lookup, tree
 from callfs.metadata.postgres.connection import Connection, adapt_sql
 from callfs.metadata.postgres.search import SearchSource
 from callfs.metadata.postgres.standby import check_standby
 from callfs.metadata.search import Found, Search
+from callfs.metadata.selections import Selection
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (
     ERASURE_KIND,
@@ -42,6 +43,7 @@ _GARBAGE = """SELECT id, blob_id, size, sha256, kind, instance_id, not_before_at
     WHERE kind = %s AND {instance} AND not_before_at <= %s
     ORDER BY instance_id, not_before_at, id LIMIT %s"""
 LINK = adapt_sql(sql.LINK)
+ALL_LINKS = adapt_sql(sql.ALL_LINKS)
 LINKS_OF = adapt_sql(sql.LINKS_OF)
 LINKS_TO = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM callfs_links
     WHERE inode_id = ANY(%s)"""
@@ -167,7 +169,11 @@ def links_to(connection: Connection, inode_ids: Sequence[str]) -> Sequence[Link]
 
 def list_links(connection: Connection, created_by: str, after: tuple[int, bytes], limit: int) -> Sequence[Link]:
     """Return a page of a user's links."""
-    return [link_from_row(row) for row in connection.execute(LINKS_OF, (created_by, *after, limit)).fetchall()]
+    if created_by == ANY_CREATOR:
+        rows = connection.execute(ALL_LINKS, (*after, limit)).fetchall()
+    else:
+        rows = connection.execute(LINKS_OF, (created_by, *after, limit)).fetchall()
+    return [link_from_row(row) for row in rows]
 
 
 def garbage(connection: Connection, now: int, kind: str, instance_id: str | None, limit: int) -> Sequence[Garbage]:
@@ -182,6 +188,12 @@ def garbage(connection: Connection, now: int, kind: str, instance_id: str | None
 def with_children(connection: Connection, directory_ids: Sequence[str]) -> frozenset[str]:
     """Return the IDs of those directories that are not empty."""
     return frozenset(row[1] for row in connection.execute(tree.FIRST_CHILDREN, (list(directory_ids), 1)).fetchall())
+
+
+def select(connection: Connection, selection: Selection, owner: str | None, limit: int) -> Sequence[Inode] | None:
+    """Return the inodes of a selection, if they are few and have an index."""
+    with snapshot(connection):
+        return indexes.select(connection, selection, owner, limit)
 
 
 def with_foreign_entries(connection: Connection, directory_ids: Sequence[str]) -> frozenset[str]:

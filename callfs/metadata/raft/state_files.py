@@ -20,6 +20,7 @@ import msgspec
 from callfs.cluster.interfaces import SnapshotMeta, StateUnusable
 from callfs.ids import TokenBytes
 from callfs.metadata.interfaces import StoreUnusable
+from callfs.metadata.sqlite.additions import add_indexes
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.errors import is_damaged, is_environmental
 from callfs.metadata.sqlite.file_lock import FileLock
@@ -204,10 +205,11 @@ class StateDirectory:
     def _prepare_database(self, path: Path) -> DatabaseFile:
         """Create or open a database, and add any missing tables."""
         file = DatabaseFile(path, read_only=False, busy_seconds=self._busy_seconds)
-        file.prepare(self._token_bytes)
+        file.prepare(self._token_bytes, with_indexes=False)
         connection = file.writer(self._busy_seconds)
         try:
             self._add_tables(connection)
+            add_indexes(connection)
         finally:
             connection.close()
         return file

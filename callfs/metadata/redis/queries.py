@@ -31,6 +31,7 @@ from callfs.metadata.redis.records import (
     rows_from,
 )
 from callfs.metadata.search import Found, Search
+from callfs.metadata.selections import Selection
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, LocalPlacement, Principal, Replication
 from callfs.permissions import passes_ancestors
 from callfs.redis.connection import Argument
@@ -170,6 +171,9 @@ class RedisQueries:
         by_stored_id = {packed_id(each): each for each in directory_ids}
         reply = await self._run_script(PAGES, "with_foreign_entries", *by_stored_id)
         return frozenset(by_stored_id[each] for each in decode_reply(reply))
+
+    async def select(self, selection: Selection, owner: str | None, limit: int) -> None:
+        """Report that there is no index. The scripts of older nodes would not maintain one."""
 
     async def named_blobs(self, blob_ids: Sequence[str]) -> frozenset[str]:
         """Return the subset of ``blob_ids`` that an inode references or the garbage queue contains."""

@@ -16,8 +16,10 @@ from callfs.model import FIRM_ID, HISTORY_ID, REMOVED_INODE_ID
 
 LINK = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM links
     WHERE token_hash = ?"""
+ALL_LINKS = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM links
+    WHERE (expires_at, token_hash) > (?, ?) ORDER BY expires_at, token_hash LIMIT ?"""
 LINKS_OF = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM links
-    WHERE ? IN ('', created_by) AND (expires_at, token_hash) > (?, ?) ORDER BY expires_at, token_hash LIMIT ?"""
+    WHERE created_by = ? AND (expires_at, token_hash) > (?, ?) ORDER BY expires_at, token_hash LIMIT ?"""
 LINKS_OF_INODE = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM links
     WHERE inode_id = ? ORDER BY token_hash"""
 RECORDS = "SELECT key, value FROM records WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"

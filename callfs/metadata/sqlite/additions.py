@@ -9,6 +9,10 @@ from __future__ import annotations
 
 import sqlite3
 
+from callfs.metadata.sql.indexes import definitions
+from callfs.metadata.sqlite.statements import SELECTIONS
+from callfs.metadata.upgrade_progress import log_missing_index
+
 _LINK_TERMS = "ALTER TABLE links ADD COLUMN terms TEXT"
 """``terms`` is a JSON object that describes what a link allows beyond a single file download."""
 _RECORDS = "CREATE TABLE {}records (key TEXT NOT NULL PRIMARY KEY, value BLOB NOT NULL) STRICT, WITHOUT ROWID"
@@ -29,9 +33,27 @@ def lacks_records(connection: sqlite3.Connection) -> bool:
     return not connection.execute("SELECT 1 FROM main.sqlite_schema WHERE name = 'records'").fetchall()
 
 
+def has_index(connection: sqlite3.Connection, name: str) -> bool:
+    """Return whether the database has an index."""
+    return bool(connection.execute("SELECT 1 FROM main.sqlite_schema WHERE name = ?", (name,)).fetchall())
+
+
 def add_missing(connection: sqlite3.Connection) -> None:
     """Make the additions that the database lacks."""
     if lacks_link_terms(connection):
         connection.execute(_LINK_TERMS)
     if lacks_records(connection):
         connection.execute(_RECORDS.format(""))
+
+
+def add_indexes(connection: sqlite3.Connection) -> None:
+    """Create the missing indexes with one commit. A node must start without them, such as on a full disk."""
+    missing = {name: text for name, text in definitions(SELECTIONS).items() if not has_index(connection, name)}
+    if not missing:
+        return
+    statements = "".join(f"CREATE INDEX {name} {text};" for name, text in missing.items())
+    try:
+        connection.executescript(f"BEGIN IMMEDIATE; {statements} COMMIT")
+    except sqlite3.DatabaseError as error:
+        connection.rollback()
+        log_missing_index(", ".join(missing), str(error))

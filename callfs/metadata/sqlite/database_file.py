@@ -121,18 +121,20 @@ class DatabaseFile:
         if expected_id is not None and not self.path.exists():
             raise self._wrong_store(expected_id, None)
 
-    def prepare(self, token_bytes: TokenBytes, expected_id: str | None = None) -> None:
+    def prepare(self, token_bytes: TokenBytes, expected_id: str | None = None, with_indexes: bool = True) -> None:
         """
         Create, upgrade or validate the database so that it has the current schema.
 
         :param token_bytes: the source of randomness for the ID of a new store.
         :param expected_id: the ID that an existing store must have, or ``None`` to accept any store or create one.
+        :param with_indexes: false if the caller adds tables, and then the optional indexes. A salvage expects all
+            tables on the first pages.
         :raises StoreUnusable: the database cannot be used. The message gives the reason.
         """
         _check_sqlite()
         self.check_location()
         try:
-            self._prepare(token_bytes, expected_id)
+            self._prepare(token_bytes, expected_id, with_indexes)
         except sqlite3.Error as error:
             raise StoreUnusable(self._describe_error(error)) from error
 
@@ -246,7 +248,7 @@ class DatabaseFile:
             f"log: rm -f '{log}' '{index}'"
         )
 
-    def _prepare(self, token_bytes: TokenBytes, expected_id: str | None) -> None:
+    def _prepare(self, token_bytes: TokenBytes, expected_id: str | None, with_indexes: bool) -> None:
         connection = self.reader(may_wait=True) if self.read_only else self.writer(self._busy_seconds)
         try:
             version = self._check_schema_version(connection)
@@ -260,7 +262,7 @@ class DatabaseFile:
         if version == FORMAT_1:
             self._upgrade()
         if not self.read_only:
-            self._initialize(token_bytes)
+            self._initialize(token_bytes, with_indexes)
 
     def _check_schema_version(self, connection: sqlite3.Connection) -> int:
         """Validate and return the schema version, which is 0 for an empty file."""
@@ -322,7 +324,7 @@ class DatabaseFile:
         except OSError as error:
             raise StoreUnusable(f"can't upgrade the database {self.path}: {error.strerror}") from error
 
-    def _initialize(self, token_bytes: TokenBytes) -> None:
+    def _initialize(self, token_bytes: TokenBytes, with_indexes: bool) -> None:
         """Enable the write-ahead log, and create the tables if they do not exist."""
         connection = self.writer(self._busy_seconds)
         try:
@@ -338,6 +340,8 @@ class DatabaseFile:
                 connection.executemany(ADD_TOP, [(ROOT,), (REMOVED,)])
                 connection.execute("COMMIT")
             additions.add_missing(connection)
+            if with_indexes:
+                additions.add_indexes(connection)
         finally:
             connection.close()
 

@@ -18,11 +18,20 @@ from typing import Any
 
 from callfs import paths
 from callfs.metadata.export_format import InodeRecord, Record, batch_records, inline_data_blob_ids, with_contents
-from callfs.metadata.interfaces import BlobScan, ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
+from callfs.metadata.interfaces import (
+    ANY_CREATOR,
+    BlobScan,
+    ReplicationBacklog,
+    StoredChain,
+    StoredFile,
+    StoreStatistics,
+)
 from callfs.metadata.records import Row
 from callfs.metadata.search import Found, Search
+from callfs.metadata.selections import Selection
 from callfs.metadata.sql import pages as sql_export
 from callfs.metadata.sql import statements as sql
+from callfs.metadata.sql.indexes import index_of
 from callfs.metadata.sql.rows import (
     garbage_from_row,
     inode_from_row,
@@ -36,6 +45,7 @@ from callfs.metadata.sql.search import search as search_tree
 from callfs.metadata.sql.walk import Entry, walk_all
 from callfs.metadata.sql.walk import walk as walk_tree
 from callfs.metadata.sqlite import statements
+from callfs.metadata.sqlite.additions import has_index
 from callfs.metadata.sqlite.rows import REMOVED, ROOT, pack_id, with_inode_id
 from callfs.metadata.sqlite.search import SearchSource
 from callfs.metadata.sqlite.statements import MAX_JOINED_SEGMENTS
@@ -309,7 +319,10 @@ def list_links(
     connection: sqlite3.Connection, created_by: str, after: tuple[int, bytes], limit: int
 ) -> Sequence[Link]:
     """Return a page of a user's links."""
-    rows = connection.execute(sql.LINKS_OF, (created_by, *after, limit)).fetchall()
+    if created_by == ANY_CREATOR:
+        rows = connection.execute(sql.ALL_LINKS, (*after, limit)).fetchall()
+    else:
+        rows = connection.execute(sql.LINKS_OF, (created_by, *after, limit)).fetchall()
     return [link_from_row(with_inode_id(row)) for row in rows]
 
 
@@ -319,6 +332,21 @@ def garbage(
     """Return a page of the garbage queue."""
     rows = connection.execute(GARBAGE, (kind, instance_id, now, limit)).fetchall()
     return [garbage_from_row(row) for row in rows]
+
+
+def select(
+    connection: sqlite3.Connection, selection: Selection, owner: str | None, limit: int
+) -> Sequence[Inode] | None:
+    """Return the inodes of a selection, if they are few and have an index."""
+    with snapshot(connection):
+        if not has_index(connection, index_of(selection)):
+            return None
+        parameters = (limit + 1,) if owner is None else (owner, limit + 1)
+        rows = connection.execute(statements.selected(selection, owner is not None), parameters).fetchall()
+        if len(rows) > limit:
+            return None
+        resolver = PathResolver(connection)
+        return [inode_from_row(row, path) for row in rows if (path := resolver.path_of(row[0])) is not None]
 
 
 def with_foreign_entries(connection: sqlite3.Connection, directory_ids: Sequence[str]) -> frozenset[str]:

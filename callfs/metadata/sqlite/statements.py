@@ -7,6 +7,8 @@ is found by following its parents up to the root.
 
 from __future__ import annotations
 
+from callfs.metadata.selections import Selection
+from callfs.metadata.sql.indexes import conditions, index_of
 from callfs.metadata.sql.search import IS_CLOSED
 from callfs.metadata.sql.statements import invariants as shared_invariants
 from callfs.metadata.sql.statements import invariants_of_contents, removed_trees
@@ -89,6 +91,16 @@ def batch_lookup(count: int) -> str:
     values = ", ".join(["(?, ?, ?)"] * count)
     return f"""WITH w (number, parent_id, name) AS (VALUES {values}) SELECT {INODE_COLUMNS}, w.number FROM w
     CROSS JOIN inodes i ON i.parent_id = w.parent_id AND i.name = w.name {_BLOB}"""
+
+
+SELECTIONS = conditions("x'{}'".format, "instr")
+
+
+def selected(selection: Selection, has_owner: bool) -> str:
+    """Return the query for a selection. Its parameters are the owner, if it has one, and the limit."""
+    of_owner = "AND owner = ?" if has_owner else ""
+    source = f"inodes i INDEXED BY {index_of(selection)}"
+    return _inodes(f"WHERE {SELECTIONS[selection]} {of_owner} LIMIT ?", source)
 
 
 BY_ID = _inodes("WHERE i.id = ?")

@@ -10,9 +10,10 @@ from typing import Any
 import psycopg
 import pytest
 
-from callfs.metadata.postgres import effects, export, facts, feed, lookup, queries, transaction, tree
+from callfs.metadata.postgres import effects, export, facts, feed, indexes, lookup, queries, transaction, tree
 from callfs.metadata.postgres.migrations import migrations, prepare
 from callfs.metadata.postgres.pool import prepare_session
+from callfs.metadata.selections import Selection
 from tests.support.postgres import shared_server
 
 pytestmark = pytest.mark.postgres
@@ -37,6 +38,7 @@ REQUESTS = {
     "beside a path": (tree.RESUME_SIBLINGS, f"{FOLDER}, {NAMES}, {NAMES}"),
     "beginning of a walk": (tree.ID_BY_PATH, f"{NAMES}, 2"),
     "link": (queries.LINK, "'\\x00'"),
+    "links of a user": (queries.LINKS_OF, "'a', 1, '', 100"),
     "garbage of an instance": (queries.GARBAGE_OF_INSTANCE, "'localfs', 'a', 1, 100"),
     "garbage of all": (queries.GARBAGE_OF_ALL, "'s3', 1, 100"),
     "named blobs": (queries.NAMED_BLOBS.replace("%(ids)s", "%s"), "ARRAY['a'], ARRAY['a']"),
@@ -66,6 +68,7 @@ REQUESTS = {
 PAGES = (
     "entries with their path",
     "entries",
+    "links of a user",
     "garbage of an instance",
     "garbage of all",
     "condemned",
@@ -77,6 +80,7 @@ PAGES = (
 )
 ENTRIES = r"Index Cond: \(\(parent_id = \$1\) AND \(name > \$2\)\)"
 RANGES = {
+    "links of a user": r"Index Cond: \(\(created_by = \$1\) AND",
     "entries": ENTRIES,
     "entries with their path": ENTRIES.replace("1", "2").replace("> \\$2", "> \\$3"),
     "blobs on a node": r"Index Cond: \(\(instance_id = \$1\) AND \(blob_id > \$2\)\)",
@@ -122,6 +126,30 @@ def test_no_table_is_read_from_end_to_end(connection: psycopg.Connection[Any], n
     assert "Seq Scan" not in steps
     assert "Materialize" not in steps
     assert steps.count("Index Cond:") >= steps.count(" Scan using ")
+
+
+@pytest.mark.parametrize("selection", Selection)
+def test_a_selection_is_read_from_its_index(connection: psycopg.Connection[Any], selection: Selection) -> None:
+    """The index of the hidden directories' entries would match too, but has all items."""
+    for has_owner, arguments in ((True, "'a', 100"), (False, "100")):
+        assert f"inodes_of_{selection.value}" in plan(connection, indexes.query_of(selection, has_owner), arguments)
+
+
+def test_a_store_gets_its_missing_indexes_without_a_new_schema() -> None:
+    """A start beside a long transaction gives up on them, and leaves the session as it was."""
+    dsn = shared_server().new_schema()
+    with psycopg.connect(dsn, autocommit=True) as connection, psycopg.connect(dsn) as older_node:
+        prepare_session(connection, 10)
+        prepare(connection, secrets.token_bytes, migrations())
+        connection.execute("DROP INDEX callfs_inodes_of_trash; SET lock_timeout = 50")
+        older_node.execute("LOCK TABLE callfs_tree IN ROW EXCLUSIVE MODE")
+        prepare(connection, secrets.token_bytes, migrations())
+        assert queries.select(connection, Selection.TRASH, None, 10) is None
+        assert connection.execute("SHOW statement_timeout").fetchall() == [("10s",)]
+        older_node.commit()
+        connection.execute("SET lock_timeout = 0")
+        prepare(connection, secrets.token_bytes, migrations())
+        assert queries.select(connection, Selection.TRASH, None, 10) == []
 
 
 @pytest.mark.parametrize("name", PAGES)

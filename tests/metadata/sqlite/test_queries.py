@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -13,9 +14,10 @@ import pytest
 
 from callfs.metadata.commands import Command
 from callfs.metadata.features import LATEST_RULES
+from callfs.metadata.selections import Selection
 from callfs.metadata.sql import statements as sql
+from callfs.metadata.sqlite import additions, queries, statements, transaction
 from callfs.metadata.sqlite import facts as sqlite_facts
-from callfs.metadata.sqlite import queries, statements, transaction
 from callfs.metadata.sqlite.database_file import DatabaseFile, schema
 from callfs.metadata.sqlite.rows import ROOT, pack_id
 from tests.support.commands import Commands
@@ -28,6 +30,8 @@ REQUESTS = {
     "children": statements.CHILDREN,
     "children of some names": statements.NAMED_CHILDREN,
     "link": queries.LINK,
+    "links of a user": sql.LINKS_OF,
+    **{each.value: statements.selected(each, has_owner=True) for each in Selection},
     "garbage": queries.GARBAGE,
     "condemned": queries.CONDEMNED,
     "named blobs": queries.NAMED_BLOBS,
@@ -47,6 +51,7 @@ REQUESTS = {
 }
 PAGES = (
     "children",
+    "links of a user",
     "garbage",
     "condemned",
     "all blobs",
@@ -61,6 +66,7 @@ def make_connection() -> Iterator[sqlite3.Connection]:
     """A database with the current schema."""
     connection = sqlite3.connect(":memory:")
     connection.executescript(schema())
+    additions.add_indexes(connection)
     yield connection
     connection.close()
 
@@ -82,6 +88,17 @@ def test_no_table_is_read_from_end_to_end(connection: sqlite3.Connection, name: 
 def test_a_page_is_read_in_order(connection: sqlite3.Connection, name: str) -> None:
     """A page costs what it shows: nothing is sorted."""
     assert [step for step in plan(connection, REQUESTS[name]) if "TEMP B-TREE" in step] == []
+
+
+def test_a_full_database_works_without_the_indexes_for_lists() -> None:
+    """They are added once there is space."""
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
+        connection.executescript(f"{schema()}; PRAGMA max_page_count = 1")
+        additions.add_indexes(connection)
+        assert queries.select(connection, Selection.TRASH, None, 10) is None
+        connection.execute("PRAGMA max_page_count = 1000")
+        additions.add_indexes(connection)
+        assert queries.select(connection, Selection.TRASH, None, 10) == []
 
 
 def test_a_deep_path_is_looked_up_in_one_view(tmp_path: Path) -> None:
