@@ -16,6 +16,7 @@ from callfs.metadata.features import Feature, require
 from callfs.metadata.history.policy import FIELDS, MAX_KEEP, NO_HISTORY, HistoryPolicy, firm_keep, own_history
 from callfs.metadata.quotas import NO_QUOTA, changed_quota, own_quota, quotas_along, with_quota
 from callfs.metadata.search import Criteria, Search
+from callfs.metadata.selections import Selection
 from callfs.metadata.storage.layout import BUCKET, Layout
 from callfs.metadata.storage.policy import (
     DEFAULT_MIN_SURVIVE,
@@ -154,11 +155,15 @@ class Policies:
 
     async def find(self, after: str = "") -> tuple[dict[str, list[str]], str | None]:
         """
-        Search one page of the tree for directories that have their own policy.
+        Find the directories that have their own policy. Without a usable index, search one page of the tree.
 
         :return: the parts of the policy that each directory sets, by path, and the next value of ``after``, if any.
         """
         metadata = self._context.metadata
+        selected = None if after else await metadata.select(Selection.POLICIES, None, SEARCH_PAGE_SIZE)
+        if selected is not None and all(paths.is_addressable(each.path) for each in selected):
+            live = (each for each in selected if not paths.is_hidden(each.path))
+            return _parts_by_path(sorted(live, key=lambda each: each.path)), None
         step = Search(
             criteria=Criteria(type=InodeType.DIRECTORY),
             principal=Principal(ROOT_USER, is_admin=True),
@@ -171,8 +176,7 @@ class Policies:
         result = await metadata.search(paths.ROOT, after, step)
         page = result.entries
         entries = page if after else [*await metadata.get_chain(paths.ROOT), *page]
-        found = {each.path: parts for each in entries if each.is_directory and (parts := _own_parts(each))}
-        return found, None if result.is_finished else page[-1].path
+        return _parts_by_path(entries), None if result.is_finished else page[-1].path
 
     async def change(self, principal: Principal, path: str, change: PolicyChange) -> None:
         """Change a policy. Raises the errors of :meth:`preview`."""
@@ -269,6 +273,10 @@ class Policies:
             estimate.new_disk_bytes += new_disk
             estimate.new_s3_bytes += new_s3
         return estimate
+
+
+def _parts_by_path(entries: Sequence[Inode]) -> dict[str, list[str]]:
+    return {each.path: parts for each in entries if each.is_directory and (parts := _own_parts(each))}
 
 
 def _own_parts(directory: Inode) -> list[str]:

@@ -29,7 +29,6 @@ from tests.support.raftcluster import running_raft_cluster
 from tests.support.route_table import described_routes
 from tests.support.s3 import end_shared_servers
 from tests.support.waiting import eventually
-from tests.tiers import sized
 
 pytestmark = pytest.mark.timeout(180)
 CONTENT = os.urandom(10_000)
@@ -255,23 +254,24 @@ def test_a_database_server(tmp_path):
 
 @pytest.mark.slow
 def test_finding_policies(start_daemon):
-    page_size = sized(50, policies.SEARCH_PAGE_SIZE)
-    node = start_daemon(launcher=limited(policies, "SEARCH_PAGE_SIZE", page_size))
+    """The index has more directories than fit a page, so the tree is searched."""
+    node = start_daemon(launcher=limited(policies, "SEARCH_PAGE_SIZE", 2))
     client = node.client()
-    # The files in /m put the last directory on the second page.
-    for path in ("/a/b/file", "/plain/file", "/z/file", *(f"/m/{number}" for number in range(page_size))):
+    for path in ("/a/b/file", "/plain/file", "/z/file"):
         client.stored(path)
     set_policy(node, "/", history={"keep": 60})
     set_policy(node, "/a/b", storage={"survive": 0}, quota={"files": 5})
     with Client(node.origin, node.keys["carol"]) as admin:
         admin.set_others_may_create("/z", False)
-    first = get(node, "/v1/policies")
-    assert first["policies"] == [
+    pages = [get(node, "/v1/policies")]
+    while "next_cursor" in pages[-1]:
+        pages.append(get(node, f"/v1/policies?cursor={pages[-1]['next_cursor']}"))
+    assert len(pages) > 1
+    assert [each for page in pages for each in page["policies"]] == [
         {"path": "/", "sets": ["storage", "history"]},
         {"path": "/a/b", "sets": ["storage", "quota"]},
+        {"path": "/z", "sets": ["others_may_create"]},
     ]
-    second = get(node, f"/v1/policies?cursor={first['next_cursor']}")
-    assert second == {"policies": [{"path": "/z", "sets": ["others_may_create"]}]}
     assert node.client("carol").request("GET", "/v1/policies?cursor=x").status == 400
 
 

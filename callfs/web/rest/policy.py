@@ -260,7 +260,8 @@ class PolicyResource:
         """
         Find the directories that have their own policy.
 
-        Each request examines 2,000 entries of the tree, so a page can be empty although more follow.
+        On Redis, or with over 2,000 of them, each request examines 2,000 entries of the tree. A page can then be
+        empty although more follow.
         """
         found, after = await self._policies.find(position(request, ROOT, recursive=True))
         return PolicyList([_OwnPolicy(*each) for each in found.items()], next_cursor(ROOT, True, after))
