@@ -24,7 +24,8 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``history_allowance``: the history that a quota allows
 - ``history_protection``: the period within which no shortage purges history
 - ``policies``: storage and history policies of directories
-- ``history/``, ``history_items``, ``history_order``, ``history_sieve``: the trash, versions and rollback
+- ``history/``, ``history_items``: the trash, versions and rollback
+- ``history_shortlist``, ``history_sieve``, ``history_order``: the items that a listing examines, and their order
 - ``devices``: names the keys that the history records
 - ``changes/``, ``feed_entries``, ``webhooks/``: the change feed and its subscribers
 - ``write_locks``: WebDAV locks

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import FileNotFound
-from callfs.fs.history_order import newest_first
+from callfs.fs.history_order import newest_first, sorted_by_path, sorted_by_time
 from callfs.fs.history_sieve import Sieve
 from callfs.fs.prefetch import Prefetched
 from callfs.metadata.history.access import ItemAccess, access_to_item
@@ -194,6 +194,7 @@ class ItemReader:
         after: Position = (),
         with_hidden: bool = False,
         sieve: Sieve | None = None,
+        shortlist: Sequence[Inode] | None = None,
     ) -> AsyncGenerator[tuple[Position, FoundItem | None], None]:
         """
         Yield each position with its item, if that is visible.
@@ -203,6 +204,7 @@ class ItemReader:
 
         :param with_hidden: whether to include the items below the path that the principal may not see.
         :param sieve: omits some of the items below the path.
+        :param shortlist: the only items below the path to examine; see :mod:`callfs.fs.history_shortlist`.
         """
         part, last = after or (_AT, "")
         if part == _AT:
@@ -210,21 +212,38 @@ class ItemReader:
                 async for top, relative in tops:
                     yield (_AT, paths.name(top.path)), await self._version_of(path, top, relative)
             last = ""
-        async with aclosing(
-            self._records(BY_PATH, await self._prefixes_below(path) if recursive else (), last)
-        ) as below:
-            async for record in below:
-                item = await self._below(path, record.value, sieve)
-                yield (_BELOW, record.name), item if item and (with_hidden or self._is_visible(item)) else None
+        if not recursive:
+            return
+        below = self.indexed_below(path, last) if shortlist is None else sorted_by_path(shortlist, last)
+        async with aclosing(below):
+            async for name, top in below:
+                item = await self._below(path, top, sieve)
+                yield (_BELOW, name), item if item and (with_hidden or self._is_visible(item)) else None
 
     async def scan_by_time(
-        self, path: str, sieve: Sieve, after: Position = ()
+        self, path: str, sieve: Sieve, after: Position = (), shortlist: Sequence[Inode] | None = None
     ) -> AsyncGenerator[tuple[Position, FoundItem | None], None]:
-        """Like a recursive :meth:`scan`, but newest first. It examines the items of all paths."""
-        async with aclosing(newest_first(self._metadata, self._now, after[0] if after else "")) as tops:
+        """Like a recursive :meth:`scan`, but newest first. Without a shortlist, it examines all paths' items."""
+        last = after[0] if after else ""
+        tops = (
+            newest_first(self._metadata, self._now, last) if shortlist is None else sorted_by_time(shortlist, last)
+        )
+        async with aclosing(tops):
             async for top in tops:
                 item = await self._within(path, top, sieve)
                 yield (paths.name(top.path),), item if item and self._is_visible(item) else None
+
+    async def indexed_at(self, path: str) -> AsyncGenerator[Inode, None]:
+        """Yield the items that can be or contain a version of a path. No permissions are checked."""
+        async with aclosing(self._tops(path, (), "")) as tops:
+            async for top, _ in tops:
+                yield top
+
+    async def indexed_below(self, path: str, after: str = "") -> AsyncGenerator[tuple[str, Inode], None]:
+        """Yield the items that can belong below a path, with their positions. No permissions are checked."""
+        async with aclosing(self._records(BY_PATH, await self._prefixes_below(path), after)) as records:
+            async for record in records:
+                yield record.name, record.value
 
     async def _within(self, path: str, top: Inode, sieve: Sieve) -> FoundItem | None:
         """Return an item if it is below a path, or else the version of the path that it is or contains."""

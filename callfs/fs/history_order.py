@@ -1,5 +1,5 @@
 """
-Reads the items of the history from the newest to the oldest.
+Puts the items of the history in the order of a listing: by path, or from the newest to the oldest.
 
 Their names start with the time of retention, but a store lists a directory only in ascending order. The names are
 therefore read as numbers, in windows that move into the past. A window that has too many items shrinks, and one
@@ -8,10 +8,10 @@ that has few grows.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterable
 
 from callfs import paths
-from callfs.metadata.history.items import HIDDEN_DIRECTORIES, version_of
+from callfs.metadata.history.items import HIDDEN_DIRECTORIES, index_name, retained_of, version_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode
 
@@ -19,6 +19,22 @@ _WINDOW_SIZE = 200
 _FACTOR = 4
 _MICROSECOND = int(version_of("0" * 10, 1), 16)
 _FIRST_WIDTH = 60_000_000 * _MICROSECOND
+
+
+async def sorted_by_path(items: Iterable[Inode], after: str) -> AsyncGenerator[tuple[str, Inode], None]:
+    """Yield some items with their names in the index of paths, in its order and starting after a name."""
+    by_name = {index_name(retained_of(each).path, paths.name(each.path)): each for each in items}
+    for name in sorted(by_name):
+        if name > after:
+            yield name, by_name[name]
+
+
+async def sorted_by_time(items: Iterable[Inode], before_version: str) -> AsyncGenerator[Inode, None]:
+    """Like :func:`newest_first`, but only some items."""
+    by_version = {paths.name(each.path): each for each in items}
+    for version in sorted(by_version, reverse=True):
+        if not before_version or version < before_version:
+            yield by_version[version]
 
 
 def _number_of(item: Inode) -> int:

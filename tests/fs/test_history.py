@@ -7,6 +7,7 @@ from twisted.internet.defer import succeed
 
 from callfs.errors import BadRequest, FileNotFound, LinkNotFound, PermissionDenied
 from callfs.fs import history_items as items
+from callfs.fs import history_shortlist
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.feed_entries import latest_cursor
 from callfs.fs.grants import change_grants
@@ -219,6 +220,7 @@ class TestVisibility(HistoryCase):
         for path in ("/secret-1", "/secret-2"):
             await self.put(path)
             await self.remove(path)
+        self.patch(history_shortlist.Shortlists, "for_listing", mock.AsyncMock(return_value=None))
         with mock.patch.object(service, "MAX_EXAMINED", 1):
             page = await self.history.list(BOB, "/", recursive=True)
             assert (page.items, await self.paths(ALICE)) == ([], ["/secret-1", "/secret-2"])

@@ -1,20 +1,49 @@
 """A list does not look up the stored items that it does not show."""
 
-from contextlib import ExitStack
+import contextlib
+from collections.abc import Sized
+from functools import partial
+from random import Random
 from unittest import mock
 
 from msgspec.structs import replace
 
-from callfs.fs import history_items, subtree_ids
+from callfs.errors import CallFSError
+from callfs.fs import history_items, history_shortlist, subtree_ids
 from callfs.fs.history import ways_in
 from callfs.fs.links import shared
+from callfs.fs.policies import Policies
+from callfs.metadata.features import Feature
+from callfs.metadata.history import lineage
 from callfs.metadata.history.items import Kind
 from callfs.model import Level
 from tests.fs.test_history import CARL, HistoryCase
 from tests.support.engine import ADMIN, ALICE, BOB
+from tests.tiers import sized
 
 OTHERS = 40
-READS = ("get", "get_by_id", "get_chain", "records", "list_children", "walk_below", "list_links", "links_to")
+READS = (
+    *("get", "get_by_id", "get_chain", "records", "list_children", "walk_below", "search", "select"),
+    *("list_links", "links_to"),
+)
+
+
+async def cost_of(store, action):
+    """Return the result of an action, and the number of its store reads, of their rows, and of located items."""
+    rows = []
+
+    def counting(read):
+        def count(result):
+            rows.append(1 + (len(result) if isinstance(result, Sized) else getattr(result, "omitted", 0)))
+            return result
+
+        return lambda *arguments, **options: read(*arguments, **options).addCallback(count)
+
+    with contextlib.ExitStack() as stack:
+        for name in READS:
+            stack.enter_context(mock.patch.object(store, name, counting(getattr(store, name))))
+        located = stack.enter_context(mock.patch.object(history_items, "locate", wraps=history_items.locate))
+        return await action(), sum(rows) + located.call_count
 
 
 class TestListCosts(HistoryCase):
@@ -22,14 +51,10 @@ class TestListCosts(HistoryCase):
         await super().setUp()
         for module in (shared, ways_in):
             self.patch(module, "FEW_LOOKUPS", 4)
+        self.patch(shared, "PAGE_SIZE", 8)
+        self.patch(history_shortlist, "MAX_ITEMS", 20)
+        self.patch(history_items, "_PAGE_SIZE", 10)
         self.links = self.filesystem.links
-
-    async def cost(self, listing):
-        """Return the result of a listing, and the number of its store reads and located items."""
-        with ExitStack() as stack:
-            targets = [(self.store.inner, name) for name in READS] + [(history_items, "locate")]
-            spies = [stack.enter_context(mock.patch.object(*each, wraps=getattr(*each))) for each in targets]
-            return await listing(), sum(spy.call_count for spy in spies)
 
     async def check(self, add_other, listing, expected):
         """Check that twice as many other items add next to nothing to the cost."""
@@ -37,7 +62,7 @@ class TestListCosts(HistoryCase):
         for start in (0, OTHERS):
             for number in range(start, start + OTHERS):
                 await add_other(f"/others/{number}")
-            found, cost = await self.cost(listing)
+            found, cost = await cost_of(self.store.inner, listing)
             assert found == expected
             costs.append(cost)
         assert costs[1] - costs[0] < OTHERS // 4, costs
@@ -61,7 +86,13 @@ class TestListCosts(HistoryCase):
         await self.remove("/old/gone")
         await self.remove("/old/tree")
         await self.move("/old", "/d")
-        await self.check(self.link, lambda: self.linked("/d"), ["/d/early", "/d/live", "/d/gone", "/d/tree/gone"])
+
+        async def link_and_delete(path):
+            await self.link(path)
+            await self.remove(path)
+
+        expected = ["/d/early", "/d/live", "/d/gone", "/d/tree/gone"]
+        await self.check(link_and_delete, lambda: self.linked("/d"), expected)
 
     async def test_links_of_a_tree_that_is_too_large_to_walk(self):
         self.patch(subtree_ids, "_ENTRIES_PER_LOOKUP", 0)
@@ -74,13 +105,13 @@ class TestListCosts(HistoryCase):
         async def share(path):
             await self.link(f"{path}/file")
             await self.grant(path, "user:bob", Level.READ)
+            await self.remove(path)
 
         async def listing():
             ways = await ways_in.TrashAccess(self.filesystem.context, self.links).ways_in(ADMIN, "/d")
             return [(each.kind, each.path) for each in ways]
 
         await share("/d/gone")
-        await self.remove("/d/gone")
         await self.check(share, listing, [("grant", "/d/gone"), ("link", "/d/gone/file")])
 
     async def test_shared_with_me(self):
@@ -100,12 +131,89 @@ class TestListCosts(HistoryCase):
             await self.put(path, b"new")
 
         await self.deleted("/gone")
-        await self.check(overwrite, lambda: self.paths(BOB, kinds=[Kind.DELETED]), ["/gone"])
+
+        async def listing():
+            return [await self.paths(each, kinds=[Kind.DELETED]) for each in (BOB, ADMIN)]
+
+        await self.check(overwrite, listing, [["/gone"]] * 2)
 
     async def test_trash_among_that_of_other_users(self):
         await self.deleted("/d/gone")
         await self.grant("/d", "user:carl", Level.WRITE)
-        await self.check(self.deleted, lambda: self.paths(CARL), ["/d/gone"])
+
+        async def listing():
+            return await self.paths(CARL), await self.paths(CARL, by_time=True), await self.paths(ALICE)
+
+        await self.deleted("/own", ALICE)
+        await self.check(self.deleted, listing, (["/d/gone"], ["/d/gone"], ["/own"]))
+
+    async def test_trash_of_a_directory_that_moved_before_format_4(self):
+        with mock.patch.object(self.store.inner, "version", Feature.FORMAT_3):
+            await self.link("/old/gone", 7200)
+            await self.remove("/old/gone")
+            await self.grant("/old", "user:carl", Level.WRITE)
+            await self.move("/old", "/d")
+        for number in range(6):
+            await self.link(f"/others/{number}")
+            await self.deleted(f"/others/gone-{number}")
+        assert await self.paths(CARL) == await self.paths(ADMIN, "/d", by_time=True) == ["/d/gone"]
+        assert await self.linked("/d") == ["/d/gone"]
+
+    async def test_trash_of_a_directory_that_has_forgotten_a_former_path(self):
+        self.patch(lineage, "MAX_FORMER_PATHS", 2)
+        for number in range(3):
+            await self.deleted(f"/{number}/gone-{number}")
+            await self.move(f"/{number}", f"/{number + 1}")
+        await self.grant("/3", "user:carl", Level.WRITE)
+        assert await self.paths(CARL) == [f"/3/gone-{number}" for number in range(3)]
+
+    async def test_shortlists_change_no_listing(self):
+        self.patch(history_shortlist, "MAX_ITEMS", 1000)
+        for seed in range(sized(2, 30)):
+            random, top = Random(seed), f"/{seed}"
+            names = [f"{top}/{each}" for each in ("a", "b", "c", "a/a", "a/b", "b/a", "a/a/a")]
+            for _ in range(80):
+                path, other, user = random.choice(names), random.choice(names), random.choice([ALICE, BOB])
+                action = random.choice(
+                    [
+                        *[partial(self.put, f"{path}/f", principal=user)] * 4,
+                        partial(self.remove, f"{path}/f"),
+                        partial(self.remove, path),
+                        partial(self.move, path, other),
+                        partial(self.move, f"{path}/f", f"{other}/f"),
+                        partial(self.grant, path, random.choice(["user:carl", "user:bob"]), Level.WRITE),
+                        partial(self.history.restore, ADMIN, path, None, random.choice([None, other])),
+                    ]
+                )
+                with contextlib.suppress(CallFSError):
+                    await action()
+
+            async def listings(top=top, names=names):
+                return [
+                    [(each.path, each.version) for each in await self.listed(user, path, limit=7, **options)]
+                    for user in (BOB, CARL)
+                    for path in ("/", top, *names[:4])
+                    for options in ({}, {"by_time": True, "kinds": [Kind.DELETED]})
+                ]
+
+            with mock.patch.object(history_shortlist.Shortlists, "for_listing", mock.AsyncMock(return_value=None)):
+                expected = await listings()
+            assert await listings() == expected, seed
+            await self.remove(top)
+            await self.history.purge(ADMIN, top, recursive=True)
+
+    async def test_policies(self):
+        await self.put("/d/file")
+        await self.keep("/d", keep=60)
+        await self.put("/gone/file")
+        await self.keep("/gone", keep=60)
+        await self.remove("/gone")
+
+        async def listing():
+            found, after = await Policies(self.filesystem.context).find()
+            return list(found), after
+
+        await self.check(self.put, listing, (["/", "/d"], None))
 
     async def test_newest_trash_among_that_of_other_directories(self):
         await self.deleted("/d/gone")

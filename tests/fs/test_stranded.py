@@ -1,5 +1,6 @@
 """Dora's files in a shared directory that Carl closes and deletes. Whatever is named secret must stay so."""
 
+from functools import partial
 from unittest import mock
 
 from callfs.errors import Conflict, FileNotFound, PermissionDenied
@@ -13,6 +14,7 @@ from callfs.model import Level, Principal
 from callfs.sharing import Sharing
 from tests.fs.test_history import CARL, DAY
 from tests.fs.test_history_identity import DORA, IdentityCase
+from tests.fs.test_list_costs import cost_of
 from tests.support.engine import ADMIN
 
 ERIN = Principal("erin", is_restricted=True)
@@ -99,6 +101,37 @@ class TestStrandedFiles(IdentityCase):
             assert await self.listed(DORA, guess) == await self.ways(DORA, guess) == []
         copy = await self.history.restore(DORA, "/team/old/sub/b", None, "/dora/b")
         assert "secret" not in repr(copy.inode)
+
+    async def test_a_lookup_costs_the_same_among_more_renamed_files(self):
+        costs = []
+        for count in (3, 20):
+            top = f"/team/{count}"
+            await self.put(f"{top}/sub/secret", b"secret", CARL)
+            for number in range(count):
+                await self.put(f"{top}/sub/{number:02}", b"own", DORA)
+            await self.close(top)
+            await self.rename(f"{top}/sub", f"{top}/secret", CARL)
+            for number in range(count):
+                await self.rename(f"{top}/secret/{number:02}", f"{top}/secret/secret-{number:02}", CARL)
+            version = (await self.remove(top, CARL)).version
+            find = partial(self.history.find, DORA, f"{top}/sub/{count - 1:02}", version)
+            costs.append((await cost_of(self.store.inner, find))[1])
+        assert costs[0] == costs[1]
+
+    async def test_a_listing_walks_only_the_private_parts_of_a_readable_tree(self):
+        self.patch(stranded_search, "_PAGE_SIZE", 2)
+        await self.close("/team/trip/sub")
+        costs = []
+        for start in (0, 10):
+            for number in range(start, start + 10):
+                await self.put(f"/team/trip/b{number}", b"own", DORA)
+                await self.put(f"/team/trip/z{number}", b"own", DORA)
+            await self.remove("/team/trip", CARL)
+            found, cost = await cost_of(self.store.inner, partial(self.paths, DORA, kinds=[Kind.DELETED]))
+            assert found == ["/team/trip", "/team/trip/sub/b"]
+            costs.append(cost)
+            await self.history.restore(CARL, "/team/trip")
+        assert costs[1] - costs[0] < 10
 
     async def test_a_name_whose_trace_has_expired_is_replaced(self):
         await self.close()

@@ -22,13 +22,13 @@ from callfs.fs.prefetch import Prefetched
 from callfs.grants import settings_of
 from callfs.metadata.decisions.history.retention import retained_inside
 from callfs.metadata.history.access import was_in_scope
-from callfs.metadata.history.authors import edits_of
+from callfs.metadata.history.authors import edits_of, last_move
 from callfs.metadata.history.items import ITEM_DEPTH, MAX_ANCESTORS, Kind, Retained, is_unfinished, retained_of
-from callfs.metadata.history.lineage import stay_of
+from callfs.metadata.history.lineage import MAX_FORMER_PATHS, stay_of
 from callfs.metadata.history.periods import end_of_period, first_since
 from callfs.metadata.history.places import current_chain
 from callfs.metadata.history.reader_periods import could_read, ends_of_access
-from callfs.metadata.history.traces import Cause
+from callfs.metadata.history.traces import TRACES, Cause
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import charged_user
 from callfs.metadata.system_attributes import DECLARATIONS, RETAINED
@@ -190,15 +190,30 @@ class StrandedFiles:
         while inode is not None and len(route) <= MAX_ANCESTORS:
             step = _step_of(inode)
             if stay_of(inode).since > at and inode.id != ROOT_INODE_ID:
-                moves = (await self._moves_in(share)).get(step.id, ())
-                left = next((each for each in moves if stay_of(each).since <= at < retained_of(each).at), None)
-                if left is None:
+                if (left := await self._departure(inode, step.id, share, at)) is None:
                     step = _Step(inode, step.id, ends_of_access(inode).get(at + 1, ""), _placeholder(step.id))
                 else:
                     step = _step_of(left)._replace(inode=replace(inode, owner=left.owner))
             route.append(step)
             inode = await self._inode(step.parent_id) if step.parent_id else None
         return route
+
+    async def _departure(self, inode: Inode, inode_id: str, share: str, at: int) -> Inode | None:
+        """Return the entry of the trace of the move that ended the stay which an inode had at a time."""
+        # Each move names its trace, whose entry names the move before. Older releases recorded no such names.
+        entry = inode
+        for _ in range(MAX_FORMER_PATHS):
+            move = last_move(entry)
+            record = None if move is None else await TRACES.read(self._metadata, move.trace)
+            if record is None or record.value.cause is not Cause.MOVED or record.value.entry.id != inode_id:
+                break
+            if _was_there(entry := record.value.entry, at):
+                is_own = entry.is_directory or entry.owner == self._principal.user
+                if is_own and (found := await self.reader.locate(entry)) and paths.is_within(found.path, share):
+                    return entry
+                break
+        moves = (await self._moves_in(share)).get(inode_id, ())
+        return next((each for each in moves if _was_there(each, at)), None)
 
     async def _moves_in(self, share: str) -> dict[str, list[Inode]]:
         """Return the entries of the traces of moved directories and of the principal's files, by their IDs."""
@@ -211,6 +226,10 @@ class StrandedFiles:
 
     async def _inode(self, inode_id: str) -> Inode | None:
         return await self._facts.run(partial(self._facts.inode, inode_id))
+
+
+def _was_there(moved: Inode, at: int) -> bool:
+    return stay_of(moved).since <= at < retained_of(moved).at
 
 
 def _step_of(inode: Inode) -> _Step:

@@ -8,15 +8,25 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Collection
 from contextlib import aclosing, suppress
+from itertools import islice
 
 from callfs import paths
 from callfs.errors import FileNotFound
 from callfs.fs.history.stranded import StrandedFile, StrandedFiles, may_be_stranded
 from callfs.fs.history_items import FoundItem, Position
+from callfs.fs.history_shortlist import Shortlists
 from callfs.fs.history_sieve import Sieve
 from callfs.grants import settings_of
-from callfs.metadata.history.items import HIDDEN_DIRECTORIES, HISTORY_KINDS, Kind, is_version, retained_of
-from callfs.metadata.history.lineage import lineage_of
+from callfs.metadata.history.items import (
+    HIDDEN_DIRECTORIES,
+    HISTORY_KINDS,
+    Kind,
+    index_name,
+    is_version,
+    retained_of,
+)
+from callfs.metadata.history.lineage import known_paths, lineage_of
+from callfs.metadata.history.traces import TRACES
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access
@@ -25,6 +35,8 @@ from callfs.sharing import is_private
 Scan = AsyncGenerator[tuple[Position, FoundItem | None], None]
 
 _PAGE_SIZE = 500
+_MAX_FOLLOWED = 16
+"""The number of former paths, and of traces for each, after which a lookup walks the tree instead."""
 _IN_TREE, _AROUND = "in-tree", "around"
 """They start the positions that an ordinary scan does not have."""
 
@@ -37,6 +49,7 @@ class StrandedSearch:
         self._principal = principal
         self._files = StrandedFiles(metadata, principal, now)
         self._reader = self._files.reader
+        self._shortlists = Shortlists(metadata, now)
 
     async def scan(
         self,
@@ -82,10 +95,40 @@ class StrandedSearch:
             if file is not None and file.path == path:
                 return file
         for directory in HIDDEN_DIRECTORIES if is_version(version) else ():
+            if (file := await self._find_by_traces(paths.join(directory, version), path)) is not None:
+                return file
             async with aclosing(self._within(paths.join(directory, version), name=paths.name(path))) as files:
                 async for _, file in files:
                     if file is not None and file.path == path:
                         return file
+        return None
+
+    async def _find_by_traces(self, hidden_path: str, path: str) -> StrandedFile | None:
+        """Try to find a stranded file in a tree without a walk, by following the moves of it and its ancestors."""
+        metadata = self._metadata
+        if not self._files.are_possible or (top := await metadata.get(hidden_path)) is None:
+            return None
+        known = known_paths(await metadata.get_chain(path), path)
+        if (tree := await self._reader.locate(top)) is None:
+            return None
+        if paths.is_within(path, tree.path):
+            known += [each + path.removeprefix(tree.path) for each in (*lineage_of(top).paths, tree.retained.path)]
+        known, tried = list(dict.fromkeys(known)), set[str]()
+        # The list grows with each move that is found.
+        for former in islice(known, _MAX_FOLLOWED):
+            for moved in (former, *reversed(list(paths.ancestors(former))[1:])):
+                for record in await TRACES.read_page(metadata, index_name(moved), limit=_MAX_FOLLOWED):
+                    inode = await metadata.get_by_id(record.value.entry.id)
+                    if inode is None or not paths.is_within(inode.path, hidden_path):
+                        continue
+                    if (candidate := inode.path + former.removeprefix(moved)) in tried:
+                        continue
+                    tried.add(candidate)
+                    entry = await self._reader.at_hidden_path(candidate)
+                    file = None if entry is None else await self._files.recognize(entry)
+                    if file is not None and file.path == path:
+                        return file
+                    known.append(tree.retained.path + candidate.removeprefix(hidden_path))
         return None
 
     async def _within(
@@ -112,6 +155,22 @@ class StrandedSearch:
                         )
                         yield inode.path, None if entry is None else await self._files.recognize(entry)
                 yield (after := page[-1].path), None
+                if len(page) == _PAGE_SIZE and item.is_readable:
+                    if (start := await self._next_closed_part(hidden_path, after)) is None:
+                        return
+                    after, may_be_shut_out = start, may_be_shut_out or start != after
+
+    async def _next_closed_part(self, hidden_path: str, after: str) -> str | None:
+        """
+        Return where the walk of a readable tree continues, or ``None`` if the rest is open to the principal.
+
+        That is the next private directory of another user, or ``after`` if it is inside one or they are unknown.
+        """
+        if (closed := await self._shortlists.closed_directories(self._principal.user)) is None:
+            return after
+        start = paths.subtree_start(hidden_path)
+        inside = [paths.ELLIPSIS + each.removeprefix(hidden_path) for each in closed if each.startswith(start)]
+        return min((max(after, each) for each in inside if after < each or after.startswith(each)), default=None)
 
     async def _scan(
         self, path: str, recursive: bool, after: Position, kinds: Collection[Kind], by_time: bool
@@ -122,10 +181,11 @@ class StrandedSearch:
                 async for last, file in files:
                     yield (_IN_TREE, tree, last, *after), file
         sieve = Sieve(self._principal, path, lambda top: self._is_of_interest(top, kinds))
+        shortlist = await self._shortlists.for_listing(self._principal, path, kinds, by_time) if recursive else None
         if by_time:
-            items = self._reader.scan_by_time(path, sieve, after)
+            items = self._reader.scan_by_time(path, sieve, after, shortlist)
         else:
-            items = self._reader.scan(path, recursive, after, sieve=sieve)
+            items = self._reader.scan(path, recursive, after, sieve=sieve, shortlist=shortlist)
         async with aclosing(items):
             async for position, item in items:
                 visible = item if item and item.access else None

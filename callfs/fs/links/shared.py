@@ -12,12 +12,13 @@ from callfs import paths
 from callfs.errors import CallFSError, LinkNotFound, LinkUsed, PermissionDenied, ServiceUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.history_items import ItemReader
+from callfs.fs.history_shortlist import Shortlists
 from callfs.fs.links import browsing, links, passwords
 from callfs.fs.links.allowance import LinkAllowance
 from callfs.fs.links.creator import as_seen_by, closed_for_older_link, is_by_admin, is_lasting
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.links.use import LinkUse
-from callfs.fs.subtree_ids import FEW_LOOKUPS, TRASH, ids_within
+from callfs.fs.subtree_ids import FEW_LOOKUPS, ids_within, whole_history
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import RecordLinkPrivacy, RevokeLink
 from callfs.metadata.decisions.link_uses import is_overbooked
@@ -270,7 +271,7 @@ class SharedLinks:
                 # Most links seem to lead elsewhere. A walk may cost several times what they have cost so far.
                 walk_at *= _WALK_FACTOR
                 if (ids := await self._target_ids(below, walk_at)) is not None:
-                    candidates, walk_at = self._unexpired(self._stored_to(ids, user, _position(link))), 0
+                    candidates, walk_at = self.unexpired_to(ids, user, _position(link)), 0
 
     async def _listed(self, principal: Principal, link: Link, trash: ItemReader) -> ListedLink | None:
         inode = await self._context.metadata.get_by_id(link.inode_id)
@@ -286,8 +287,20 @@ class SharedLinks:
 
     async def _target_ids(self, path: str, lookups: int) -> set[str] | None:
         """Return the IDs of all entries that may be listed at or below a path; see :func:`ids_within`."""
-        top = await self._context.metadata.get(path)
-        return await ids_within(self._context.metadata, TRASH if top is None else (top.id, *TRASH), lookups)
+        metadata = self._context.metadata
+        # The live tree comes first, so that an entry that is deleted in between is among the items.
+        live = await metadata.get(path)
+        if (found := await ids_within(metadata, [live] if live else [], lookups)) is None:
+            return None
+        items = await Shortlists(metadata, self._context.now()).of_path(path)
+        deleted = await ids_within(metadata, await whole_history(metadata) if items is None else items, lookups)
+        return None if deleted is None else found.all | deleted.all
+
+    def unexpired_to(
+        self, ids: set[str], user: str = ANY_CREATOR, after: tuple[int, bytes] = (0, b"")
+    ) -> AsyncIterator[Link]:
+        """Like :meth:`unexpired`, but only the links to some inodes."""
+        return self._unexpired(self._stored_to(ids, user, after))
 
     async def _stored_to(self, ids: set[str], user: str, after: tuple[int, bytes]) -> AsyncIterator[Link]:
         """Like :meth:`_stored`, but only the links to some inodes."""

@@ -314,7 +314,7 @@ class HistoryResource:
         Without version, the items are listed. With it, the response is a file's content or a page of a directory's
         entries. Items are visible only to users who could change them if they were still in place.
 
-        order=newest examines the history of all directories, so it can take many pages for a small one.
+        order=newest may examine the history of all directories, so it can take many pages for a small one.
         """
         recursive, kinds, as_attachment = _RECURSIVE.of(request), _KIND.of(request), _DOWNLOAD.of(request)
         version, order = _version(_VERSION.of(request)), _ORDER.of(request)
