@@ -1,5 +1,6 @@
 """Under pressure, the middle of a burst goes first. Each version has its own size, which identifies it."""
 
+from dataclasses import replace as with_fields
 from random import Random
 
 from msgspec.structs import replace
@@ -120,6 +121,42 @@ class TestKeepers(BurstCase):
         assert 0 < (first := len(queries)) < 3 * 60
         assert not await self.candidates.thin_if_enough(100)
         assert (len(queries), len(await self.sizes())) == (first, 59)
+
+
+class TestLongHistory(BurstCase):
+    async def setUp(self):
+        await super().setUp()
+        self.examined = []
+
+        def examine_slowly(item, users, brief_edit=burst_module._brief_edit):
+            self.examined.append(item.path)
+            self.clock.rightNow += self.context.settings.file_op_timeout_seconds / 40
+            return brief_edit(item, users)
+
+        await self.save(1, 2, 3, 4, path="/dave/d/early")
+        await self.save(*range(10, 40), pause=601)
+        self.patch(burst_module, "_brief_edit", examine_slowly)
+        self.candidates = Candidates(with_fields(self.context, clock=self.clock), "disk", lambda _: 1)
+
+    async def test_a_write_finds_a_recent_burst_without_examining_the_rest(self):
+        await self.save(51, 52, 53, 54, 55, path="/dave/d/late")
+        await self.advance(10)
+        assert await self.candidates.has_surplus(4)
+        assert len(self.examined) <= 11
+
+    async def test_each_write_continues_the_search(self):
+        await self.save(51, 52, 53, 54, path="/dave/d/middle")
+        await self.save(*range(60, 80), pause=601)
+        await self.advance(10)
+        visits = []
+        for _ in range(8):
+            self.candidates.refresh(0)
+            before = len(self.examined)
+            assert not await self.candidates.has_surplus(5)
+            visits.append(len(self.examined) - before)
+        assert max(visits) <= 11
+        assert sorted(self.examined) == [each.path for each in await self.store.list_children(HISTORY_ID)]
+        assert await self.candidates.has_surplus(4)
 
 
 class TestQuota(BurstCase):

@@ -14,10 +14,12 @@ from __future__ import annotations
 
 import enum
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import aclosing
 from functools import partial
 from typing import NamedTuple
 
+from callfs.fs.history_order import newest_first
 from callfs.fs.prefetch import Prefetched
 from callfs.metadata.commands import MAX_PURGE_PATHS
 from callfs.metadata.history.authors import CONFIGURED, UNKNOWN, Edit, edits_of
@@ -145,6 +147,9 @@ class SurplusVersions:
     """
     One scan of the ordinary history, which proceeds only as far as surplus is needed. Each call resumes it.
 
+    It starts with the oldest item. If that takes too long for a waiting write, it skips to the present and works
+    backward through the *gap*, because the burst that has used up the space is probably recent.
+
     :param weigh: returns how much of the short resource the purge of an item would free.
     """
 
@@ -160,13 +165,17 @@ class SurplusVersions:
         self._after = ""
         self._unsettled: set[str] = set()
         """The visited versions that follow ``_after``."""
+        self._gap: tuple[str, str] | None = None
+        """The versions between which the scan has skipped items."""
+        self._is_cut_short = False
         self._found = deque[_Found]()
         self._undecided = deque[Inode](maxlen=_MAX_UNDECIDED)
 
     def start_over_if_cheap(self) -> None:
         """Begin a new scan, but rarely after a long one, because writes wait for it."""
         age_seconds = self._context.clock.seconds() - self._started_seconds
-        if self._visited <= _SHORT_SCAN or age_seconds >= _LONG_SCAN_SECONDS:
+        is_short = self._visited <= _SHORT_SCAN and not self._is_cut_short
+        if is_short or age_seconds >= _LONG_SCAN_SECONDS:
             self.start_over()
 
     async def _drop_missing(self, at: int, wanted: int) -> None:
@@ -184,18 +193,40 @@ class SurplusVersions:
     def _known_weight(self, at: int) -> int:
         return sum(each.weight for each in self._found if each.retained_at > at)
 
-    async def weight_after(self, at: int, wanted: int) -> int:
-        """Return the weight of the surplus that was retained after a time. The count may end at ``wanted``."""
+    async def weight_after(self, at: int, wanted: int, seconds: float) -> int:
+        """
+        Return the weight of the surplus that was retained after a time. The count may end at ``wanted``.
+
+        :param seconds: the time after which the search pauses. The result then omits what later calls will find.
+        """
+        began_seconds = self._context.clock.seconds()
         if self._known_weight(at) >= wanted:
             await self._drop_missing(at, wanted)
+        if not await self._search_until(at, wanted, began_seconds + seconds / 2):
+            self._is_cut_short = True
+            self._skip_to_present()
+            await self._search_until(at, wanted, began_seconds + seconds)
+        return self._known_weight(at)
+
+    async def _search_until(self, at: int, wanted: int, deadline: float) -> bool:
+        """Search until the weight after a time reaches ``wanted``. Return false if the deadline came first."""
         weight = self._known_weight(at)
-        if weight < wanted and len(self._found) < _MAX_FOUND:
-            async for found in self._search():
+        if weight >= wanted or len(self._found) >= _MAX_FOUND:
+            return True
+        async with aclosing(self._search()) as search:
+            async for found in search:
                 if found is not None and found.retained_at > at:
                     weight += found.weight
                 if weight >= wanted or len(self._found) >= _MAX_FOUND:
                     break
-        return weight
+                if self._context.clock.seconds() >= deadline:
+                    return False
+        return True
+
+    def _skip_to_present(self) -> None:
+        settled = version_of("0" * 10, self._context.now() - _SETTLED)
+        if self._gap is None and self._after < settled:
+            self._gap, self._after = (self._after, settled), settled
 
     async def take(self, wanted: int, max_visited: int) -> list[tuple[Inode, int]] | None:
         """
@@ -218,8 +249,8 @@ class SurplusVersions:
             max_visited -= 1
         return batch
 
-    async def _search(self) -> AsyncIterator[_Found | None]:
-        """Visit the undecided items and the new ones. Yield the result for each, which is also in ``_found``."""
+    async def _search(self) -> AsyncGenerator[_Found | None, None]:
+        """Visit the undecided items, the new ones and the gap. Yield each result, which is also in ``_found``."""
         context, after = self._context, self._after
         for _ in range(len(self._undecided)):
             if (found := await self._visit(self._undecided.popleft())) is not None:
@@ -237,6 +268,17 @@ class SurplusVersions:
                 if is_new:
                     self._visited += 1
                     yield await self._visit(item)
+        if self._gap is not None:
+            start, end = self._gap
+            async with aclosing(newest_first(context.metadata, context.now(), end)) as items:
+                async for item in items:
+                    if (version := name(item.path)) <= start:
+                        break
+                    self._gap = start, version
+                    is_new = item.parent_id == HISTORY_ID and version not in self._unsettled
+                    self._visited += is_new
+                    yield await self._visit(item) if is_new else None
+            self._gap = None
 
     async def _visit(self, item: Inode) -> _Found | None:
         edit = _brief_edit(item, self._context.quotas.single_key_users)

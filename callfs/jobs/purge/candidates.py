@@ -24,6 +24,7 @@ from twisted.logger import Logger
 
 from callfs.fs.history_protection import purgeable_until
 from callfs.jobs.purge.bursts import SurplusVersions
+from callfs.jobs.purge.space_requests import MAX_WAIT_FRACTION
 from callfs.metadata.commands import MAX_PURGE_PATHS, Destroyed, Purge, PurgeReason
 from callfs.metadata.history.early_purges import BURST
 from callfs.metadata.history.items import UNFINISHED_ITEMS, retained_of
@@ -51,6 +52,8 @@ busy node read each item many times. An item that commits later still is found w
 _TRACE_BYTES = 1024
 """An estimate of the named trace that a thinned version leaves in the metadata store."""
 _PAGE_SIZE = 200
+_SEARCH_FRACTION = MAX_WAIT_FRACTION / 2
+"""The part of ``server.file_op_timeout`` for which a write searches for surplus. The purge needs the rest."""
 _ENTRIES_PER_CALL = 1000
 _FINISHED = "\U0010ffff"
 
@@ -203,7 +206,7 @@ class Candidates:
         recent = sum(
             [each.weight async for each in self._unfinished() if retained_of(each.item).at > self._until_at]
         )
-        recent += await self._timed(partial(self._surplus.weight_after, self._until_at, wanted - recent))
+        recent += await self._surplus_after(self._until_at, wanted - recent)
         return recent > 0 and await self._older_suffice(wanted - recent)
 
     async def is_held_back(self, wanted: int) -> bool:
@@ -247,13 +250,21 @@ class Candidates:
             return thinned
         return await self._purge_oldest(wanted, until_at)
 
-    async def has_surplus(self, wanted: int) -> bool:
-        """Return whether the weight of the surplus of bursts reaches ``wanted``."""
-        return await self._timed(partial(self._surplus.weight_after, 0, wanted)) >= wanted
+    async def has_surplus(self, wanted: int, waited_seconds: float = 0.0) -> bool:
+        """
+        Return whether the surplus of bursts that can be found in time has the weight ``wanted``.
 
-    async def thin_if_enough(self, wanted: int) -> bool:
-        """Purge some surplus of bursts if its weight reaches ``wanted``, and return whether it did."""
-        return await self.has_surplus(wanted) and await self._thin(wanted) is not None
+        :param waited_seconds: how long the write has already waited.
+        """
+        return await self._surplus_after(0, wanted, waited_seconds) >= wanted
+
+    async def thin_if_enough(self, wanted: int, waited_seconds: float = 0.0) -> bool:
+        """Purge some surplus of bursts if :meth:`has_surplus`, and return whether it did."""
+        return await self.has_surplus(wanted, waited_seconds) and await self._thin(wanted) is not None
+
+    async def _surplus_after(self, at: int, wanted: int, waited_seconds: float = 0.0) -> int:
+        seconds = _SEARCH_FRACTION * self._context.settings.file_op_timeout_seconds - waited_seconds
+        return await self._timed(partial(self._surplus.weight_after, at, wanted, seconds))
 
     async def _thin(self, wanted: int) -> int | None:
         """Like :meth:`purge`, for the surplus of bursts."""

@@ -125,7 +125,8 @@ class EarlyPurge(PeriodicService):
     async def _grant_without_lock(self, request: SpaceRequest) -> Verdict | None:
         """Handle a request that need not take turns with the purges for the disk and the store."""
         if request.shortfall is not None:
-            return await self._allowance_pacer.run(partial(self._free_allowance, request.shortfall))
+            free = partial(self._free_allowance, request.shortfall, self._context.clock.seconds())
+            return await self._allowance_pacer.run(free)
         if request.resource is Resource.RESERVE:
             return await self._store.release_reserve()
         if request.resource is Resource.HEADROOM_CHECK:
@@ -151,8 +152,8 @@ class EarlyPurge(PeriodicService):
             return await self._disk.judge_declared(request.size)
         return await self._disk.free(self._disk.min_free_bytes + request.size)
 
-    async def _free_allowance(self, shortfall: Shortfall) -> Verdict:
-        if await self._quotas.thin(shortfall):
+    async def _free_allowance(self, shortfall: Shortfall, refused_seconds: float) -> Verdict:
+        if await self._quotas.thin(shortfall, self._context.clock.seconds() - refused_seconds):
             return Verdict.GRANTED
         if await protected_period(self._context):
             await report_refusal(self._context, "quota", shortfall.user)

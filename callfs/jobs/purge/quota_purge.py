@@ -84,8 +84,12 @@ class QuotaPurge:
         self._for_writes: dict[_Target, Candidates] = {}
         """The candidates of :meth:`thin`, which can be called during a run."""
 
-    async def thin(self, shortfall: Shortfall) -> bool:
-        """Return whether thinning makes room for a write, and do it if that has its content. Any node may."""
+    async def thin(self, shortfall: Shortfall, waited_seconds: float = 0.0) -> bool:
+        """
+        Return whether thinning makes room for a write, and do it if that has its content. Any node may.
+
+        :param waited_seconds: how long the write has already waited for other writes.
+        """
         target = _Target(shortfall.user, shortfall.unit, Pool.SHARED if shortfall.is_shared else Pool.PRIVATE)
         if target not in self._for_writes:
             self._for_writes[target] = self._new_candidates(target)
@@ -93,7 +97,7 @@ class QuotaPurge:
         candidates.refresh(MAX_REFUSAL_AGE_SECONDS)
         self._pools.forget_directories()
         attempt = candidates.thin_if_enough if shortfall.has_content else candidates.has_surplus
-        return not await self._context.is_rewound() and await attempt(shortfall.amount)
+        return not await self._context.is_rewound() and await attempt(shortfall.amount, waited_seconds)
 
     async def run(self) -> None:
         """Bring every user's history within their quota, as far as it may be purged."""
