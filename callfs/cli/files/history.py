@@ -39,6 +39,7 @@ from callfs.client import (
     Rollback,
     RollbackStep,
 )
+from callfs.client.parallel import run_all
 from callfs.runtime.disk_check import require_disk
 
 _TRASH_KINDS = ("deleted", "replaced")
@@ -142,7 +143,8 @@ def restore(
                 )
         advice = "use --to for another path" + ("" if overwrite else ", or --overwrite to replace a file")
         with hint(FileAlreadyExists, advice):
-            entry = _restore(client, remote.path, version, destination, overwrite, as_json, failures)
+            restored = client.restore(remote.path, version, destination=destination, overwrite=overwrite)
+        entry = _report_restored(restored, as_json, failures)
         _note_readers(client, remote, entry, failures, is_moved=destination is not None)
         # A client may have emptied the directory before deleting it.
         if entry.is_directory and _has_trash_below(client, remote.path):
@@ -159,12 +161,21 @@ def _copy_stranded(
     newest = {item.entry.path: item.version for item in sorted(items, key=lambda item: item.version)}
     if not newest:
         raise CallFSError(f"the trash has no stranded file of yours at or below {top}")
-    for path, version in sorted(newest.items()):
+
+    def target_of(path: str) -> str:
+        return destination + path.removeprefix(top.rstrip("/"))
+
+    def copy(path: str) -> tuple[str, Restored | ApiError]:
         try:
-            target = destination + path.removeprefix(top.rstrip("/"))
-            _restore(client, path, version, target, overwrite, as_json, failures)
+            return path, client.restore(path, newest[path], destination=target_of(path), overwrite=overwrite)
         except ApiError as error:
-            failures.add(error, path)
+            return path, error
+
+    for path, outcome in run_all(copy, sorted(newest), paths=lambda path: [target_of(path)]):
+        if isinstance(outcome, ApiError):
+            failures.add(outcome, path)
+        else:
+            _report_restored(outcome, as_json, failures)
 
 
 def _destination(source: RemotePath, target: RemotePath) -> str:
@@ -179,16 +190,7 @@ def _has_trash_below(client: Client, path: str) -> bool:
     )
 
 
-def _restore(
-    client: Client,
-    path: str,
-    version: str | None,
-    destination: str | None,
-    overwrite: bool,
-    as_json: bool,
-    failures: Failures,
-) -> Entry:
-    restored = client.restore(path, version, destination=destination, overwrite=overwrite)
+def _report_restored(restored: Restored, as_json: bool, failures: Failures) -> Entry:
     if as_json:
         print_entry(restored.entry, partial=restored.is_partial, **_way_fields(restored))
     else:
@@ -329,7 +331,7 @@ def versions(
         if devices and (get_version is not None or restore_version is not None):
             raise UsageFailure("--devices cannot be combined with --get or --restore")
         if restore_version is not None:
-            _restore(client, remote.path, restore_version, None, True, as_json, failures)
+            _report_restored(client.restore(remote.path, restore_version, overwrite=True), as_json, failures)
         elif get_version is not None:
             _download(client, remote, get_version, output)
         else:
