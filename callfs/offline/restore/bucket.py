@@ -20,7 +20,7 @@ from callfs.offline.catalog import File
 from callfs.offline.content import Chunks
 from callfs.offline.reporting import CommandFailed, Environment, Total
 from callfs.offline.restore.cluster_content import ClusterContent
-from callfs.runtime.in_flight import map_in_order
+from callfs.runtime.in_flight import filter_in_order, map_in_order
 from callfs.runtime.written_file import set_written_path
 from callfs.storage.content.copy_blob import iter_chunks
 
@@ -103,9 +103,15 @@ class BucketTarget:
         """
         failed: list[Entry] = []
 
+        def must_read(entry: Entry) -> bool:
+            return deep or entry[1].id in damaged_ids(entry[0].inode)
+
+        async def may_be_missing(entry: Entry) -> bool:
+            return must_read(entry) or not await self._has(entry[1], must_read=False)
+
         async def restore(entry: Entry) -> None:
             file, blob = entry
-            if await self._has(blob, deep or blob.id in damaged_ids(file.inode)):
+            if must_read(entry) and await self._has(blob, must_read=True):
                 return
             read = await self._in_thread(source.find, file, blob, forms.get(file.content.sha256, ()))
             if read is None:
@@ -113,6 +119,7 @@ class BucketTarget:
             else:
                 await self._write(file, blob, read)
 
+        entries = await filter_in_order(entries, may_be_missing)  # a lookup buffers nothing, whatever the size
         await map_in_order([each for each in entries if each[1].size < _LARGE_BYTES], restore, _CONCURRENT_OBJECTS)
         await map_in_order([each for each in entries if each[1].size >= _LARGE_BYTES], restore, 1)
         return failed

@@ -32,7 +32,8 @@ from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.restore.base import RestoreOptions
 from callfs.offline.restore.cluster import ClusterRestore
 from callfs.offline.restore.cluster_content import ClusterContent
-from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.deferreds import Signal, returns_deferred
+from callfs.runtime.in_flight import IN_FLIGHT
 from callfs.storage.context import StorageContext
 from callfs.storage.placement.rules import with_copies
 from callfs.storage.shards.upload import StripeEncoder
@@ -286,6 +287,23 @@ class LiveRestoreTests(ClusterCase):
         await self.mark(later.id)
         await self.restore()
         assert "1 file was not restored" in self.problems[0]
+
+    async def test_the_files_of_many_blobs_are_looked_up_together(self):
+        for number in range(IN_FLIGHT + 1):
+            await self.put_copies(f"/more/{number}", b"replicated", THIRD)
+        get_by_blob, release, waiting = self.store.get_by_blob, Signal(), []
+
+        @returns_deferred
+        async def held(blob_id):
+            waiting.append(blob_id)
+            if len(waiting) < IN_FLIGHT:
+                await release.wait()
+            release.fire()
+            return await get_by_blob(blob_id)
+
+        self.patch(self.store, "get_by_blob", held)
+        assert f"Restored node {THIRD}" in await self.restore()
+        assert len(waiting) > IN_FLIGHT
 
     async def test_an_intact_disk(self):
         assert f"Restored node {THIRD}" in await self.restore()
