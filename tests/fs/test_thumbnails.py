@@ -1,9 +1,11 @@
 """The queue, the decoder process and the cache of thumbnails."""
 
+import contextlib
 import os
 import signal
 import sqlite3
 from contextlib import closing
+from unittest.mock import Mock, patch
 
 import pytest
 from twisted.internet import reactor
@@ -157,10 +159,40 @@ class TestGenerator(EngineCase):
     async def test_a_starved_decoder_is_replaced_by_one_that_competes(self):
         process = self.decoder._process = decoder._Process(yields=True)
         assert os.sched_getscheduler(process.child.pid) == os.SCHED_IDLE
-        process.socket.settimeout(0.01)
+        self.patch(decoder, "STARVED_SECONDS", 0.01)
         process.child.send_signal(signal.SIGSTOP)
         assert (await self.request(await self.image("/a"))).content_type == "image/jpeg"
         assert os.sched_getscheduler(self.decoder._process.child.pid) == os.SCHED_OTHER
+
+    def test_starvation_adds_up_over_an_image_and_excludes_cpu_time(self):
+        """Every call takes two seconds, which is less than the limit, and the process reads one byte in it."""
+        process, clock = decoder._Process(yields=True), Clock()
+        self.addCleanup(process.end)
+        self.addCleanup(process.child.kill)
+
+        def bytes_sent(cpu_share):
+            sent = []
+
+            def send(data):
+                clock.advance(2)
+                sent.append(data[0])
+                return 1
+
+            with (
+                patch.object(process, "socket", Mock(send=send)),
+                patch.object(process, "_cpu_seconds", lambda: clock.seconds() * cpu_share),
+                patch.object(decoder, "time", Mock(monotonic=clock.seconds)),
+                contextlib.suppress(TimeoutError),
+            ):
+                process.begin_image(bytes(10))
+            return len(sent)
+
+        assert [bytes_sent(share) for share in (0, 0.5, 1)] == [2, 3, 10]
+
+    async def test_the_cpu_time_of_a_decoder_is_known(self):
+        await self.decoder.render(ContentReader(plain()), Variant(320))
+        assert self.decoder._process._cpu_seconds() > 0
+        await self.decoder.stop()
 
     async def test_an_idle_decoder_ends(self):
         self.patch(decoder, "IDLE_SECONDS", 0)

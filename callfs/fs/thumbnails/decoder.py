@@ -14,9 +14,11 @@ import socket
 import struct
 import subprocess  # nosec B404
 import sys
+import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO
+from typing import TypeVar
 
 from msgspec.structs import astuple
 from twisted.internet.defer import Deferred, succeed
@@ -31,7 +33,10 @@ from callfs.runtime.threads import JobRunner
 
 IDLE_SECONDS = 30.0
 STARVED_SECONDS = 3.0
-"""The time to wait for a process that runs only on idle cores, before it is replaced by one that competes."""
+"""
+The time per image to wait for a process that runs only on idle cores, before it is replaced by one that competes.
+Its own CPU time does not count, so a slow machine does not decode an image twice.
+"""
 TIMEOUT_SECONDS = 120.0
 """The time to wait for that one. It limits its own CPU time, so this expires only on an overloaded machine."""
 
@@ -56,6 +61,8 @@ _CAUSED_BY_IMAGE = {
 """The exit statuses that the same image would cause again. A SIGKILL, for example, says nothing about it."""
 _log = Logger()
 
+T = TypeVar("T")
+
 
 class _Process:
     """
@@ -71,7 +78,7 @@ class _Process:
         self.yields = yields
         self.sandbox_problem: str | None = None
         self.socket, theirs = socket.socketpair()
-        self.socket.settimeout(STARVED_SECONDS if yields else TIMEOUT_SECONDS)
+        self._waited_seconds = self._cpu_seconds_before = 0.0
         with theirs:
             self.child = subprocess.Popen(  # nosec B603  # this interpreter, without a shell
                 _command(f"main({reads_pdfs}, {memory_bytes})"),
@@ -87,18 +94,60 @@ class _Process:
             if yields:
                 os.sched_setscheduler(self.child.pid, os.SCHED_IDLE, os.sched_param(0))
 
+    def begin_image(self, data: bytes) -> None:
+        """Send the start of a request. Each image may keep the caller waiting equally long."""
+        self._waited_seconds, self._cpu_seconds_before = 0.0, self._cpu_seconds()
+        self.send(data)
+
+    def send(self, data: bytes) -> None:
+        """Send more of a request."""
+        rest = memoryview(data)
+        while rest:
+            rest = rest[self._wait_for(self.socket.send, rest) :]
+
     def receive(self) -> Result:
         """Wait for the result of an image."""
-        with self.socket.makefile("rb") as replies:
-            kind, data = _read_reply(replies)
-            if kind == _UNCONFINED:
-                self.sandbox_problem = data.decode(errors="replace")
-                kind, data = _read_reply(replies)
+        kind, data = _read_reply(self._read)
+        if kind == _UNCONFINED:
+            self.sandbox_problem = data.decode(errors="replace")
+            kind, data = _read_reply(self._read)
         if kind in _CONTENT_TYPES:
             return Thumbnail(_CONTENT_TYPES[kind], data)
         if kind != _REFUSED:
             raise ConnectionError(data.decode(errors="replace"))
         return NoThumbnail("unsupported", data.decode(errors="replace"))
+
+    def _read(self, count: int) -> bytes:
+        """Return ``count`` bytes, or fewer if the process has ended."""
+        data = bytearray()
+        while len(data) < count and (piece := self._wait_for(self.socket.recv, count - len(data))):
+            data += piece
+        return bytes(data)
+
+    def _wait_for(self, call: Callable[..., T], argument: object) -> T:
+        """Make a call on the socket. Raise ``TimeoutError`` once the image has had its time."""
+        while (seconds := self._remaining_seconds()) > 0:
+            self.socket.settimeout(seconds)
+            started = time.monotonic()
+            try:
+                return call(argument)
+            except TimeoutError:
+                continue
+            finally:
+                self._waited_seconds += time.monotonic() - started
+        raise TimeoutError("timed out")
+
+    def _remaining_seconds(self) -> float:
+        if not self.yields:
+            return TIMEOUT_SECONDS - self._waited_seconds
+        used_seconds = max(0.0, self._cpu_seconds() - self._cpu_seconds_before)
+        return STARVED_SECONDS + used_seconds - self._waited_seconds
+
+    def _cpu_seconds(self) -> float:
+        try:
+            return time.clock_gettime(~self.child.pid << 3 | 2)  # the result of clock_getcpuclockid(3) on Linux
+        except OSError:
+            return 0.0  # the process has ended
 
     def end(self) -> int:
         """Wait for the process to exit, and return its exit status."""
@@ -146,9 +195,9 @@ class Decoder:
                 self._process = await self._threads.run(_Process, yields, is_pdf, self._memory_bytes)
             process = self._process
             header = _REQUEST.pack(*astuple(variant), is_pdf, source.size)
-            await self._threads.run(process.socket.sendall, header + chunk)
+            await self._threads.run(process.begin_image, header + chunk)
             for offset in range(_CHUNK_BYTES, source.size, _CHUNK_BYTES):
-                await self._threads.run(process.socket.sendall, await _read_chunk(source, offset))
+                await self._threads.run(process.send, await _read_chunk(source, offset))
             result = await self._threads.run(process.receive)
         except OSError as error:
             if isinstance(error, TimeoutError) and self._process is not None and self._process.yields:
@@ -185,12 +234,12 @@ class Decoder:
             self._idle_timer.cancel()
 
 
-def _read_reply(replies: BinaryIO) -> tuple[int, bytes]:
-    header = replies.read(_REPLY.size)
+def _read_reply(read: Callable[[int], bytes]) -> tuple[int, bytes]:
+    header = read(_REPLY.size)
     kind, length = _REPLY.unpack(header) if len(header) == _REPLY.size else (0, -1)
     if not 0 <= length <= _MAX_REPLY_BYTES:
-        raise ConnectionError((header + replies.read(4096)).decode(errors="replace") or "no reply")
-    data = replies.read(length)
+        raise ConnectionError((header + read(4096)).decode(errors="replace") or "no reply")
+    data = read(length)
     if len(data) < length:
         raise ConnectionError("incomplete reply")
     return kind, data
