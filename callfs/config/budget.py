@@ -7,10 +7,12 @@ transfers. Each process gets an equal part of the transfers' half, so that no tr
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from callfs.config.rules import SERVER_STORE_TYPES
 from callfs.config.schema import AUTO, GIB, MIB, Config
+from callfs.runtime.quantities import size_text
 
 MAX_AUTO_WORKERS = 8
 _BUDGET_PER_WORKER_BYTES = 384 * MIB
@@ -36,6 +38,7 @@ class Budget:
     """
     The limits that follow from a node's memory and cores.
 
+    :param needed_bytes: the sum of the fixed costs and the smallest shares. It can exceed ``total_bytes``.
     :param workers: the number of processes that serve clients.
     :param password_hashes: the number of concurrent password hashes. Only the main process computes any.
     :param decoder_bytes: the memory limit of each thumbnail decoder.
@@ -45,6 +48,7 @@ class Budget:
     """
 
     total_bytes: int
+    needed_bytes: int
     workers: int
     password_hashes: int
     decoders: int
@@ -64,12 +68,15 @@ def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
     workers = _worker_count(config, min(cores, total // _BUDGET_PER_WORKER_BYTES))
     children = config.child_process_count(workers)
     hashes = 2 if total >= _TWO_HASHES_FROM_BYTES else 1
-    rest = total - _MAIN_PROCESS_BYTES - children * _WORKER_BYTES - hashes * _PASSWORD_HASH_BYTES
+    fixed = _MAIN_PROCESS_BYTES + children * _WORKER_BYTES + hashes * _PASSWORD_HASH_BYTES
+    needed = fixed + (children + 1) * _MIN_TRANSFER_BYTES
+    rest = total - fixed
 
     decoders = max(1, min(cores // 2, _MAX_DECODERS, rest // 2 // _AMPLE_DECODER_BYTES))
     decoder_bytes = max(_MIN_DECODER_BYTES, min(rest // 2 // decoders, MAX_DECODER_BYTES))
     if config.thumbnails.enabled:
         rest -= decoders * decoder_bytes
+        needed += _MIN_DECODER_BYTES
 
     per_process = max(_MIN_TRANSFER_BYTES, rest // (children + 1))
     part_bytes = 0 if config.backend.s3_bucket_name is None else per_process // 3
@@ -78,6 +85,7 @@ def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
         initial_part_bytes = min(part_bytes, max(_INITIAL_PART_BYTES // workers, _MIN_INITIAL_PART_BYTES))
     return Budget(
         total_bytes=total,
+        needed_bytes=needed,
         workers=workers,
         password_hashes=hashes,
         decoders=decoders,
@@ -86,6 +94,29 @@ def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
         part_bytes=part_bytes,
         initial_part_bytes=initial_part_bytes,
     )
+
+
+def budget_doubts(config: Config, budget: Budget, limit_bytes: int) -> Iterator[str]:
+    """
+    Yield a warning for each reason why a node cannot keep to its budget.
+
+    :param limit_bytes: the memory of the machine, or the limit of the node's cgroup.
+    """
+    total, needed = size_text(budget.total_bytes), size_text(budget.needed_bytes)
+    if budget.total_bytes > limit_bytes:
+        yield (
+            f"limits.memory: {total} is more than the {size_text(limit_bytes)} that this machine or its cgroup "
+            "provides, so the node may be killed under load: lower it, or set it to auto"
+        )
+    if budget.needed_bytes <= budget.total_bytes:
+        return
+    if budget.workers > 1:
+        yield (
+            f"server.workers: {budget.workers} workers need at least {needed} under load, but the memory budget "
+            f"(limits.memory) is {total}: use fewer workers, set it to auto, or provide more memory"
+        )
+    else:
+        yield f"limits.memory: a node needs at least {needed} under load, but has {total}: provide more memory"
 
 
 def _worker_count(config: Config, affordable: int) -> int:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from callfs.config.budget import budget_doubts, divide
 from callfs.config.environment import SHORT_NAMES, read_environment
 from callfs.config.files import DEFAULT_FILE_NAMES, SYSTEM_FILE, find_file, read_file, read_text, read_value
 from callfs.config.merge import assemble, flatten_tree, with_implied
@@ -14,6 +15,8 @@ from callfs.config.scalars import FilePath
 from callfs.config.schema import VALUE_TYPES, Config
 from callfs.config.sources import ConfigurationError, Origin, Problem, RawText, RawValue, UnreadableFile
 from callfs.config.types import Optional
+from callfs.runtime.cores import usable_cores
+from callfs.runtime.memory import memory_limit, usable_memory
 
 
 @dataclass(frozen=True)
@@ -26,7 +29,8 @@ class LoadedConfig:
     :param warnings: warnings for the operator. They never contain secrets.
     :param path: the file that was read, if any.
     :param inputs: all files whose content or absence determined the result.
-    :param doubts: warnings about valid values whose unit may be a mistake. They never make a check fail.
+    :param doubts: warnings about valid values whose unit may be a mistake, or that do not fit this machine. They
+        never make a check fail.
     """
 
     config: Config
@@ -81,8 +85,9 @@ def load(
     inputs += _required_files(config).values()
     implied = [key for key, source in sources.items() if source.startswith("implied by ")]
     warnings = (*environment.warnings, *rule_warnings(config, implied))
-    doubts = _doubts({**(in_file or {}), **environment.values})
-    return LoadedConfig(config, sources, warnings, path, tuple(inputs), tuple(doubts))
+    budget = divide(config, usable_cores(), usable_memory())
+    doubts = (*_doubts({**(in_file or {}), **environment.values}), *budget_doubts(config, budget, memory_limit()))
+    return LoadedConfig(config, sources, warnings, path, tuple(inputs), doubts)
 
 
 def load_valid_parts(config_path: Path | None, environ: Mapping[str, str], cwd: Path) -> Config:

@@ -22,6 +22,7 @@ from callfs.runtime.quantities import (
     doubt_about_size,
     is_bare_number,
     seconds_from_text,
+    text_from_bytes,
 )
 
 MAX_INTEGER = 2**63 - 1
@@ -169,6 +170,8 @@ class SizeOr(Size):
     def __init__(self, word: str, minimum: int = 0) -> None:
         super().__init__(minimum=minimum)
         self._word = word
+        if minimum:  # the usual examples may be below it
+            self.allowed = f"a size with a unit, at least {text_from_bytes(minimum)}"
         self.allowed += f"; or {word}"
 
     def check(self, key: str, value: object, origin: Origin) -> int | str:  # type: ignore[override]

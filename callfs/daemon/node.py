@@ -106,7 +106,7 @@ from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.server_store import ServerStore
 from callfs.runtime.failpoints import Failpoint
-from callfs.runtime.memory import HeapTrimmer
+from callfs.runtime.heap import HeapTrimmer
 from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import ResilientThreadPool, ThreadRunner, WorkerThread
 from callfs.runtime.transfer_memory import TransferMemory

@@ -1,20 +1,13 @@
-"""Measures the memory that this process may use, and returns freed memory to the system."""
+"""Measures the memory that this process may use."""
 
 from __future__ import annotations
 
-import ctypes
 import os
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from twisted.internet.interfaces import IReactorTime
-
 from callfs.runtime.cgroups import PROC_SELF, cgroups
-from callfs.runtime.threads import JobRunner
-
-TRIM_AFTER_BYTES = 12 << 20
-TRIM_DELAY_SECONDS = 2.0
 
 _LIMIT_FILES = ("memory.max", "memory.high", "memory.limit_in_bytes")
 
@@ -25,8 +18,16 @@ def usable_memory(process: Path = PROC_SELF) -> int:
 
     :param process: see :func:`callfs.runtime.cgroups.cgroups`.
     """
-    machine_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return min([machine_bytes * 3 // 4, *_limits(process)])
+    return min([_machine_bytes() * 3 // 4, *_limits(process)])
+
+
+def memory_limit(process: Path = PROC_SELF) -> int:
+    """Return the memory that this process cannot exceed: the machine's, or the lowest limit of its cgroups."""
+    return min([_machine_bytes(), *_limits(process)])
+
+
+def _machine_bytes() -> int:
+    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
 def _limits(process: Path) -> Iterator[int]:
@@ -34,27 +35,3 @@ def _limits(process: Path) -> Iterator[int]:
         for name in _LIMIT_FILES:
             with suppress(OSError, ValueError):  # the file of the other version, or "max"
                 yield int((group / name).read_text())
-
-
-class HeapTrimmer:
-    """
-    A job that returns the free pages of the C heap to the system after a burst of transfers.
-
-    By itself, glibc returns only the top of the heap, so one live object keeps everything below it resident.
-    """
-
-    def __init__(self, clock: IReactorTime, jobs: JobRunner) -> None:
-        self._clock = clock
-        self._jobs = jobs
-        self._trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # musl has none, and needs none
-        self._is_scheduled = False
-
-    def note_freed(self, count: int) -> None:
-        """Trim the heap soon, if ``count`` freed bytes are worth it."""
-        if count >= TRIM_AFTER_BYTES and self._trim is not None and not self._is_scheduled:
-            self._is_scheduled = True
-            self._clock.callLater(TRIM_DELAY_SECONDS, self._run, self._trim)
-
-    def _run(self, trim: ctypes._NamedFuncPointer) -> None:
-        self._is_scheduled = False
-        self._jobs.run(trim, ctypes.c_size_t(0))

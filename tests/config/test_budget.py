@@ -4,8 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from callfs.config.budget import divide
+from callfs.config.budget import budget_doubts, divide
 from callfs.config.schema import GIB, MIB, BackendConfig, Config, LimitsConfig, ServerConfig, ThumbnailsConfig
+from callfs.config.sources import ConfigurationError
 
 
 @pytest.mark.parametrize(
@@ -35,3 +36,30 @@ def test_explicit_settings_win():
 def test_transfers_get_the_memory_of_disabled_thumbnails():
     without = replace(Config(), thumbnails=ThumbnailsConfig(enabled=False))
     assert divide(without, 2, 512 * MIB).transfer_bytes == 2 * divide(Config(), 2, 512 * MIB).transfer_bytes
+
+
+@pytest.mark.parametrize("total", [256 * MIB, 512 * MIB, 768 * MIB, GIB, 1152 * MIB, 3 * GIB])
+def test_a_default_node_fits_its_budget(total):
+    assert list(budget_doubts(Config(), divide(Config(), 64, total), total)) == []
+
+
+def test_a_machine_that_is_too_small():
+    (doubt,) = budget_doubts(Config(), divide(Config(), 2, 128 * MIB), 128 * MIB)
+    assert "needs at least 248.0 MiB under load, but has 128.0 MiB" in doubt
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ("limits: {memory: 1000TiB}", "limits.memory: 1000.0 TiB is more than the"),
+        ("limits: {memory: 256MiB}\nserver: {workers: 16}", "server.workers: 16 workers need at least 1.2 GiB"),
+    ],
+)
+def test_an_impossible_budget_is_reported(folder, settings, expected):
+    (doubt,) = folder.load(settings).doubts
+    assert doubt.startswith(expected)
+
+
+def test_the_minimum_is_named_with_its_unit(folder):
+    with pytest.raises(ConfigurationError, match="at least 256MiB; or auto"):
+        folder.load("limits: {memory: 128MiB}")
