@@ -41,6 +41,7 @@ def add_sftp_listener(
         algorithms=algorithms.LEGACY if config.sftp.legacy_algorithms else algorithms.DEFAULT,
         background=context.background,
         clock=context.clock,
+        memory=context.memory,
         now=context.now,
         metrics=context.metrics,
         token_bytes=context.token_bytes,

@@ -12,9 +12,11 @@ Low-level building blocks that the rest of CallFS runs on.
 ``batching.py``           Collects work into batches
 ``clock.py``              The node's wall clock
 ``cores.py``              Counts the CPU cores that this process may use
-``memory.py``             Measures the memory that this process may use, and returns freed memory
+``memory.py``             Measures the memory that this process may use
+``heap.py``               Returns freed memory to the system
 ``cgroups.py``            Finds the cgroups that limit this process
 ``transfer_memory.py``    Divides a process's memory for transfers among them
+``receive_window.py``     Sizes a flow-control window within that memory
 ``http/``                 The HTTP client
 ``periodic_job.py``       Background jobs, with a watchdog for overdue runs
 ``failure_log.py``        Logs failures of background work

@@ -35,11 +35,13 @@ FEW_TRANSFERS = 4
 MAX_WAITING = 512
 """The number of one client's transfers that may wait. A burst of 400 is never refused, whatever each one costs."""
 MAX_WAITING_PER_VISITOR = 64
-"""The same for a visitor. A download through a link holds its first chunk while it waits."""
+"""The same for a visitor, who needs no credentials to occupy connections."""
 _RETRY_SECONDS = 5
 
 _BUFFER_SHARE = 16
 """The sum of the transfers' buffer sizes is the limit divided by this. Each has up to four such buffers."""
+_MIN_SPARE_BYTES = 16 * 1024 * 1024
+"""Enough for the windows of two fast uploads from far away."""
 _MAX_QUEUED_BYTES = 8 * 1024 * 1024
 """The sum of the sizes of the queues for received data. Longer queues do not make a busy process faster."""
 
@@ -57,16 +59,16 @@ class Visitor:
 
 
 class Reservation:
-    """The memory of one transfer. It is released at the end of a ``with`` block."""
+    """The memory of one transfer. It is released by ``release``, or at the end of a ``with`` block."""
 
     def __init__(self, release: Callable[[], None]) -> None:
-        self._release = release
+        self.release = release
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, *_: object) -> None:
-        self._release()
+        self.release()
 
 
 class TransferMemory:
@@ -85,6 +87,9 @@ class TransferMemory:
         self.used_bytes = 0
         self._on_freed = on_freed
         self._streams = self._peak_streams = 0
+        self._reported_streams = 0
+        """The number of streams at their latest peak, or when they have last halved since."""
+        self._spare_bytes = 0
         self._held: Counter[Hashable] = Counter()
         self._waiting: dict[Hashable, deque[tuple[int, Deferred[Reservation]]]] = {}
         """The waiting transfers and their costs, by client. The first client is next. No queue is empty."""
@@ -95,6 +100,11 @@ class TransferMemory:
     def waiting(self) -> int:
         """The number of transfers that are waiting for memory."""
         return sum(map(len, self._waiting.values()))
+
+    @property
+    def is_short(self) -> bool:
+        """Whether so much is in use that slow transfers should return their spare memory."""
+        return self.used_bytes > self.limit_bytes // 4
 
     @contextmanager
     def stream(self) -> Iterator[None]:
@@ -119,10 +129,12 @@ class TransferMemory:
         self.read_bytes = self.buffer_bytes
         if self._is_congested:
             self.queue_bytes, self.read_bytes = MIN_BUFFER_BYTES, min(self.read_bytes, 2 * MIN_BUFFER_BYTES)
-        self._peak_streams = max(self._peak_streams, self._streams)
-        if change < 0 and self._streams <= self._peak_streams // 2:
+        if self._streams > self._reported_streams:
+            self._peak_streams = self._reported_streams = self._streams
+        elif change < 0 and self._streams <= self._reported_streams // 2:
+            # The last transfers of a burst report all of it, because they have reused the pages of the others.
             self._on_freed((self._peak_streams - self._streams) * MAX_BUFFER_BYTES)
-            self._peak_streams = self._streams
+            self._reported_streams = self._streams
 
     def limit_unsent(self, connection: socket.socket | None) -> None:
         """
@@ -139,15 +151,19 @@ class TransferMemory:
         """
         Take up to ``count`` bytes for an optional buffer, such as a larger window, and return the amount taken.
 
-        Only the first half of the memory is spare. Return it with :meth:`return_spare`.
+        Only the first half of the memory is spare. A stalled sender never returns its window, so all such buffers
+        together get only a quarter. Return the memory with :meth:`return_spare`.
         """
-        taken = max(0, min(count, self.limit_bytes // 2 - self.used_bytes))
+        share = max(self.limit_bytes // 4, _MIN_SPARE_BYTES)
+        taken = max(0, min(count, self.limit_bytes // 2 - self.used_bytes, share - self._spare_bytes))
         self.used_bytes += taken
+        self._spare_bytes += taken
         return taken
 
     def return_spare(self, count: int) -> None:
         """Return memory that :meth:`take_spare` has provided."""
         self.used_bytes -= count
+        self._spare_bytes -= count
         self._admit_waiting()
 
     def reserve(self, client: Hashable, cost: int = TRANSFER_BYTES, may_wait: bool = True) -> Deferred[Reservation]:

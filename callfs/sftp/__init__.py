@@ -11,6 +11,7 @@ they handle pipelined requests concurrently, and buffer without limit.
 - ``host_keys``: the server's own keys
 - ``sign_in``: authentication with a public key or an API key
 - ``channels``: sessions and their flow control; refuses everything but SFTP
+- ``session_memory``: a session's window, and its share of the memory for transfers
 - ``requests``: the SFTP requests of one session
 - ``packets``: their encoding
 - ``access_log``: their log events and metrics

@@ -19,16 +19,16 @@ from twisted.logger import Logger
 
 from callfs.errors import AuthenticationFailed, CallFSError
 from callfs.runtime.deferreds import Signal
+from callfs.runtime.tcp import underlying_socket
 from callfs.sftp.packets import MAX_PACKET_BYTES, Malformed
 from callfs.sftp.requests import Requests
 from callfs.sftp.server import CONCH_LOG, MAX_PER_CLIENT, Server
+from callfs.sftp.session_memory import MIN_WINDOW_BYTES, SessionMemory
 from callfs.sftp.sign_in import Login
 
 MAX_CHANNELS = 10
-WINDOW_BYTES = 2 * 1024 * 1024
 
 _MAX_MESSAGE_BYTES = 32 * 1024
-_WINDOW_STEP_BYTES = WINDOW_BYTES // 8
 _REQUESTS_PER_TURN = 16
 """The number of requests after which a session lets the reactor serve other clients, even if none had to wait."""
 _ONLY_SFTP = "This server offers only SFTP. It has no shell, commands or forwarding."
@@ -83,14 +83,18 @@ class _Session(SSHChannel):
     conn: Channels
 
     def __init__(self, connection: Any, login: Login, window: int, max_packet: int) -> None:
-        super().__init__(WINDOW_BYTES, _MAX_MESSAGE_BYTES, window, max(1, min(max_packet, _MAX_MESSAGE_BYTES)))
+        super().__init__(MIN_WINDOW_BYTES, _MAX_MESSAGE_BYTES, window, max(1, min(max_packet, _MAX_MESSAGE_BYTES)))
         self._connection = connection
         self._server: Server = connection.server
         self._login = login
         self._requests: Requests | None = None
         self._input = bytearray()
         self._has_input = Signal()
-        self._consumed_bytes = 0
+        self._memory = SessionMemory(
+            self._server.memory,
+            self._server.clock.seconds,
+            underlying_socket(connection.transport),
+        )
         self._is_started = self._is_at_end = self._is_busy = False
         self._active_seconds = self._server.clock.seconds()
 
@@ -150,6 +154,7 @@ class _Session(SSHChannel):
                 problem = await self._serve(requests)
             finally:
                 server.sessions.release(user)
+                self._memory.set_open_files(has_files=False, is_writing=False)
                 await requests.close()
             self._exit(problem)
 
@@ -163,7 +168,8 @@ class _Session(SSHChannel):
         try:
             while (packet := await self._receive()) is not None:
                 self._is_busy = True
-                await self._send(await requests.handle(packet, needs_reply=not self.localClosed))
+                await self._send(await self._handle(requests, packet))
+                del packet  # an idle session would keep its last write
                 self._is_busy, self._active_seconds = False, self._server.clock.seconds()
                 count += 1
                 if not count % _REQUESTS_PER_TURN:
@@ -180,6 +186,16 @@ class _Session(SSHChannel):
             return "Internal error; the cause is in the server's log."
         return None
 
+    async def _handle(self, requests: Requests, packet: bytes) -> bytes:
+        reply = await requests.handle(packet, needs_reply=not self.localClosed)
+        self._memory.set_open_files(requests.has_files, requests.is_writing)
+        self._open_window()  # before the reply to an open request, so that an upload loses no round trip
+        return reply
+
+    def _open_window(self) -> None:
+        if credit := self._memory.take_credit():
+            self.conn.adjustWindow(self, credit)
+
     async def _receive(self) -> bytes | None:
         received = self._input
         while len(received) < 4 or len(received) < 4 + self._next_length():
@@ -190,10 +206,8 @@ class _Session(SSHChannel):
         with memoryview(received) as view:
             packet = bytes(view[4:end])
         del received[:end]
-        self._consumed_bytes += end
-        if self._consumed_bytes >= _WINDOW_STEP_BYTES:
-            self.conn.adjustWindow(self, self._consumed_bytes)
-            self._consumed_bytes = 0
+        self._memory.note_consumed(end)
+        self._open_window()
         return packet
 
     def _next_length(self) -> int:

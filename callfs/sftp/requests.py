@@ -101,6 +101,16 @@ class Requests:
         return bool(self._open)
 
     @property
+    def has_files(self) -> bool:
+        """Whether a file is open."""
+        return any(isinstance(each, _OpenFile) for each in self._open.values())
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether a file is open for writing."""
+        return any(isinstance(each, _OpenFile) and each.handle.is_writable for each in self._open.values())
+
+    @property
     def has_changes(self) -> bool:
         """Whether a file has unpublished changes."""
         return self._table.has_changes

@@ -14,6 +14,7 @@ from callfs.auth.rate_limit import RateLimiter
 from callfs.fs.filesystem import Filesystem
 from callfs.ids import TokenBytes
 from callfs.runtime.deferreds import BackgroundTasks
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.sftp.algorithms import Algorithms
 from callfs.sftp.host_keys import HostKeys
 from callfs.telemetry.metrics import Metrics
@@ -63,6 +64,7 @@ class Server:
     algorithms: Algorithms
     background: BackgroundTasks
     clock: IReactorTime
+    memory: TransferMemory
     now: Callable[[], int]
     metrics: Metrics
     token_bytes: TokenBytes

@@ -20,10 +20,11 @@ from paramiko import sftp as wire
 from paramiko.message import Message
 
 from callfs.client import Client
-from callfs.sftp.channels import MAX_CHANNELS, WINDOW_BYTES
+from callfs.sftp.channels import MAX_CHANNELS
 from callfs.sftp.packets import MAX_DATA_BYTES, MAX_PACKET_BYTES, string
 from callfs.sftp.requests import MAX_HANDLES
 from callfs.sftp.server import MAX_PER_CLIENT
+from callfs.sftp.session_memory import MIN_WINDOW_BYTES
 from callfs.sftp.sign_in import MAX_ATTEMPTS
 from tests.acceptance.conftest import ROOMY_LIMITS, shown_on_failure
 from tests.support.daemon import Daemon, callfs
@@ -409,7 +410,7 @@ def test_a_client_that_does_not_read_is_slowed_down(start_daemon):
         while channel.send_ready():
             sent += channel.send(reads[sent % len(reads) :])
             client.stat("/")  # a round trip, in which the server would open the window
-            assert sent <= WINDOW_BYTES
+            assert sent <= MIN_WINDOW_BYTES
         assert daemon.resident_bytes() < before + 20 * MIB
 
 

@@ -1,12 +1,15 @@
 """The memory that a process may use, and its division among transfers."""
 
+from contextlib import ExitStack
+
 import pytest
 from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.errors import ServiceUnavailable
-from callfs.runtime.memory import TRIM_AFTER_BYTES, TRIM_DELAY_SECONDS, HeapTrimmer, usable_memory
+from callfs.runtime.heap import TRIM_AFTER_BYTES, TRIM_DELAY_SECONDS, HeapTrimmer
+from callfs.runtime.memory import usable_memory
 from callfs.runtime.transfer_memory import (
     MAX_BUFFER_BYTES,
     MAX_WAITING,
@@ -58,6 +61,17 @@ def test_heap_is_trimmed_once_after_a_burst():
         stream.__exit__(None, None, None)
     clock.advance(TRIM_DELAY_SECONDS)
     assert (len(jobs), clock.getDelayedCalls()) == (1, [])
+
+
+def test_heap_is_trimmed_after_the_last_transfer_of_a_burst():
+    freed = []
+    memory = TransferMemory(on_freed=freed.append)
+    with ExitStack() as stack:
+        for _ in range(100):
+            stack.enter_context(memory.stream())
+    with memory.stream():
+        pass
+    assert freed[-2] >= TRIM_AFTER_BYTES > freed[-1]
 
 
 class TestTransferMemory(SynchronousTestCase):
@@ -117,6 +131,11 @@ class TestTransferMemory(SynchronousTestCase):
         self.assertNoResult(transfers[-1])
         self.memory.return_spare(TRANSFER_BYTES)
         self.successResultOf(transfers[-1])
+
+    def test_stalled_windows_leave_room_for_transfers(self):
+        memory = TransferMemory(400 * TRANSFER_BYTES)
+        memory.take_spare(memory.limit_bytes)
+        assert sum(memory.reserve("alice").called for _ in range(400)) == 200
 
     def test_buffers_shrink(self):
         streams = [self.memory.stream() for _ in range(100)]

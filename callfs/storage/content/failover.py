@@ -213,6 +213,8 @@ class FailoverReader:
         start, prepared = self._prepared
         if (offset, length) == (start, len(prepared)):
             return succeed(prepared)
+        if prepared and offset >= start + len(prepared):
+            self._prepared = 0, b""  # a slow download would keep it for hours
         data = self._current.read_cached(offset, length) if self._hash is None else None
         return self._read(offset, length) if data is None else succeed(data)
 

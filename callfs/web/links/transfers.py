@@ -88,6 +88,7 @@ class LinkTransfers:
         try:
             response = self._content(request, opened)
             assert isinstance(response.body, BlobBody)
+            await request.reserve_memory(response)  # a waiting download holds neither content nor a use
             await prepare_body(response.body)
             delivery = _delivery(response.body, opened.inode.size)
             use = await self._links.begin_use(found, delivery)

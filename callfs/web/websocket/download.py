@@ -13,13 +13,15 @@ from callfs.errors import CallFSError, InternalError, RangeNotSatisfiable, Servi
 from callfs.fs.session import Session
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.model import Preconditions
-from callfs.runtime.transfer_memory import SMALL_BYTES, TRANSFER_BYTES, TransferMemory
+from callfs.runtime.tcp import underlying_socket
+from callfs.runtime.transfer_memory import SMALL_BYTES, TransferMemory
 from callfs.web.errors import internal_error
+from callfs.web.server.http.response_body import download_cost
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
 from callfs.web.websocket.connection import TransferConnection
 
 MESSAGE_BYTES = 64 * 1024
-_READ_BYTES = 8 * MESSAGE_BYTES
+_READ_BYTES = 4 * MESSAGE_BYTES
 
 _log = Logger()
 
@@ -125,7 +127,9 @@ class DownloadTransfer:
                     f"offset {source.offset} is beyond the end of the file, which has {size} bytes", size
                 )
             client = "download", self._session.principal.user
-            with await self._memory.reserve(client, TRANSFER_BYTES + _READ_BYTES, may_wait=size > SMALL_BYTES):
+            memory, cost = self._memory, download_cost(opened.reader) + _READ_BYTES
+            with await memory.reserve(client, cost, may_wait=size > SMALL_BYTES), memory.stream():
+                memory.limit_unsent(underlying_socket(connection.transport))
                 await _send(connection, opened.reader, source.offset, size)
         finally:
             opened.reader.close()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping
+from contextlib import nullcontext
 from functools import partial
 from types import MappingProxyType
 from typing import Protocol, TypeVar
@@ -14,7 +15,7 @@ from callfs.errors import BadRequest, CallFSError
 from callfs.model import INTERNAL_USER, Principal
 from callfs.paths import IS_STRICT
 from callfs.runtime.deferreds import Task
-from callfs.runtime.transfer_memory import SMALL_BYTES, Visitor
+from callfs.runtime.transfer_memory import SMALL_BYTES, Reservation, Visitor
 from callfs.telemetry import tracing
 from callfs.telemetry.audit import AuditDetails, RequestSummary
 from callfs.web.application import Target
@@ -104,6 +105,7 @@ class Exchange:
         self._task: Task[None] | None = None
         self._cancellable = False
         self._upgraded: Upgraded | None = None
+        self._reservation: Reservation | None = None
 
     def start(self) -> None:
         """Start handling the request. The headers are complete, but the body may still be arriving."""
@@ -221,6 +223,7 @@ class Exchange:
             parameters=query_parameters(head.query) if head.query else _NO_PARAMETERS,
             body=self.body,
             audit=self.audit,
+            reserve_memory=self._reserve_memory,
         )
 
     def attribute_to(self, principal: Principal) -> None:
@@ -256,18 +259,26 @@ class Exchange:
             self._delivery_failed(error)
             return False
         finally:
+            self._release_memory()
             if not isinstance(response.body, bytes):
                 await self._release(response)
 
     async def _send(self, head: ResponseHead) -> None:
-        """Stream a response. File content waits for memory, unless it is small or another node needs it."""
-        memory, cost = self.site.memory, memory_cost(head.response)
-        if not cost:
-            await send(self._transport, head, memory)
-            return
-        client = ("download", self.user) if self.user else Visitor("download", self.client_address)
-        with await memory.reserve(client, cost, may_wait=self.user != INTERNAL_USER), memory.stream():
-            await send(self._transport, head, memory)
+        """Stream a response."""
+        await self._reserve_memory(head.response)
+        with nullcontext() if self._reservation is None else self.site.memory.stream():
+            await send(self._transport, head, self.site.memory)
+
+    async def _reserve_memory(self, response: Response) -> None:
+        """Reserve a response's memory, once. File content waits, unless it is small or another node needs it."""
+        if self._reservation is None and (cost := memory_cost(response)):
+            client = ("download", self.user) if self.user else Visitor("download", self.client_address)
+            self._reservation = await self.site.memory.reserve(client, cost, may_wait=self.user != INTERNAL_USER)
+
+    def _release_memory(self) -> None:
+        if self._reservation is not None:
+            reservation, self._reservation = self._reservation, None
+            reservation.release()
 
     def _delivery_failed(self, error: Exception) -> None:
         """Handle a failed response body: send an error response if no headers were sent yet, otherwise abort."""
@@ -301,6 +312,7 @@ class Exchange:
 
     def _task_done(self, failure: Failure | None) -> None:
         """Abort the connection if the exchange itself failed, so that a bug in this module cannot leak it."""
+        self._release_memory()  # a route may have reserved it for a response that was never sent
         if failure is not None:
             self.site.log.failure("request {request_id} failed", failure, request_id=self.request_id)
             self._transport.abort()

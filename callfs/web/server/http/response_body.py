@@ -144,7 +144,12 @@ def memory_cost(response: Response) -> int:
         return response.memory_bytes
     if body.length <= SMALL_BYTES:
         return 0
-    return TRANSFER_BYTES if body.reader.fileno() is not None else TRANSFER_BYTES + _READER_BYTES
+    return download_cost(body.reader)
+
+
+def download_cost(reader: IBlobReader) -> int:
+    """Return the memory to reserve for sending a reader's content."""
+    return TRANSFER_BYTES if reader.fileno() is not None else TRANSFER_BYTES + _READER_BYTES
 
 
 async def send(stream: ResponseStream, head: ResponseHead, memory: TransferMemory) -> None:

@@ -114,7 +114,6 @@ class HTTP2Connection(Protocol):
         self._socket = underlying_socket(self.transport)
         if self._socket is not None:
             self.transport.setTcpNoDelay(True)
-        self._context.memory.limit_unsent(self._socket)
         self.transport.registerProducer(self, True)
         self._flush()
         self._idle_timer.start(self._context.settings.read_timeout_seconds)
@@ -289,6 +288,8 @@ class HTTP2Connection(Protocol):
 
     def send_headers(self, stream_id: int, fields: list[tuple[str, str]], is_last: bool) -> None:
         """Send the headers of an interim or final response."""
+        if not is_last:
+            self._context.memory.limit_unsent(self._socket)
         self._session.send_headers(stream_id, fields, is_last)
         self._schedule_flush()
 

@@ -4,10 +4,12 @@ The receive windows of uploads. A window limits both the data in flight and the 
 A client may send 64 KiB of a body before the route starts reading it. The window then opens to 1 MiB, on a limited
 number of streams per connection. It quadruples whenever the route reads a whole window within half a second, so
 that latency does not limit a fast link. That growth is limited per stream, per connection and per process.
+:mod:`callfs.runtime.receive_window` keeps all of this within the node's memory.
 """
 
 from __future__ import annotations
 
+from callfs.runtime.receive_window import ReceiveWindow
 from callfs.web.server.http.context import Context
 from callfs.web.server.http2.frames import ErrorCode, ProtocolError
 from callfs.web.server.http2.session import INITIAL_WINDOW_BYTES
@@ -20,28 +22,20 @@ MAX_WINDOW_BYTES = 8 * _MIB
 
 MAX_CONNECTION_GROWTH_BYTES = 16 * _MIB
 MAX_PROCESS_GROWTH_BYTES = 128 * _MIB
-GROWTH_SECONDS = 0.5
 
 
-class _Window:
+class _Window(ReceiveWindow):
     """The receive window of one stream."""
 
-    def __init__(self, now_seconds: float) -> None:
-        self.size = INITIAL_WINDOW_BYTES
-        """The sum of the client's credit, the data that the route has not read, and ``unannounced``."""
+    def __init__(self, context: Context) -> None:
+        super().__init__(context.memory, context.clock.seconds, INITIAL_WINDOW_BYTES)
         self.credit = INITIAL_WINDOW_BYTES
         """The number of bytes that the client may still send."""
-        self.unannounced = 0
-        """Credit that is held back, so that fewer WINDOW_UPDATE frames are sent."""
         self.growth = 0
         """The part of ``size`` that counts against the growth limits."""
-        self.measured_since = now_seconds
-        self.measured_bytes = 0
-        """The number of bytes that the route has read since ``measured_since``."""
 
-    def announce(self) -> int:
-        """Give the client the credit that was held back, and return its amount."""
-        increment, self.unannounced = self.unannounced, 0
+    def announce(self, at_least: int = 0) -> int:
+        increment = super().announce(at_least)
         self.credit += increment
         return increment
 
@@ -57,15 +51,14 @@ class ReceiveWindows:
 
     def add(self, stream_id: int) -> None:
         """Create the window of a request that has a body."""
-        self._windows[stream_id] = _Window(self._context.clock.seconds())
+        self._windows[stream_id] = _Window(self._context)
 
     def remove(self, stream_id: int) -> None:
         """Remove the window of a stream that no longer buffers data, if it has one."""
         if (window := self._windows.pop(stream_id, None)) is not None:
             self._large.discard(stream_id)
-            growth = window.growth
-            self._count_growth(window, -growth)
-            self._context.memory.return_spare(growth)
+            self._count_growth(window, -window.growth)
+            window.reset()
 
     def receive(self, stream_id: int, count: int) -> None:
         """
@@ -83,11 +76,8 @@ class ReceiveWindows:
         window = self._windows[stream_id]
         if len(self._large) >= MAX_LARGE_WINDOW_STREAMS or window.size >= LARGE_WINDOW_BYTES:
             return 0
-        if self._context.memory.buffer_bytes < LARGE_WINDOW_BYTES // 8:
-            return 0  # memory is short, so the window has to earn its size by growing
-        self._large.add(stream_id)
-        window.unannounced += LARGE_WINDOW_BYTES - window.size
-        window.size = LARGE_WINDOW_BYTES
+        if window.open(LARGE_WINDOW_BYTES):
+            self._large.add(stream_id)
         return window.announce()
 
     def release(self, stream_id: int, count: int, *, was_read: bool) -> int:
@@ -95,14 +85,11 @@ class ReceiveWindows:
         window = self._windows.get(stream_id)
         if window is None:
             return 0
-        window.unannounced += count
-        window.measured_bytes += count if was_read else 0
-        if window.measured_bytes >= window.size:
-            now = self._context.clock.seconds()
-            if now - window.measured_since <= GROWTH_SECONDS:
-                self._grow(window)
-            window.measured_since, window.measured_bytes = now, 0
-        return window.announce() if window.unannounced >= window.size // 4 else 0
+        if window.release(count, was_read=was_read):
+            self._grow(window)
+        elif window.growth > window.spare_bytes:
+            self._count_growth(window, window.spare_bytes - window.growth)
+        return window.announce(at_least=window.size // 4)
 
     def _grow(self, window: _Window) -> None:
         growth = min(
@@ -111,10 +98,7 @@ class ReceiveWindows:
             MAX_CONNECTION_GROWTH_BYTES - self._growth,
             MAX_PROCESS_GROWTH_BYTES - self._context.window_growth_bytes,
         )
-        growth = self._context.memory.take_spare(growth)
-        window.size += growth
-        window.unannounced += growth
-        self._count_growth(window, growth)
+        self._count_growth(window, window.grow(growth))
 
     def _count_growth(self, window: _Window, count: int) -> None:
         window.growth += count

@@ -30,13 +30,20 @@ from twisted.internet.interfaces import IDelayedCall
 
 from callfs.errors import CallFSError, HeadersTooLarge
 from callfs.runtime.deferreds import Signal
+from callfs.runtime.receive_window import ReceiveWindow
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.forwarded import normalize_address
 from callfs.web.server.http.idle_timer import IdleTimer
 from callfs.web.server.http.request_head import MAX_HEAD_BYTES
 from callfs.web.server.http3.datagrams import Address, Datagram
 from callfs.web.server.http3.library import HeadersTooLong, ServerH3Connection
-from callfs.web.server.http3.quic import ServerQuicConnection, delivered, unsent_bytes
+from callfs.web.server.http3.quic import (
+    INITIAL_WINDOW_BYTES,
+    LARGE_WINDOW_BYTES,
+    ServerQuicConnection,
+    delivered,
+    unsent_bytes,
+)
 from callfs.web.server.streams.flood import MAX_LATE_RESETS, MAX_RESETS, FloodGuard
 from callfs.web.server.streams.request import request_head
 from callfs.web.server.streams.stream import ResetReason, Stream, has_room
@@ -98,7 +105,7 @@ class HTTP3Connection:
         self._state = State.SERVING
         self._streams: dict[int, Stream] = {}
         self._senders: dict[int, QuicStreamSender] = {}
-        self._large_window_streams: set[int] = set()
+        self._large_windows: dict[int, ReceiveWindow] = {}
         self._send_queue: dict[int, Stream] = {}
         self._is_pumping = False
         self._acknowledged = Signal()
@@ -352,16 +359,19 @@ class HTTP3Connection:
 
     def enlarge_window(self, stream: Stream) -> None:
         """Enlarge a stream's receive window, unless too many streams already have a large one."""
-        if len(self._large_window_streams) < MAX_LARGE_WINDOW_STREAMS:
-            self._large_window_streams.add(stream.id)
-            self._quic.enlarge_window(stream.id)
-            self._port.wake(self)
+        if len(self._large_windows) < MAX_LARGE_WINDOW_STREAMS:
+            window = ReceiveWindow(self._context.memory, self._context.clock.seconds, INITIAL_WINDOW_BYTES)
+            if window.open(LARGE_WINDOW_BYTES):
+                self._large_windows[stream.id] = window
+                self._quic.enlarge_window(stream.id, window.size)
+                self._port.wake(self)
 
     def stream_ended(self, stream: Stream) -> None:
         """Remove a stream once its exchange has ended and its send queue is closed."""
         if not stream.is_finished or self._streams.pop(stream.id, None) is None:
             return
-        self._large_window_streams.discard(stream.id)
+        if (window := self._large_windows.pop(stream.id, None)) is not None:
+            window.reset()
         self._senders.pop(stream.id, None)
         self._quic.forget_request(stream.id)
         if not self._streams:

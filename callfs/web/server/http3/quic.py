@@ -46,7 +46,7 @@ class ServerQuicConnection(QuicConnection):
         self._local_max_data_window = 0
         self._held: dict[int, int] = {}
         self._total_held = 0
-        self._large_window_streams: set[int] = set()
+        self._large_window_bytes: dict[int, int] = {}
 
     # Receive-side flow control.
 
@@ -65,14 +65,14 @@ class ServerQuicConnection(QuicConnection):
         """Return the credit for discarded data to the connection window, but not to the stream's window."""
         self._total_held -= count
 
-    def enlarge_window(self, stream_id: int) -> None:
+    def enlarge_window(self, stream_id: int, size: int) -> None:
         """Enlarge a stream's receive window, so that the client can send further ahead of the route."""
-        self._large_window_streams.add(stream_id)
+        self._large_window_bytes[stream_id] = size
 
     def forget_request(self, stream_id: int) -> None:
         """Drop the flow-control state of a finished request."""
         self._held.pop(stream_id, None)
-        self._large_window_streams.discard(stream_id)
+        self._large_window_bytes.pop(stream_id, None)
 
     def _write_connection_limits(self, builder: Any, space: Any) -> None:
         limit, consumed = self._local_max_data, self._local_max_data_consumed - self._total_held
@@ -83,7 +83,7 @@ class ServerQuicConnection(QuicConnection):
     def _write_stream_limits(self, builder: Any, space: Any, stream: QuicStream) -> None:
         if is_request_stream(stream.stream_id or 0) and stream.receiver.final_size is None:
             stream.max_stream_data_local_window = 0
-            window = LARGE_WINDOW_BYTES if stream.stream_id in self._large_window_streams else INITIAL_WINDOW_BYTES
+            window = self._large_window_bytes.get(stream.stream_id or 0, INITIAL_WINDOW_BYTES)
             consumed = stream.receiver.starting_offset() - self._held.get(stream.stream_id or 0, 0)
             if (stream.max_stream_data_local - consumed) * 2 < window:
                 stream.max_stream_data_local = consumed + window

@@ -123,7 +123,7 @@ def test_connection_window() -> None:
     assert peer.credit[0] - before == 16 * MIB
 
 
-@pytest.mark.parametrize(("limit", "expected"), [(4 * MIB, 3 * MIB), (MIB, INITIAL + MIB // 2)])
+@pytest.mark.parametrize(("limit", "expected"), [(4 * MIB, INITIAL + 2 * MIB), (MIB, INITIAL + MIB // 2)])
 def test_memory_budget(limit: int, expected: int) -> None:
     """Windows grow only into spare memory, and return it."""
     site = Site(behave)
@@ -133,3 +133,29 @@ def test_memory_budget(limit: int, expected: int) -> None:
     assert (peer.credit[1] <= expected, memory.used_bytes) == (True, limit // 2)
     peer.send(RstStreamFrame(1))
     assert memory.used_bytes == 0
+
+
+def test_first_windows_are_counted() -> None:
+    """However many connections start an upload, their windows fit into the spare memory."""
+    site = Site(behave)
+    site.context.memory = TransferMemory(64 * MIB)
+    site.context.memory.take_spare(14 * MIB)
+    assert sum(upload(Peer(site), 1) - INITIAL for _ in range(5)) == 2 * MIB
+
+
+@pytest.mark.parametrize(("limit", "shrinks"), [(16 * MIB, True), (64 * MIB, False)])
+def test_slow_upload_returns_its_window(limit: int, shrinks: bool) -> None:
+    """An upload that becomes slow loses its window only if memory is short, and earns it again."""
+    site = Site(behave)
+    site.context.memory = memory = TransferMemory(limit)
+    peer = Peer(site)
+    assert upload(peer, 1, round_trips=3) == 8 * MIB
+    for _ in range(3):
+        site.clock.advance(3)
+        peer.use_credit(1)
+    assert (memory.is_short, memory.used_bytes < 7 * MIB) == (False, shrinks)
+    for _ in range(5):
+        peer.use_credit(1)
+    assert peer.credit[1] > 6 * MIB
+    peer.send(RstStreamFrame(1))
+    assert (memory.used_bytes, site.context.window_growth_bytes) == (0, 0)
