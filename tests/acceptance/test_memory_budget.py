@@ -7,15 +7,19 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from callfs.runtime.transfer_memory import FEW_TRANSFERS
+from callfs.sftp.session_memory import MAX_WINDOW_BYTES, MIN_WINDOW_BYTES
 from callfs.telemetry.tracing import REQUEST_ID_HEADER, USER_HEADER
 from tests.acceptance.test_link_chunks import add, begun, new_link
 from tests.support import tus
 from tests.support.cgroups import CgroupUnavailable, NotDelegated, memory_cgroup
-from tests.support.daemon import Daemon
+from tests.support.daemon import Daemon, merged
 from tests.support.http import Client
 from tests.support.images import decoded, heic, plain
 from tests.support.procfs import children
 from tests.support.rush_hour import large_photos, rush_hour
+from tests.support.sftp import connect, sftp_settings
+from tests.support.slow_front_ends import FRONT_ENDS, SlowHTTP1
 from tests.support.slow_transfers import SlowTransfers
 from tests.support.waiting import eventually
 
@@ -32,8 +36,11 @@ def gauge(node, name):
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("is_whole", [False, pytest.param(True, marks=pytest.mark.full)])
-def test_default_node_under_a_limit_of_512_mib(tmp_path, is_whole):
+@pytest.mark.parametrize(
+    ("is_whole", "front_end"),
+    [(False, SlowHTTP1), *(pytest.param(True, each, marks=pytest.mark.full) for each in FRONT_ENDS.values())],
+)
+def test_default_node_under_a_limit_of_512_mib(tmp_path, is_whole, front_end):
     photos = large_photos() if is_whole else {"a.jpg": plain((8000, 6000))}
     with contextlib.ExitStack() as stack:
         try:
@@ -42,11 +49,11 @@ def test_default_node_under_a_limit_of_512_mib(tmp_path, is_whole):
             pytest.skip(str(error))  # no installation could provide this prerequisite
         except CgroupUnavailable as error:
             pytest.fail(f"cannot limit memory ({error}); run as root, with a writable /sys/fs/cgroup")
-        settings = {"server": {"workers": "auto"}}
+        settings = merged({"server": {"workers": "auto"}}, front_end.settings())
         node = Daemon(tmp_path, settings, wrapper=group.wrapper, fresh=True, secure=True)
         stack.callback(node.close)
         assert children(node.start().pid) == []
-        with rush_hour(node, photos, *((200, 7 * MIB) if is_whole else (40, MIB))) as views:
+        with rush_hour(node, photos, *((200, 7 * MIB) if is_whole else (40, MIB)), front_end) as views:
             assert views["a.jpg", "square"] == views["a.jpg", "1600"] == 200
             if is_whole:
                 assert views["preview.heic", "square"] == 200
@@ -106,6 +113,43 @@ def test_visitors_of_a_link_do_not_block_its_creator(start_daemon):
             eventually(lambda: gauge(node, "callfs_waiting_transfers") == 2, what="a waiting chunk")
             assert alice.request("PUT", "/v1/files/own", content).status == 201
         assert chunk.result().status == 200
+
+
+def test_a_waiting_download_does_not_occupy_its_link(start_daemon):
+    """It has read no content and claimed no use, so a small request can still take the only use."""
+    node = start_daemon({"limits": {**SMALLEST["limits"], "download_burst": 100}})
+    content = random.Random(0).randbytes(300_000)
+    with contextlib.closing(node.client()) as alice, contextlib.closing(node.client(None)) as visitor:
+        alice.request("PUT", "/v1/files/file", content)
+        link = new_link(alice, "/file", kind=None)
+        with contextlib.ExitStack() as stack:
+            for user, count in (("alice", ADMITTED), ("bob", FEW_TRANSFERS), ("carol", FEW_TRANSFERS)):
+                slow = stack.enter_context(SlowTransfers(node.port, {"Authorization": f"Bearer {node.keys[user]}"}))
+                expected = gauge(node, "callfs_open_uploads") + count
+                for number in range(count):
+                    slow.upload(f"/v1/files/{user}-{number}", content)
+                eventually(lambda n=expected: gauge(node, "callfs_open_uploads") == n, what="the admitted uploads")
+            with contextlib.closing(visitor.connect()) as waiting:
+                waiting.send_request("GET", link, {})
+                eventually(lambda: gauge(node, "callfs_waiting_transfers") == 1, what="a waiting download")
+                assert visitor.request("GET", link, headers={"Range": "bytes=0-9"}).body == content[:10]
+
+
+def test_sftp_windows_fit_into_the_spare_memory(start_daemon):
+    """A session's window opens for an upload, as long as the process has memory for it."""
+    node = start_daemon(merged(SMALLEST, sftp_settings()))
+
+    def start_upload(stack, name):
+        session = stack.enter_context(contextlib.closing(connect(node)))
+        assert session.get_channel().out_window_size <= MIN_WINDOW_BYTES
+        stack.enter_context(session.opened(name, "wb"))
+        return session.get_channel().out_window_size
+
+    for _ in range(2):  # closing the files returns the memory
+        with contextlib.ExitStack() as stack:
+            windows = [start_upload(stack, f"/{number}") for number in range(10)]
+        assert windows[0] > MAX_WINDOW_BYTES - 1000
+        assert windows[-1] <= MIN_WINDOW_BYTES
 
 
 def test_heic_beyond_the_budget_has_only_its_preview(start_daemon):

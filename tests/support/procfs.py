@@ -49,3 +49,10 @@ def memory_bytes(*pids):
             lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
             total += sum(int(line.split()[1]) * 1024 for line in lines if line.startswith("Pss:"))
     return total
+
+
+def socket_queue_bytes(*pids):
+    """Return the data that the kernel holds for the processes' IPv4 TCP sockets. Cgroup v2 counts it as memory."""
+    own = open_files(*pids)
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    return sum(int(queue, 16) for row in rows if f"socket:[{row[9]}]" in own for queue in row[4].split(":"))

@@ -12,7 +12,7 @@ from PIL import Image
 
 from tests.support.daemon import Daemon
 from tests.support.images import decoded, heic, photo
-from tests.support.slow_transfers import SlowTransfers
+from tests.support.slow_front_ends import DIRECTORY, FrontEnd, SlowHTTP1
 
 SIGN_INS = 6
 PHOTO_SIZE = (8000, 6000)
@@ -28,7 +28,11 @@ def large_photos(size: tuple[int, int] = PHOTO_SIZE) -> dict[str, bytes]:
 
 @contextlib.contextmanager
 def rush_hour(
-    node: Daemon, photos: Mapping[str, bytes], transfers: int, file_bytes: int
+    node: Daemon,
+    photos: Mapping[str, bytes],
+    transfers: int,
+    file_bytes: int,
+    front_end: type[FrontEnd] = SlowHTTP1,
 ) -> Iterator[dict[tuple[str, str], int]]:
     """
     View photos and sign in during slow transfers. Everything except a thumbnail must succeed.
@@ -43,15 +47,18 @@ def rush_hour(
             return client.request(method, target, body).status
 
     content = random.Random(0).randbytes(file_bytes)
-    for name, data in {**photos, "large": content}.items():
+    assert request("POST", f"/v1/files{DIRECTORY}/") == 201
+    assert request("PUT", f"/v1/files{DIRECTORY}/large", content) == 201
+    for name, data in photos.items():
         assert request("PUT", f"/v1/files/{name}", data) == 201
     assert request("PUT", "/v1/users/alice/password", json.dumps({"password": _PASSWORD}).encode()) == 204
     credentials = json.dumps({"user": "alice", "password": _PASSWORD}).encode()
-    headers = {"Authorization": f"Bearer {node.keys['alice']}"}
-    with SlowTransfers(node.port, headers, node.cert_path) as slow, ThreadPoolExecutor(2 * SIGN_INS) as browsers:
+    with front_end(node) as slow, ThreadPoolExecutor(2 * SIGN_INS) as browsers:
         for number in range(transfers // 2):
-            slow.upload(f"/v1/files/slow-{number}", content)
-            slow.download("/v1/files/large", content)
+            slow.upload(slow.upload_target(f"slow-{number}"), content)
+        slow.wait_until_stalled()  # an upload that had to wait for a download's memory would never get that far
+        for _ in range(transfers // 2):
+            slow.download(slow.download_target("large"), content)
         slow.wait_until_stalled()
         views = {
             (name, size): browsers.submit(request, "GET", f"/v1/files/{name}?thumbnail={size}")
