@@ -38,10 +38,10 @@ class FrontEnd(SlowTransfers):
         super().__init__(node.port, {"Authorization": f"Bearer {node.keys['alice']}"}, node.cert_path)
         self._node = node
 
-    @staticmethod
-    def settings() -> dict[str, Any]:
-        """Return the settings that the node needs."""
-        return {}
+    @classmethod
+    def settings(cls) -> dict[str, Any]:
+        """Return the settings that the node needs. With the default timeouts, it would drop stalled clients."""
+        return {"server": {"read_timeout": TIMEOUT_SECONDS, "write_timeout": TIMEOUT_SECONDS}}
 
     def upload_target(self, name: str) -> str:
         """Return the target for an upload to a file in :data:`DIRECTORY`."""
@@ -107,9 +107,9 @@ class SlowS3(FrontEnd):
         super().__init__(node)
         self._port = s3_address(node)[1]
 
-    @staticmethod
-    def settings() -> dict[str, Any]:
-        return s3_settings()
+    @classmethod
+    def settings(cls) -> dict[str, Any]:
+        return s3_settings(super().settings())
 
     def upload_target(self, name: str) -> str:
         return f"{DIRECTORY}/{name}"
@@ -126,9 +126,10 @@ class SlowLinks(FrontEnd):
         self._headers = {}
         self._inbox = self._link(DIRECTORY, kind="upload")
 
-    @staticmethod
-    def settings() -> dict[str, Any]:
-        return {"limits": {"download_burst": 1000, "link_generate_burst": 1000}}  # all visitors have one address
+    @classmethod
+    def settings(cls) -> dict[str, Any]:
+        limits = {"download_burst": 1000, "link_generate_burst": 1000}  # all visitors have one address
+        return merged(super().settings(), {"limits": limits})
 
     def _link(self, path: str, **terms: str) -> str:
         order = json.dumps({"path": path, "expiry_seconds": 3600, **terms}).encode()
@@ -160,10 +161,13 @@ class SlowSftp(FrontEnd):
         self._users = itertools.cycle(_SFTP_USERS)
         self._signing_in = threading.Semaphore(16)
 
-    @staticmethod
-    def settings() -> dict[str, Any]:
+    @classmethod
+    def settings(cls) -> dict[str, Any]:
         keys = {user: f"the-api-key-of-{user}-in-a-test" for user in _SFTP_USERS}
-        return merged(sftp_settings(), {"auth": {"api_key_users": keys, "admins": ["carol", *_SFTP_USERS]}})
+        return merged(
+            super().settings() | sftp_settings(),
+            {"auth": {"api_key_users": keys, "admins": ["carol", *_SFTP_USERS]}},
+        )
 
     def upload_target(self, name: str) -> str:
         return f"{DIRECTORY}/{name}"
