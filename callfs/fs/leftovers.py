@@ -140,7 +140,7 @@ async def make_room(
         is_own = upload.uploader.user == user
         is_reserved = is_new_shared and is_own and upload.is_shared
         if upload.id != continued_id and (is_reserved or (continued_id if is_of_directory else is_own)):
-            size = max(upload.parts.bytes, (upload.length or 0) if is_reserved else 0)
+            size = upload.claimed_bytes if is_reserved else upload.parts.bytes
             claims.append(Claim(upload.id, upload.path, size, upload.last_key_id))
     for upload_id in (found := await in_the_way(context, refusal, claims)):
         with suppress(NotFound):

@@ -302,6 +302,22 @@ class TestQuotas(EarlyCase):
         for upload_id in ids:
             assert (await self.finish(upload_id, 48)).etag
 
+    async def test_a_visitor_holds_only_the_bytes_that_arrived(self):
+        def planned(length, path, **options):
+            return replace(plan(length, path, **options), user=self.user.user)
+
+        def send(offset, size):
+            feed = body(bytes(size))
+            feed.declared_length = size
+            return self.uploads.receive(self.user, visitors.id, offset, feed)
+
+        visitors = await self.uploads.create(self.user, planned(90, "", sub="link", concat="partial"))
+        await send(0, 10)
+        await self.refused(QuotaExceeded, self.uploads.create(self.user, planned(91, "/a")))
+        await self.uploads.create(self.user, planned(80, "/a"))
+        await self.refused(QuotaExceeded, send(10, 11))
+        await send(10, 10)
+
     async def test_a_completion_is_refused_before_the_join(self):
         await self.put("/a", bytes(60), self.user)
         upload_id = await self.begun("/a", 90)

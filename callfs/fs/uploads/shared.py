@@ -126,7 +126,7 @@ class SharedUploads:
     async def create(self, principal: Principal, plan: UploadPlan) -> Progress:
         """Create an upload, provided that it could be published in the current state."""
         plan = await admit_upload(self._context, principal, plan)
-        check = partial(self._check_quotas, principal, plan)
+        check = partial(self._check_quotas, principal, plan, 0 if plan.deferred else plan.length)
         # The parts of a concatenation may be from an earlier credential.
         await (check() if plan.is_final else with_room(self._context, check, principal.user, is_new_shared=True))
         progress = _progress_of(await self._begin(principal, plan))
@@ -233,8 +233,8 @@ class SharedUploads:
 
     # Changes.
 
-    async def _check_quotas(self, principal: Principal, plan: UploadPlan) -> None:
-        """Check that a new upload fits even if the user's other ones reach their declared lengths."""
+    async def _check_quotas(self, principal: Principal, plan: UploadPlan, size: int) -> None:
+        """Check that further bytes fit even if the user's own uploads reach their declared lengths."""
         context = self._context
         chain = await context.metadata.get_chain(plan.path) if plan.path else ()
         if principal.quota is None and not any(quotas_along(chain)):
@@ -245,11 +245,8 @@ class SharedUploads:
             for each in await context.usage.uploads.all(context.metadata)
             if each.is_shared and each.uploader.user == plan.user and not each.is_final
         ]
-        reserved = [
-            ("" if each.path == paths.ROOT else each.path, each.length or each.parts.bytes) for each in others
-        ]
+        reserved = [("" if each.path == paths.ROOT else each.path, each.claimed_bytes) for each in others]
         charged = Totals(sum(each.parts.bytes > 0 for each in others), sum(each.parts.bytes for each in others))
-        size = 0 if plan.deferred else plan.length
         try:
             await check_size(context, principal, chain, existing, size, reserved, charged=charged)
         except QuotaExceeded as error:
@@ -278,6 +275,9 @@ class SharedUploads:
             if length is not None and (declared := with_length(plan, length, offset)) != plan:
                 command = DeclareLength(at=context.now(), upload_id=upload.id, offset=offset, length=length)
                 upload, plan = _upload_of(await context.metadata.apply(command)), declared
+            if plan.is_through_link:  # its length is not reserved
+                check = partial(self._check_quotas, principal, plan, body.declared_length or 0)
+                await with_room(context, check, principal.user, upload.id, is_new_shared=True)
             expiry_seconds = plan.expiry_seconds(self._expiry_seconds)
             append = Append(context, principal, upload, plan.length, body, checksum, expiry_seconds)
             self._appends.add(append)

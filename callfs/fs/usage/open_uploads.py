@@ -79,6 +79,12 @@ class UploadSummary(NamedTuple):
         """Whether it belongs to a tus client instead of an S3 client."""
         return self.bucket_id == ROOT_INODE_ID
 
+    @property
+    def claimed_bytes(self) -> int:
+        """What a shared upload takes from its user's quota. A link's visitor cannot claim more than was sent."""
+        is_through_link = self.path == paths.ROOT and self.uploader.sub is not None
+        return self.parts.bytes if is_through_link else self.length or self.parts.bytes
+
 
 class OpenUploads:
     """The unfinished uploads in the store. Each query reflects every change that was acknowledged before it."""
