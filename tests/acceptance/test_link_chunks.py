@@ -3,12 +3,16 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 
 import pytest
 
 from callfs.client import Client
+from callfs.fs.uploads.claims import CLAIM_SECONDS
+from tests.acceptance.test_crash import SIGKILLED, start_failing
 from tests.support import tus
-from tests.support.cluster import running_cluster
+from tests.support.cluster import at_once, running_cluster
+from tests.support.waiting import eventually
 
 
 def new_link(client, path, **terms):
@@ -89,9 +93,29 @@ def test_a_repeated_last_request_stores_one_file(daemon, alice, nobody, home):
     add(nobody, url, 0, b"x")
     with ThreadPoolExecutor(4) as threads:
         answers = list(threads.map(lambda _: finish_alone(daemon, url), range(4)))
-    assert 200 in {each.status for each in answers} <= {200, 404, 423}
+    assert 200 in {each.status for each in answers} <= {200, 423}
     assert finish(nobody, url).json()["file"] == {"name": "f", "path": "/f", "size": 1}
     assert alice.names(home) == ["f"]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("step", ["write.before_command", "write.after_command"])
+def test_a_last_request_that_is_repeated_after_a_crash_stores_one_file(start_daemon, step):
+    node = start_daemon()
+    with closing(node.client("alice")) as alice, closing(node.client(None)) as visitor:
+        alice.stored("/inbox/f", b"mine")
+        url = begun(visitor, f"{new_link(alice, '/inbox')}/f?rename=true", 1)
+        add(visitor, url, 0, b"x")
+    node.terminate()
+    start_failing(node, step)
+    with pytest.raises((EOFError, ConnectionError)):
+        finish_alone(node, url)
+    assert node.wait_ended() == SIGKILLED
+    node.start()
+    stored = eventually(lambda: finish_alone(node, url).json().get("file"), within_seconds=2 * CLAIM_SECONDS)
+    with closing(node.client("alice")) as alice:
+        assert (stored["name"], alice.names("/inbox")) == ("f (2)", ["f", "f (2)"])
+        assert alice.request("GET", tus.UPLOADS).json()["uploads"] == []
 
 
 def finish_alone(daemon, url):
@@ -131,7 +155,7 @@ def test_a_wrong_digest_stores_nothing(alice, nobody, home):
 
 @pytest.mark.redis
 def test_any_node_continues_the_upload_of_a_stored_user(tmp_path):
-    with running_cluster(tmp_path, "redis", nodes=2) as cluster:
+    with running_cluster(tmp_path, "redis", nodes=2, settings={"limits": {"download_burst": 1000}}) as cluster:
         first, second = cluster.nodes
         with Client(first.origin, first.keys["carol"]) as admin:
             admin.add_user("dora", restricted=False)
@@ -149,3 +173,10 @@ def test_any_node_continues_the_upload_of_a_stored_user(tmp_path):
             assert len(dora.uploads()) == 1
             assert finish(two, url).json()["file"]["size"] == 2
             assert (dora.read("/inbox/f"), dora.uploads()) == (b"ab", [])
+            assert finish(one, url).json()["file"]["size"] == 2
+            link = dora.share("/inbox", seconds=600, upload=True, max_uses=3).url.rpartition("/")[2]
+            url = begun(one, f"/download/{link}/g?rename=true", 1)
+            add(one, url, 0, b"x")
+            answers = at_once([partial(finish_alone, node, url) for node in cluster.nodes * 2])
+            assert 200 in {each.status for each in answers} <= {200, 423}
+            assert [each.path for each in dora.list("/inbox")] == ["/inbox/f", "/inbox/g"]

@@ -13,5 +13,6 @@ A token is signed for an inode ID, so a link that passes to a replacement file r
 - ``shared.py``: links with a use limit, a password or a directory as target; listing and revocation
 - ``allowance.py``: the limit on the number of a user's links
 - ``use.py``: tracks a transfer, which counts as a use only if it completes
+- ``single_write.py``: stores the file of an upload in chunks once
 - ``passwords.py``: password hashing
 """

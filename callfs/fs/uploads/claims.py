@@ -1,8 +1,9 @@
 """
-Lets one process of the cluster at a time join the parts of a large shared upload.
+Lets one process of the cluster at a time join the parts of a large shared upload, or of one through a link.
 
 A claim is a record, because nodes need not share a lock service. It only avoids wasted work, so it can rely on the
-wall clock: the command publishes an upload once in any case.
+wall clock: the command publishes a shared upload once in any case. For links, see
+:mod:`callfs.fs.links.single_write`.
 """
 
 from __future__ import annotations
@@ -28,13 +29,14 @@ MIN_CLAIMED_BYTES = 64 * 1024 * 1024
 
 
 @asynccontextmanager
-async def claimed(context: FileContext, upload_id: str, size: int) -> AsyncIterator[None]:
+async def claimed(context: FileContext, upload_id: str, size: int | None = None) -> AsyncIterator[None]:
     """
     Hold the claim to complete an upload.
 
+    :param size: the size of an upload that needs no claim if it is small.
     :raises callfs.errors.ResourceLocked: another process holds it.
     """
-    if size < MIN_CLAIMED_BYTES:
+    if size is not None and size < MIN_CLAIMED_BYTES:
         yield
         return
     key = CLAIMS.prefix + upload_id

@@ -1,4 +1,4 @@
-"""Deletes the results of shared uploads once their clients can no longer need them."""
+"""Deletes the results of shared uploads and of uploads through links once their clients can no longer need them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from callfs.errors import Conflict
-from callfs.metadata.buckets.multipart import CLAIMS, RESULT_RETENTION_SECONDS, RESULTS
+from callfs.metadata.buckets.multipart import CLAIMS, LINK_RESULTS, RESULT_RETENTION_SECONDS, RESULTS
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
@@ -18,7 +18,7 @@ _PAGE_SIZE = 100
 
 async def delete_expired_results(metadata: IMetadataStore, now: int, stopping: Callable[[], bool]) -> None:
     """Delete the results and the abandoned claims that are older than :data:`RESULT_RETENTION_SECONDS`."""
-    for kind in (RESULTS, CLAIMS):
+    for kind in (RESULTS, LINK_RESULTS, CLAIMS):
         await _delete_expired(metadata, kind, now, stopping)
 
 

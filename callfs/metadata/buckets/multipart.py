@@ -91,6 +91,26 @@ RESULTS = RecordKind("job/uploaded", UploadResult)
 """The results, named by upload ID."""
 
 
+class LinkResult(msgspec.Struct, frozen=True):
+    """
+    The latest attempt to store an upload through a link; see :mod:`callfs.fs.links.single_write`.
+
+    :param inode_id: the ID of the file. It exists only if the attempt has succeeded.
+    :param path: the file's path, in which / is the link's directory.
+    :param is_confirmed: whether the attempt is known to have succeeded.
+    """
+
+    at: int
+    inode_id: str
+    path: str
+    size: int
+    is_confirmed: bool = False
+
+
+LINK_RESULTS = RecordKind("job/received", LinkResult)
+"""The attempts, named by a hash of the link and the upload ID."""
+
+
 class Claim(msgspec.Struct, frozen=True):
     """A completion in progress, and its last renewal; see :mod:`callfs.fs.uploads.claims`."""
 

@@ -7,27 +7,31 @@ file by itself. The last request reads it as the body of an ordinary upload thro
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 
 from klein import Klein
 from msgspec import Struct
 from msgspec.structs import replace
 
+from callfs import paths
 from callfs.errors import (
     BadRequest,
     CallFSError,
     Conflict,
+    FileNotFound,
     InsufficientStorage,
     PayloadTooLarge,
     QuotaExceeded,
     ResourceLocked,
 )
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.links.single_write import SingleWrite
 from callfs.fs.types import FoundLink
 from callfs.fs.uploads.errors import TRANSIENT_ERRORS, upload_not_found
 from callfs.fs.uploads.plan import PARTIAL, UploadPlan
 from callfs.fs.write.spec import Source
+from callfs.metadata.features import Feature
 from callfs.model import UNLIMITED_USES
 from callfs.runtime.deferreds import Mutex
 from callfs.runtime.quantities import size_text
@@ -50,8 +54,6 @@ MAX_UNFINISHED = 32
 
 _MAX_ABANDONED = 2
 """The number of unfinished uploads that a link may have beyond its number of uses."""
-
-_MAX_RESULTS = 256
 
 
 class LinkChunks(Struct):
@@ -96,9 +98,6 @@ class LinkChunkResource:
         self._max_upload_bytes = max_upload_bytes
         self._has_disk = has_disk
         self._beginning = Mutex()
-        self._finishing: set[str] = set()
-        self._results: OrderedDict[tuple[str, str], LinkUpload] = OrderedDict()
-        """The latest stored files by link and upload, for visitors whose proxy did not wait for the response."""
 
     @route(
         router,
@@ -135,31 +134,47 @@ class LinkChunkResource:
                 _refuse_options(request)
             if upload is None:
                 return LinkChunks(await self._begin(request, found), 0)
-            if upload in self._finishing:
-                raise ResourceLocked("the file is being stored; retry shortly")
-            if not is_chunk and (stored := self._results.get((_mark(found), upload))) is not None:
-                return LinkChunks(upload, stored.size, stored)
             if (origin := tracing.current()) is not None:  # another node takes the user from it
                 tracing.enter(replace(origin, user=found.creator.user))
             as_creator = replace(request, principal=found.creator, audit=replace(request.audit))
-            state = (await self._ask(as_creator, "HEAD", upload)).headers
-            if state.get("Upload-Metadata") != _mark(found):
-                raise upload_not_found()
-            if is_chunk:
-                appended = await self._ask(as_creator, "PATCH", upload)
-                return LinkChunks(upload, int(appended.headers["Upload-Offset"]))
-            offset = int(state["Upload-Offset"])
-            if offset < int(state["Upload-Length"]):
-                return LinkChunks(upload, offset)
-            # Copying a large file can outlast a proxy's timeout, and must not start again at each retry.
-            finishing = self._finish_once(request, as_creator, found, upload, offset)
-            return LinkChunks(upload, offset, await self._filesystem.run_to_end(finishing))
+            single = SingleWrite(self._filesystem.context, found, upload)
+            try:
+                return await self._continue(request, as_creator, found, upload, single)
+            except FileNotFound:
+                # An upload is deleted only after its result has been recorded.
+                if is_chunk or (stored := await _result_of(single)) is None:
+                    raise
+                return LinkChunks(upload, stored.size, stored)
+
+    async def _continue(
+        self, request: Request, as_creator: Request, found: FoundLink, upload: str, single: SingleWrite
+    ) -> LinkChunks:
+        state = (await self._ask(as_creator, "HEAD", upload)).headers
+        if state.get("Upload-Metadata") != _mark(found):
+            raise upload_not_found()
+        if request.header("upload-offset") is not None:
+            appended = await self._ask(as_creator, "PATCH", upload)
+            return LinkChunks(upload, int(appended.headers["Upload-Offset"]))
+        offset = int(state["Upload-Offset"])
+        if offset < int(state["Upload-Length"]):
+            return LinkChunks(upload, offset)
+
+        async def publish() -> LinkUpload:
+            async with aclosing(self._local.read_part(as_creator, upload, self._remote)) as content:
+                source = Source(content, self._max_upload_bytes, offset)
+                return await self._whole.publish(request, found, source, single)
+
+        # Copying a large file can outlast a proxy's timeout, and must not start again at each retry.
+        stored = await self._filesystem.run_to_end(self._finish(as_creator, upload, single, publish))
+        return LinkChunks(upload, offset, stored)
 
     async def _begin(self, request: Request, found: FoundLink) -> str:
         """Create an upload, if it could be stored together with the link's other unfinished ones."""
         length = tus.parse_byte_count("Upload-Length", request.header("upload-length"))
         if length > self._max_upload_bytes:
             raise PayloadTooLarge(f"the upload exceeds the limit of {size_text(self._max_upload_bytes)}")
+        if not self._filesystem.context.metadata.supports(Feature.FORMAT_3):  # the last request needs records
+            raise Conflict("uploads in chunks need all nodes to be upgraded; send the file in one request")
         self._filesystem.links.check_available(found)
         spec, path = self._whole.target_of(request, found)
         mark, uses = _mark(found), found.link.terms.max_uses
@@ -178,25 +193,8 @@ class LinkChunkResource:
             )
             return await self._local.begin(found.creator, plan)
 
-    async def _finish_once(
-        self, request: Request, as_creator: Request, found: FoundLink, upload: str, size: int
-    ) -> LinkUpload:
-        key = _mark(found), upload
-        if key in self._results:
-            return self._results[key]
-        if upload in self._finishing:
-            raise ResourceLocked("the file is being stored; retry shortly")
-        self._finishing.add(upload)
-        try:
-            stored = self._results[key] = await self._finish(request, as_creator, found, upload, size)
-        finally:
-            self._finishing.remove(upload)
-        if len(self._results) > _MAX_RESULTS:
-            self._results.popitem(last=False)
-        return stored
-
     async def _finish(
-        self, request: Request, as_creator: Request, found: FoundLink, upload: str, size: int
+        self, as_creator: Request, upload: str, single: SingleWrite, publish: Callable[[], Awaitable[LinkUpload]]
     ) -> LinkUpload:
         """Store a complete upload, and delete it unless another attempt can succeed."""
 
@@ -205,8 +203,8 @@ class LinkChunkResource:
                 await self._ask(as_creator, "DELETE", upload)
 
         try:
-            async with aclosing(self._local.read_part(as_creator, upload, self._remote)) as content:
-                stored = await self._whole.publish(request, found, Source(content, self._max_upload_bytes, size))
+            async with single.claimed():
+                stored = await _result_of(single) or await publish()
         except (InsufficientStorage, QuotaExceeded):
             await remove()  # the chunks may be what takes the space, and one PUT would then succeed
             raise
@@ -235,6 +233,11 @@ class LinkChunkResource:
                 raise InsufficientStorage("there is not enough free space to store this file")
             case _:
                 raise BadRequest("the chunk was refused; check its size and its headers")
+
+
+async def _result_of(single: SingleWrite) -> LinkUpload | None:
+    result = await single.result()
+    return None if result is None else LinkUpload(paths.name(result.path), result.path, result.size)
 
 
 def _refuse_options(request: Request) -> None:

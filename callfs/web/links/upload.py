@@ -20,6 +20,7 @@ from callfs.errors import (
     ResourceLocked,
 )
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.links.single_write import SingleWrite
 from callfs.fs.types import FoundLink
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.model import LinkKind
@@ -117,23 +118,32 @@ class LinkUploadResource:
         spec = replace(spec, create_only=True, preconditions=replace(spec.preconditions, inside=found.inode.id))
         return spec, paths.canonical(_path_of(request, found))
 
-    async def publish(self, request: Request, found: FoundLink, source: Source) -> LinkUpload:
-        """Store the file of an admitted request, and count the use of its link."""
+    async def publish(
+        self, request: Request, found: FoundLink, source: Source, single: SingleWrite | None = None
+    ) -> LinkUpload:
+        """
+        Store the file of an admitted request, and count the use of its link.
+
+        :param single: makes the write, if the request can be repeated.
+        """
         spec, path = self.target_of(request, found)
-        session = self._filesystem.session(found.creator, partial(self._links.check_creator, found))
+        recheck = partial(self._links.check_creator, found)
+        session = self._filesystem.session(found.creator, recheck)
         use = await self._links.begin_use(found)
         stored = False
         try:
             with masked_conflicts():
-                if wants_rename(request):
+                if single is not None:
+                    inode = (await single.write(path, spec, source, recheck, wants_rename(request))).inode
+                elif wants_rename(request):
                     inode = (await session.write_under_free_name(path, spec, source)).inode
-                    request.audit.path = inode.path
                 else:
                     inode = (await session.write(path, spec, source)).inode
             stored = True
         finally:
             if use is not None:
                 use.end(completed=stored)
+        request.audit.path = inode.path
         self._metrics.link_consumed("success")
         name = paths.name(inode.path)
         return LinkUpload(name, paths.join(paths.parent(request.path), name), inode.size)

@@ -11,7 +11,10 @@ import pytest
 from callfs.client import Client
 from tests import tiers
 from tests.acceptance.test_crash import SIGKILLED, start_failing
-from tests.acceptance.test_link_chunks import test_the_file_appears_at_the_end_and_replaces_nothing  # noqa: F401
+from tests.acceptance.test_link_chunks import (  # noqa: F401
+    test_a_repeated_last_request_stores_one_file,
+    test_the_file_appears_at_the_end_and_replaces_nothing,
+)
 from tests.acceptance.test_uploads import (  # noqa: F401
     test_all_at_once,
     test_capabilities,

@@ -1,0 +1,110 @@
+"""
+Stores the file of an upload in chunks once, whichever processes receive its last request and the repetitions.
+
+One process at a time holds the claim to store the file. Before each command, it records the ID that the file will
+have. After a crash or a lost response, the existence of that inode therefore shows whether the command was applied.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Any
+
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.errors import CallFSError, Conflict
+from callfs.fs.context import FileContext
+from callfs.fs.types import FoundLink
+from callfs.fs.uploads.claims import claimed
+from callfs.fs.uploads.errors import not_yet_published
+from callfs.fs.write.free_name import FreeNamePublisher
+from callfs.fs.write.pipeline import Write
+from callfs.fs.write.publisher import Publisher, Recheck, StoredContent
+from callfs.fs.write.spec import Source, WriteSpec
+from callfs.metadata.buckets.multipart import LINK_RESULTS, LinkResult
+from callfs.metadata.commands import CreateFile, PutFile, WriteRecords, Written
+from callfs.metadata.records import DropRecords, SetRecord
+
+
+class SingleWrite:
+    """
+    One request's view of the write that ends an upload in chunks.
+
+    :param upload: the ID that the visitor has for the upload.
+    """
+
+    def __init__(self, context: FileContext, found: FoundLink, upload: str) -> None:
+        self._context = context
+        self._found = found
+        self._name = hashlib.sha256(found.link.token_hash + upload.encode(errors="surrogatepass")).hexdigest()
+        self._attempt: LinkResult | None = None
+
+    def claimed(self) -> AbstractAsyncContextManager[None]:
+        """Hold the claim to store the file. See :func:`callfs.fs.uploads.claims.claimed`."""
+        return claimed(self._context, self._name)
+
+    async def result(self) -> LinkResult | None:
+        """Return the file, if any process has stored it."""
+        record = await LINK_RESULTS.read(self._context.metadata, self._name)
+        return record.value if record is not None and await self._has_succeeded(record.value) else None
+
+    async def write(
+        self, path: str, spec: WriteSpec, source: Source, recheck: Recheck, under_free_name: bool
+    ) -> Written:
+        """
+        Create the file as the link's creator. The caller holds the claim, and has found no result.
+
+        :raises callfs.errors.ResourceLocked: another process has stored the file after all, or is about to.
+        """
+        kind = _RecordedUnderFreeName if under_free_name else _Recorded
+        publisher = kind(self._context, self._found.creator, path, spec, recheck)
+        publisher.single_write = self
+        written = await Write(publisher).store(source)
+        assert self._attempt is not None
+        with suppress(CallFSError):  # the inode is proof enough, unless it is destroyed at once
+            await self._apply(*LINK_RESULTS.put(self._name, replace(self._attempt, is_confirmed=True)))
+        return written
+
+    async def record_attempt(self, path: str, size: int) -> str:
+        """Record that a command is about to create the file at a path, and return the inode ID for it."""
+        context = self._context
+        earlier = await LINK_RESULTS.read(context.metadata, self._name)
+        # A claim can be lost, and a command with an unknown outcome can take effect late.
+        if earlier is not None and await self._has_succeeded(earlier.value):
+            raise not_yet_published()
+        in_link = "/" + path.removeprefix(paths.subtree_start(self._found.inode.path))
+        attempt = self._attempt = LinkResult(context.now(), context.new_inode_id(), in_link, size)
+        try:
+            await self._apply(
+                LINK_RESULTS.create(self._name, attempt) if earlier is None else earlier.replace(attempt)
+            )
+        except Conflict:
+            raise not_yet_published() from None
+        return attempt.inode_id
+
+    async def _has_succeeded(self, attempt: LinkResult) -> bool:
+        return attempt.is_confirmed or await self._context.metadata.get_by_id(attempt.inode_id) is not None
+
+    async def _apply(self, *writes: SetRecord | DropRecords) -> None:
+        command = WriteRecords(at=self._context.now(), lock=LINK_RESULTS.prefix + self._name, writes=writes)
+        await self._context.metadata.apply(command)
+
+
+class _Recorded(Publisher):
+    """A publisher that records each command before it applies it."""
+
+    single_write: SingleWrite
+    _inode_id: str
+
+    async def apply(self, content: StoredContent) -> Written:
+        self._inode_id = await self.single_write.record_attempt(self.path, content.blob.size)
+        return await super().apply(content)
+
+    def command(self, **fields: Any) -> CreateFile | PutFile:
+        return super().command(**fields | {"inode_id": self._inode_id})
+
+
+class _RecordedUnderFreeName(FreeNamePublisher, _Recorded):
+    """A publisher that records the command for each name that it tries."""
