@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 from msgspec.structs import replace
-from twisted.internet.defer import DeferredQueue, gatherResults
+from twisted.internet.defer import CancelledError, Deferred, DeferredQueue, gatherResults
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import (
@@ -66,6 +66,22 @@ class TestUploads(EngineCase):
         assert joined.etag is not None
         assert await self.content("/f") == b""
         assert self.unfinished() == set()
+
+    async def test_a_termination_outlasts_a_slow_sync_and_its_client(self):
+        uploads = self.make_uploads()
+        upload = await uploads.create(ALICE, plan(10, "/f"))
+        content, syncing, synced = uploads._open[upload.id].content, Deferred(), Deferred()
+        self.patch(content, "checkpoint", lambda: syncing.callback(None) or synced)
+        query = started(uploads.progress(ALICE, upload.id))
+        await syncing
+        removal = started(uploads.remove(ALICE, upload.id))
+        await self.advance(8)
+        removal.cancel()
+        await self.refused(CancelledError, removal)
+        synced.callback(0)
+        await query
+        await self.filesystem.wait_for_background_tasks()
+        assert (await uploads.unfinished(ALICE), self.unfinished()) == ([], set())
 
     async def test_damage_before_the_completion_gets_no_crc(self):
         uploads, half = self.make_uploads(), os.urandom(10_000)

@@ -49,18 +49,24 @@ class TakeoverLock:
         """Whether no request holds the lock."""
         return not self._lock.locked
 
-    async def run(self, work: Callable[[], Coroutine[Deferred[Any], Any, T]], preemptible: bool = False) -> T:
+    async def run(
+        self,
+        work: Callable[[], Coroutine[Deferred[Any], Any, T]],
+        preemptible: bool = False,
+        timeout_seconds: float = TAKEOVER_TIMEOUT_SECONDS,
+    ) -> T:
         """
         Preempt the current holder, then run ``work`` while holding the lock.
 
         :param preemptible: whether the work waits for its client. If so, a newer request cancels it.
+        :param timeout_seconds: how long to wait for the previous request to stop.
         :raises callfs.errors.ResourceLocked: a newer request arrived, or the previous one did not stop in time.
         """
         holder, previous = _Holder(preemptible), self._newest
         self._newest = holder
         if previous is not None:
             previous.preempt()
-        await with_timeout(self._lock.acquire(), TAKEOVER_TIMEOUT_SECONDS, self._clock, _busy)
+        await with_timeout(self._lock.acquire(), timeout_seconds, self._clock, _busy)
         try:
             if holder.is_preempted:
                 raise _taken_over()

@@ -67,6 +67,9 @@ _MIN_PROGRESS_BYTES = 1024 * 1024
 
 _EXPIRY_INTERVAL_SECONDS = 900.0
 
+_TERMINATION_TIMEOUT_SECONDS = 30.0
+"""How long a termination waits for the last sync of a request. A client that gives an upload up asks only once."""
+
 _log = Logger()
 
 
@@ -387,7 +390,7 @@ class UnfinishedUploads:
                 raise not_yet_published()
             await self._delete(upload)
 
-        await upload.lock.run(end)
+        await self.context.background.run(upload.lock.run(end, timeout_seconds=_TERMINATION_TIMEOUT_SECONDS))
 
     # Concatenation of parts from any nodes. Only this copies data between uploads.
 
