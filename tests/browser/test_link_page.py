@@ -58,6 +58,28 @@ def test_a_large_upload_is_sent_in_chunks_and_survives_a_timeout(blank, admin):
     )
 
 
+def test_the_empty_folders_of_a_dropped_tree_are_named(blank, admin, tmp_path):
+    for name in ("empty", "full", "hollow/inner"):
+        (tmp_path / "tree" / name).mkdir(parents=True)
+    (tmp_path / "tree/full/f").write_text("x")
+    admin.mkdir("/inbox")
+    blank.goto(admin.share("/inbox", upload=True).url)
+
+    def drop(path):
+        data = {"items": [], "files": [str(path)], "dragOperationsMask": 1}
+        session = blank.context.new_cdp_session(blank)
+        for kind in ("dragEnter", "dragOver", "drop"):
+            session.send("Input.dispatchDragEvent", {"type": kind, "x": 50, "y": 50, "data": data})
+
+    drop(tmp_path / "tree/empty")
+    blank.wait_for_selector("text=0 files sent. 1 empty folder left out")
+    drop(tmp_path / "tree")
+    blank.wait_for_selector("text=1 file sent. 3 empty folders left out")
+    left_out = blank.locator("#sent li", has_text="left out").locator("span:first-child").all_inner_texts()
+    assert sorted(left_out) == ["empty/", "tree/empty/", "tree/hollow/inner/"]
+    assert admin.read("/inbox/tree/full/f") == b"x"
+
+
 def test_directory_link(blank, admin):
     admin.write("/trip/day #1/<i>.txt", b"text")
     blank.goto(admin.share("/trip", seconds=30 * 86_400, max_uses=0, password="secret").url + "/day%20%231/")

@@ -10,34 +10,47 @@ const MAX_SENDERS = 4;
 let sending = 0;
 let sent = 0;
 let failed = 0;
+let leftOut = 0;
 
-/** Queue files, each with its destination path within the folder. */
-function add(files) {
-  for (const { file, path } of files) {
+/** Queue files, each with its destination path within the folder. An entry without a file is an empty folder. */
+function add(entries) {
+  for (const { file, path } of entries) {
     const row = document.createElement("li");
     const [name, result] = [document.createElement("span"), document.createElement("span")];
     name.textContent = path;
-    result.textContent = "waiting";
+    result.textContent = file ? "waiting" : "left out";
     row.append(name, result);
     document.getElementById("sent").append(row);
-    waiting.push({ file, path, row, result });
+    if (file) waiting.push({ file, path, row, result });
+    else leftOut += 1;
   }
   while (waiting.length && sending < MAX_SENDERS) sendAll();
+  summarize();
 }
 
-/** Return all files in a dropped entry, descending into folders. */
-async function filesIn(entry, prefix = "") {
+/** Return all files and empty folders in a dropped entry. */
+async function entriesIn(entry, prefix = "") {
   if (entry.isFile) {
     const file = await new Promise((resolve, reject) => entry.file(resolve, reject));
     return [{ file, path: prefix + file.name }];
   }
+  const path = `${prefix}${entry.name}/`;
   const reader = entry.createReader();
   const found = [];
   while (true) {
     const batch = await new Promise((resolve, reject) => reader.readEntries(resolve, reject));
-    if (!batch.length) return found;
-    for (const each of batch) found.push(...(await filesIn(each, `${prefix}${entry.name}/`)));
+    if (!batch.length) return found.length ? found : [{ path }];
+    for (const each of batch) found.push(...(await entriesIn(each, path)));
   }
+}
+
+/** Show the totals, unless files are being sent. */
+function summarize() {
+  if (sending) return;
+  const parts = [sent === 1 ? "1 file sent." : `${sent} files sent.`];
+  if (failed) parts.push(`${failed} failed.`);
+  if (leftOut) parts.push(`${leftOut} empty ${leftOut === 1 ? "folder" : "folders"} left out, because a link accepts only files.`);
+  state.textContent = parts.join(" ");
 }
 
 async function sendAll() {
@@ -52,8 +65,7 @@ async function sendAll() {
     else sent += 1;
   }
   sending -= 1;
-  const summary = sent === 1 ? "1 file sent." : `${sent} files sent.`;
-  if (!sending) state.textContent = failed ? `${summary} ${failed} failed.` : summary;
+  summarize();
 }
 
 /** Retry a file until it is stored or rejected. Return the error message, if any. */
@@ -165,7 +177,7 @@ for (const name of ["dragover", "dragleave", "drop"]) {
     if (name !== "drop") return;
     // Read the items now, because the browser clears the list after the first await.
     const dropped = [...event.dataTransfer.items].map((item) => item.webkitGetAsEntry()).filter(Boolean);
-    for (const entry of dropped) add(await filesIn(entry));
+    for (const entry of dropped) add(await entriesIn(entry));
   });
 }
 addEventListener("beforeunload", (event) => sending && event.preventDefault());
