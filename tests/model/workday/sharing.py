@@ -7,7 +7,7 @@ from base64 import urlsafe_b64decode
 from contextlib import closing
 from operator import methodcaller
 
-from tests.model.workday import checks, work
+from tests.model.workday import checks, link_uploads, work
 from tests.model.workday.office import ADMIN, NotPossible
 from tests.model.workday.oracle import READ, WRITE
 from tests.support.caller import Caller
@@ -106,7 +106,7 @@ def receive_through_a_link(office):
     directory, user = office.pick_directory()
     token = office.cli(user, "share", directory.path, "--upload").stdout.strip().rpartition("/")[2]
     file = oracle.add(directory, office.new_name(".txt"))
-    office.http(None, "PUT", f"/download/{token}/{file.name}", oracle.write(file, user).data)
+    link_uploads.send(office, user, f"/download/{token}/{file.name}", oracle.write(file, user).data)
     assert office.get(None, f"/download/{token}/{file.name}").status != 200, "rule 1: an upload link serves a file"
     return {file: oracle.readers(directory)}
 
