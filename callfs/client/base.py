@@ -66,11 +66,8 @@ class BaseClient:
         """Yield the items in ``field`` of every page of a listing."""
         query = {"limit": str(PAGE_ENTRIES), **query}
         while True:
-            page = self._json(
-                Request(
-                    method="GET", target=f"{target}?{urlencode(query, errors='surrogateescape')}", repeatable=True
-                )
-            )
+            page_target = f"{target}?{urlencode(query, errors='surrogateescape')}"
+            page = self._json(Request(method="GET", target=page_target, repeatable=True, is_listing=True))
             yield from calls.page_items(page[field])
             if not page.get("next_cursor"):
                 return

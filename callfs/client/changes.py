@@ -190,4 +190,4 @@ def _changes_request(
     target = path_target(
         path, {name: str(value) for name, value in given.items() if value is not None}, "/v1/changes"
     )
-    return Request(method="GET", target=target, repeatable=True, wait_seconds=max(0, wait_seconds))
+    return Request(method="GET", target=target, repeatable=True, wait_seconds=max(0, wait_seconds), is_listing=True)

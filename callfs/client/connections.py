@@ -21,13 +21,14 @@ from urllib.parse import urlsplit
 
 from callfs.client import calls
 from callfs.client.bodies import EMPTY, Body
-from callfs.client.errors import ConnectionFailed, ConnectionTimedOut
-from callfs.client.wire import ResponseReader, request_head
+from callfs.client.errors import CallFSError, ConnectionFailed, ConnectionTimedOut
+from callfs.client.wire import InvalidResponse, ResponseReader, decompress, request_head
 
 MAX_IDLE_SECONDS = 10.0
 """The maximum idle time of a connection that is reused. Servers and proxies close idle connections."""
 MUTATION_TIMEOUT_SECONDS = 3600.0
 """The response timeout for requests that change data. A large server-side copy can take a long time."""
+NAME_MISMATCHES = (62, 64)  # OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH
 
 _READ_BYTES = 16 * 1024
 _TLS_RECORD_BYTES = 16 * 1024
@@ -42,6 +43,7 @@ class Request:
     :param target: the path and query, percent-encoded.
     :param repeatable: whether the request may be retried if its outcome is unknown.
     :param wait_seconds: how long the server is asked to hold the request, which extends the response timeout.
+    :param is_listing: whether to ask for a compressed response, which :meth:`Response.read` then decodes.
     """
 
     method: str
@@ -50,18 +52,26 @@ class Request:
     body: Body = EMPTY
     repeatable: bool = False
     wait_seconds: float = 0.0
+    is_listing: bool = False
 
 
 class Response:
     """An HTTP response whose body is read on demand. The caller must :meth:`close` it."""
 
     def __init__(
-        self, pool: ConnectionPool, connection: socket.socket, file: BufferedIOBase, reader: ResponseReader
+        self,
+        pool: ConnectionPool,
+        connection: socket.socket,
+        file: BufferedIOBase,
+        reader: ResponseReader,
+        is_listing: bool,
     ) -> None:
         self._pool = pool
         self._connection = connection
         self._file = file
         self._reader = reader
+        # A file has this header too if it was stored with it.
+        self._is_compressed = is_listing and reader.headers.get("content-encoding", "").lower() == "gzip"
         self.status = reader.status
         self.reason = reader.reason
         self.headers: Mapping[str, str] = reader.headers
@@ -95,7 +105,10 @@ class Response:
         while count := self.readinto(buffer):
             body += buffer[:count]
         self.close()
-        return bytes(body)
+        try:
+            return decompress(bytes(body)) if self._is_compressed else bytes(body)
+        except InvalidResponse as error:
+            raise CallFSError(f"cannot read the listing from {self._pool.url}: {error}; check the proxy") from error
 
     def close(self) -> None:
         """Release the connection. It returns to the pool if the response was read completely."""
@@ -168,7 +181,7 @@ class ConnectionPool:
         # A proxy may still be waiting for the rest of the body and would mistake the next request for it.
         reader.keeps_alive &= sent_all
         self.has_responded = True
-        return Response(self, connection, file, reader)
+        return Response(self, connection, file, reader, request.is_listing)
 
     def release(self, connection: socket.socket) -> None:
         """Return a connection to the pool after its response has been read completely."""
@@ -205,6 +218,8 @@ class ConnectionPool:
     def _write_request(self, connection: socket.socket, request: Request) -> bool:
         """Send the request. Return whether the whole body was sent, or false if the server stopped it early."""
         headers, size = {**self._headers, **request.headers}, request.body.size
+        if request.is_listing:
+            headers["Accept-Encoding"] = "gzip"
         if size is None:
             headers["Transfer-Encoding"] = "chunked"
         elif size or request.method not in ("GET", "HEAD"):

@@ -8,6 +8,7 @@ small download.
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Mapping
 from io import BufferedIOBase
 from typing import Any
@@ -15,6 +16,10 @@ from typing import Any
 MAX_HEAD_BYTES = 256 * 1024
 """The maximum size of a response's headers, including those of interim responses. It also limits trailers."""
 
+MAX_DECOMPRESSED_BYTES = 128 * 1024 * 1024
+"""The maximum size of a compressed listing. A page of 1,000 entries normally has less than 1 MiB."""
+
+_GZIP_FORMAT = 16 + zlib.MAX_WBITS
 _TARGET = re.compile(r"[\x21-\x7e]+")
 _FIELD = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+: [^\x00\r\n]*")
 _STATUS_LINE = re.compile(r"HTTP/1\.([0-9]) ([1-9][0-9][0-9])(?: (.*))?")
@@ -56,6 +61,24 @@ def request_head(method: str, target: str, headers: Mapping[str, str]) -> bytes:
         if _FIELD.fullmatch(lines[-1]) is None:
             raise ValueError(f"the header {name!r} contains an invalid character")
     return "\r\n".join([*lines, "\r\n"]).encode("latin-1")
+
+
+def decompress(body: bytes) -> bytes:
+    """
+    Decode a body in the content coding gzip.
+
+    :raises InvalidResponse: it is damaged, or the result would exceed :data:`MAX_DECOMPRESSED_BYTES`.
+    """
+    decompressor = zlib.decompressobj(_GZIP_FORMAT)
+    try:
+        decoded = decompressor.decompress(body, MAX_DECOMPRESSED_BYTES + 1)
+    except zlib.error as error:
+        raise InvalidResponse("the compressed body is damaged") from error
+    if len(decoded) > MAX_DECOMPRESSED_BYTES:
+        raise InvalidResponse(f"the decompressed body is larger than {MAX_DECOMPRESSED_BYTES} bytes")
+    if not decompressor.eof or decompressor.unused_data:
+        raise InvalidResponse("the compressed body is incomplete or has trailing data")
+    return decoded
 
 
 class ResponseReader:
