@@ -26,6 +26,12 @@ FAILURE_STATUS = 1
 TIMEOUT_SECONDS = 600.0
 """The default timeout. It allows for moving a batch of files between nodes but still detects a dead daemon."""
 
+_RELOAD = "If the certificate's file has changed, reload the daemon; otherwise check server.listen_addr"
+_TRUST_CA = (
+    "To trust a private CA or a self-signed certificate, such as that of a proxy, add it to a file and set "
+    "backend.internal_proxy_ca_file to that file"
+)
+
 
 def url_option(function: F) -> F:
     """Add the ``--url`` option, which selects the daemon that a command connects to."""
@@ -64,9 +70,8 @@ def connect(
         secret = node_token(config.auth.internal_proxy_secret[0], token_for)
     elif secret is None:
         secret = config.auth.internal_proxy_secret[0].reveal()
-    return DaemonClient(
-        base, secret, timeout_seconds, _tls_context(config, base, url is None, own_certificate), token_for
-    )
+    tls = _tls_context(config, base, url is None, own_certificate)
+    return DaemonClient(base, secret, timeout_seconds, tls, token_for, _RELOAD if url is None else _TRUST_CA)
 
 
 def node_url(config: Config, instance_id: str, url: str) -> str | None:

@@ -241,7 +241,9 @@ def check_node(config: Config, node: Instance, is_alone: bool, uses_tokens: bool
         client = connect(config, url, PROBE_TIMEOUT_SECONDS, own_certificate=is_alone, token_for=token_for)
         report = client.get("/v1/internal/self-report")
     except DaemonFailure as failure:
-        silence = None if failure.code else check_heartbeat(node, wall_clock())
+        # This node has already responded locally, and omits its heartbeats while it is idle.
+        is_running = failure.code or node.id == config.instance_discovery.instance_id
+        silence = None if is_running else check_heartbeat(node, wall_clock())
         return silence or warning(Code.NODE_UNREACHABLE, node_subject(node), str(failure))
     skew_seconds = (report["at"] - wall_clock()) / MICROSECONDS
     if node.id != config.instance_discovery.instance_id:  # a stopped Raft member has outdated heartbeats

@@ -9,10 +9,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from callfs.client.bodies import Body, body_of
-from callfs.client.connections import ConnectionPool, Request
+from callfs.client.connections import NAME_MISMATCHES, ConnectionPool, Request
 from callfs.client.errors import AuthenticationFailed, CallFSError, ConnectionFailed, parse_error_response
 
 _BEARER = re.compile(r"[\x21-\x7e]+")
+_OUTSIDE_VALIDITY = (9, 10)  # OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED
 
 
 class DaemonFailure(CallFSError):
@@ -37,6 +38,7 @@ class DaemonClient:
     :param timeout_seconds: the socket timeout.
     :param tls: the trusted certificates, or ``None`` for the system's.
     :param token_for: the ID of a node, if ``secret`` is a token that only this node accepts.
+    :param how_to_trust: the advice for a certificate from an unknown issuer.
     :raises DaemonFailure: the secret cannot be sent in a header.
     """
 
@@ -47,11 +49,13 @@ class DaemonClient:
         timeout_seconds: float,
         tls: ssl.SSLContext | None,
         token_for: str | None = None,
+        how_to_trust: str = "Check that the URL is correct",
     ) -> None:
         if _BEARER.fullmatch(secret) is None:
             raise DaemonFailure("the internal secret must consist of visible ASCII characters without spaces")
         self.url = url
         self._token_for = token_for
+        self._how_to_trust = how_to_trust
         self.date: str | None = None
         headers = {"Authorization": f"Bearer {secret}", "Connection": "close"}
         self._pool = ConnectionPool(url, headers, timeout_seconds, tls, mutation_timeout_seconds=timeout_seconds)
@@ -84,9 +88,9 @@ class DaemonClient:
             response = self._pool.send(request)
             body = response.read()
         except ConnectionFailed as error:
+            cause = error.__cause__ or error
             raise DaemonFailure(
-                f"cannot reach the daemon at {self.url}: {error.__cause__ or error}. Check that it is running and "
-                "that the URL is correct."
+                f"cannot reach the daemon at {self.url}: {cause}. {self._advice(cause)}."
             ) from error
         finally:
             self._pool.close()
@@ -97,6 +101,15 @@ class DaemonClient:
             return json.loads(body)
         except ValueError:
             raise DaemonFailure(f"the server at {self.url} is not a CallFS daemon") from None
+
+    def _advice(self, error: BaseException) -> str:
+        if not isinstance(error, ssl.SSLCertVerificationError):
+            return "Check that it is running and that the URL is correct"
+        if error.verify_code in NAME_MISMATCHES:
+            return "Get a certificate for this host, or change the node's URL to a name that it lists"
+        if error.verify_code in _OUTSIDE_VALIDITY:
+            return "Renew the certificate, or correct this machine's clock"
+        return self._how_to_trust
 
     def _rejection(self, status: int, reason: str, body: bytes) -> DaemonFailure:
         error = parse_error_response(status, reason, {}, body)

@@ -32,6 +32,7 @@ from callfs.client import (
     ServiceUnavailable,
     Unavailable,
 )
+from callfs.client.connections import NAME_MISMATCHES
 from callfs.client.downloads import DownloadStalled
 from callfs.client.errors import is_local_error
 from callfs.client.parallel import FEW_AHEAD, IN_FLIGHT, run_all
@@ -42,7 +43,6 @@ R = TypeVar("R")
 
 FAILURE_STATUS = 1
 USAGE_STATUS = 2
-_NAME_MISMATCHES = (62, 64)  # OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH
 _STATUSES: tuple[tuple[type[Exception], int], ...] = (
     (NotFound, 3),
     (FileNotFoundError, 3),
@@ -187,7 +187,7 @@ def _message(error: Exception) -> str:
     if isinstance(error, AuthenticationFailed):
         return f"{error}; enter the key again with 'callfs login URL'"
     if isinstance(error, ConnectionFailed) and isinstance(error.__cause__, ssl.SSLCertVerificationError):
-        if error.__cause__.verify_code in _NAME_MISMATCHES:
+        if error.__cause__.verify_code in NAME_MISMATCHES:
             return f"{error}. Use a host name or address that the certificate lists"
         return f"{error}. To trust a private CA, run 'callfs login --ca-file FILE URL'"
     if isinstance(error, ApiError) and error.status == 500 and error.request_id:
