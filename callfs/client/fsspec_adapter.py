@@ -12,11 +12,11 @@ import logging
 import os
 import stat
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from functools import cache, partial
 from glob import escape, has_magic
-from typing import Any, TypeVar
+from typing import Any
 from unicodedata import normalize
 
 from fsspec import AbstractFileSystem
@@ -40,6 +40,7 @@ from callfs.client.errors import (
 )
 from callfs.client.fsspec_batches import Planner, descendants
 from callfs.client.fsspec_files import Appender, CompressingWriter, Reader, Writer
+from callfs.client.fsspec_transactions import ConcurrentTransaction
 from callfs.client.older_servers import find
 from callfs.client.parallel import IN_FLIGHT, ReadAhead, run_all
 from callfs.client.readers import DIRECTORY, EXPLICIT, KEEP, LOCAL, PRIVATE, SOURCE, directory_of
@@ -48,8 +49,6 @@ from callfs.client.tree_copies import TreeCopy
 from callfs.client.values import Entry
 
 Info = dict[str, Any]
-T = TypeVar("T")
-R = TypeVar("R")
 
 _log = logging.getLogger("callfs.client")
 
@@ -73,13 +72,15 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
     Paths are not percent-encoded. A path with ``*``, ``?`` or ``[`` is a pattern, except for the part that names an
     existing entry. A recursive operation fails at an unreadable directory.
 
-    An operation on many entries works on 16 at once. After an error it starts no further entry.
+    An operation on many entries works on 16 at once. After an error it starts no further entry. This includes the
+    commit of a transaction, whose last file is published only after all others.
 
     Between two servers, copies work but moves do not. Copies get their readers as with ``callfs cp``, and the
     logger ``callfs.client`` has the notices. A pickled instance contains no key, so each Dask worker needs a login.
     """
 
     protocol = "callfs"
+    transaction_type = ConcurrentTransaction
 
     def __init__(self, *, timeout_seconds: float = 60.0, patience_seconds: float = 60.0, **options: Any) -> None:
         if unknown := sorted(options.keys() - _GENERIC_OPTIONS - _WRITE_OPTIONS):
@@ -117,11 +118,9 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Return the form of a path that orders concurrent changes. Two names can mean the same server."""
         return f"/{self._strip_protocol(path).partition('/')[2]}"
 
-    def _run_all(
-        self, function: Callable[[T], R], items: Sequence[T], paths: Callable[[T], Iterable[str]] = lambda _: ()
-    ) -> Iterator[R]:
-        """See :func:`callfs.client.parallel.run_all`. A transaction must record its files in order."""
-        return run_all(function, items, paths=paths, jobs=1 if self._intrans else IN_FLIGHT)
+    def _in_order_of(self, paths: Sequence[str]) -> AbstractContextManager[None]:
+        """Return a context for concurrent writes, which a transaction must record in the order of their paths."""
+        return self.transaction.in_order_of(paths) if self._intrans else nullcontext()
 
     def _stat(self, path: str) -> Entry:
         client, remote = self._locate(path)
@@ -170,7 +169,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def sizes(self, paths: Iterable[str]) -> list[int]:
         """Return the sizes of files."""
-        return list(self._run_all(self.size, list(paths)))
+        return list(run_all(self.size, list(paths)))
 
     def du(
         self, path: str, total: bool = True, maxdepth: int | None = None, withdirs: bool = False, **options: Any
@@ -270,7 +269,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             paths = _outermost(self.expand_path(path))
         else:
             paths = self.expand_path(path, recursive, maxdepth)[::-1]
-        list(self._run_all(remove, paths, lambda each: [self._key(each)]))
+        list(run_all(remove, paths, paths=lambda each: [self._key(each)]))
 
     def touch(self, path: str, truncate: bool = True, **options: Any) -> None:
         """Create an empty file, or set the modification time of an existing one."""
@@ -309,7 +308,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
                     trees.append((match, depth))
                 else:
                     found[match] = info
-        for tree in self._run_all(lambda each: self.find(*each, withdirs=True, detail=True), trees):
+        for tree in run_all(lambda each: self.find(*each, withdirs=True, detail=True), trees):
             found |= tree
         if not found:
             raise FileNotFound(f"nothing matches {path}")
@@ -355,7 +354,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             with suppress(*ignored):
                 self.cp_file(*pair, _closed=closed, **options)
 
-        list(self._run_all(copy, pairs, lambda pair: map(self._key, pair)))
+        list(run_all(copy, pairs, paths=lambda pair: map(self._key, pair)))
 
     def _copy_on_server(self, path1: str, path2: str) -> bool:
         """Have the server copy a directory to a new path. Return false if it must be copied file by file."""
@@ -367,7 +366,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if target.startswith(f"{source.rstrip('/')}/") or client.exists(target):
             return False
         intent, copy = client._copy_intent(source, target), TreeCopy(client, source, target)
-        start = partial(copy.start, SOURCE, stop_on_error=True, jobs=1)
+        start = partial(copy.start, SOURCE, stop_on_error=True, jobs=IN_FLIGHT)
         try:
             is_started = start()
         except FileNotFound:
@@ -418,7 +417,8 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Upload files or trees."""
         planner = Planner(self, self._expand)
         planner.put(lpath, rpath, recursive, maxdepth=maxdepth)
-        self._transfer_all(partial(self.put_file, **options), planner.pairs, callback, self._key)
+        with self._in_order_of([target for _, target in planner.pairs]):
+            self._transfer_all(partial(self.put_file, **options), planner.pairs, callback, self._key)
 
     def _transfer_all(
         self,
@@ -434,7 +434,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 transfer(*pair, callback=child)
 
         callback.set_size(len(pairs))
-        list(callback.wrap(self._run_all(run, pairs, lambda pair: [key(pair[1])])))
+        list(callback.wrap(run_all(run, pairs, paths=lambda pair: [key(pair[1])])))
 
     def cp_file(self, path1: str, path2: str, *, _closed: set[tuple[Client, str]] | None = None) -> None:
         """
@@ -505,7 +505,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 if moved.links_ended:
                     _log.warning("%s: the links to the replaced file have ended (%d)", target, moved.links_ended)
 
-        list(self._run_all(move, moves, lambda each: (each[1], each[3])))
+        list(run_all(move, moves, paths=lambda each: (each[1], each[3])))
 
     def _moves(self, source: Any, target: Any, recursive: bool) -> list[tuple[str, str]]:
         """Return each entry to rename with its new path, which is where :meth:`copy` would put it."""
@@ -534,7 +534,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         paths = self.expand_path(path, recursive, **options)
         if not isinstance(path, list) and paths == [self._strip_protocol(path)]:
             return self.cat_file(paths[0], **options)
-        contents = self._run_all(lambda each: self._try_cat(on_error == "raise", each, **options), paths)
+        contents = run_all(lambda each: self._try_cat(on_error == "raise", each, **options), paths)
         return {
             name: content
             for name, content in zip(paths, list(contents), strict=True)
@@ -551,7 +551,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise TypeError(f"paths must be a list, not {type(paths).__name__}")
         starts, ends = (each if isinstance(each, list) else [each] * len(paths) for each in (starts, ends))
         ranges = list(zip(paths, starts, ends, strict=True))
-        return list(self._run_all(lambda each: self._try_cat(on_error != "return", *each, **options), ranges))
+        return list(run_all(lambda each: self._try_cat(on_error != "return", *each, **options), ranges))
 
     def _try_cat(self, raises: bool, *arguments: Any, **options: Any) -> bytes | Exception:
         try:
@@ -588,7 +588,8 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         def write(name: str) -> None:
             self.pipe_file(self._strip_protocol(name), path[name], **options)
 
-        list(self._run_all(write, list(path), lambda name: [self._key(name)]))
+        with self._in_order_of(list(path)):
+            list(run_all(write, list(path), paths=lambda name: [self._key(name)]))
 
     def pipe_file(self, path: str, value: Content, mode: str = "overwrite", **options: Any) -> None:
         """Write a file in one step, or at the end of the current transaction."""

@@ -56,6 +56,7 @@ class Writer(io.BufferedIOBase):
 
     :param publish: writes the content to the server.
     :param autocommit: whether closing publishes the file. In a transaction, :meth:`commit` does that later.
+    :ivar is_complete: whether the file was closed with all of its content.
     """
 
     mode = "wb"
@@ -67,7 +68,7 @@ class Writer(io.BufferedIOBase):
         self._spool = tempfile.SpooledTemporaryFile(MAX_MEMORY_BYTES)  # noqa: SIM115 - discard() closes it
         # A file that is opened in an exception handler is not closed because of that exception.
         self._earlier_error = sys.exception()
-        self._is_abandoned = self._is_complete = False
+        self._is_abandoned = self.is_complete = False
 
     def writable(self) -> bool:
         """Return ``True``."""
@@ -109,7 +110,7 @@ class Writer(io.BufferedIOBase):
             self.discard()
             error.add_note(f"{self.path} was not written, because it was closed during this exception")
             raise error
-        self._is_complete = True
+        self.is_complete = True
         if self._autocommit:
             self.commit()
         super().close()
@@ -119,7 +120,7 @@ class Writer(io.BufferedIOBase):
         if self._spool.closed:
             raise ValueError(f"cannot publish {self.path}: it has already been published or discarded")
         try:
-            if not self._is_complete:  # a wrapper may still have a part of the content in its buffer
+            if not self.is_complete:  # a wrapper may still have a part of the content in its buffer
                 raise ValueError(f"{self.path} was not written, because it was not closed in its transaction")
             self._spool.seek(0)
             self._publish(cast(BinaryIO, self._spool))

@@ -1,12 +1,26 @@
 """The fsspec file system keeps several entries in flight, and lists a tree with few requests."""
 
+import json
+
 import pytest
 
 from callfs.client.fsspec_adapter import CallFSFileSystem
 from callfs.client.parallel import IN_FLIGHT
+from callfs.client.tree_copies import COPIES
 from tests.support.in_flight import gate_requests
 
 NAMES = [f"entry{number:02}/leaf" for number in range(20)]
+
+
+def in_transaction(operation):
+    def run(fs, top, local):
+        with fs.transaction:
+            operation(fs, top, local)
+            fs.pipe_file(f"{top}/_SUCCESS", b"")
+
+    return run
+
+
 OPERATIONS = {
     "put": ("PUT", lambda fs, top, local: fs.put(str(local / "tree"), f"{top}-new", recursive=True)),
     "mkdir": ("POST", lambda fs, top, local: fs.put(str(local / "tree"), f"{top}-new", recursive=True)),
@@ -18,6 +32,10 @@ OPERATIONS = {
     "mv": ("PATCH", lambda fs, top, _: fs.mv(f"{top}/*", f"{top}-new/", recursive=True)),
     "rm": ("DELETE", lambda fs, top, _: fs.rm(f"{top}/*/leaf")),
     "walk": ("GET", lambda fs, top, _: list(fs.walk(top))),
+}
+OPERATIONS |= {
+    f"{name} in a transaction": (OPERATIONS[name][0], in_transaction(OPERATIONS[name][1]))
+    for name in ("put", "cat")
 }
 
 
@@ -63,3 +81,34 @@ def test_find_agrees_with_a_walk(fs, top, maxdepth):
     fs.mkdir(f"{top}/empty/below/too")
     walked = fs.find(top, maxdepth, withdirs=True, detail=True, on_error="raise")
     assert fs.find(top, maxdepth, withdirs=True, detail=True) == walked
+
+
+def test_a_transaction_publishes_its_last_file_only_after_all_others(fs, home):
+    top = f"default{home}"
+    fs.mkdir(f"{top}/taken")
+    with pytest.raises(OSError, match="taken"), fs.transaction:
+        fs.pipe({f"{top}/{name}": b"" for name in ("first", "taken", "_SUCCESS")})
+    fs.pipe(f"{top}/later", b"")
+    assert fs.find(top) == [f"{top}/first", f"{top}/later"]
+
+
+def test_a_transaction_keeps_the_order_of_the_writes_to_one_file(fs, home):
+    with fs.transaction:
+        for number in range(5):
+            fs.pipe_file(f"default{home}/log", b"%d" % number, "append")
+    assert fs.cat(f"default{home}/log") == b"01234"
+
+
+def test_a_transaction_ends_at_an_unclosed_file(fs, home):
+    top = f"default{home}"
+    with pytest.raises(ValueError, match="not closed"), fs.transaction:  # noqa: PT012
+        fs.pipe(f"{top}/a", b"")
+        fs.open(f"{top}/b", "wb")
+        fs.pipe({f"{top}/c": b"", f"{top}/d": b""})
+    assert fs.find(top) == [f"{top}/a"]
+
+
+def test_the_server_copies_the_entries_of_a_tree_concurrently(fs, top, sent):
+    fs.copy(top, f"{top}-new", recursive=True)
+    (order,) = (json.loads(b"".join(each.body)) for each in sent if (each.method, each.target) == ("POST", COPIES))
+    assert (order["jobs"], order["stop_on_error"]) == (IN_FLIGHT, True)
