@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
+from callfs.client import calls
 from callfs.client.base import json_request
 from callfs.client.connections import Request
 from callfs.client.errors import (
@@ -114,5 +115,5 @@ class TreeCopy:
 
     def remove(self) -> None:
         """Stop the copy if it is running, and remove it from the user's list. A failure is ignored."""
-        with suppress(CallFSError):
+        with calls.shielded(), suppress(CallFSError):
             self._client._send_once(Request(method="DELETE", target=f"{COPIES}/{self._id}")).read()

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
+from functools import partial
 from itertools import groupby
 from posixpath import normpath
 
@@ -31,11 +33,9 @@ from callfs.cli.files.remote_paths import (
     parse,
     require_target,
 )
-from callfs.cli.files.remote_tree import RemoteTree
-from callfs.cli.files.server_copies import copy_on_server
+from callfs.cli.files.server_copies import ServerCopies
 from callfs.cli.files.sync import Synchronizer, SyncOptions
 from callfs.cli.files.transfer_pool import TransferPool
-from callfs.cli.files.trees import Item
 from callfs.cli.files.undo import quoted, removal_hints
 from callfs.cli.interrupt import exit_on_signals
 from callfs.client import (
@@ -48,6 +48,7 @@ from callfs.client import (
     PermissionDenied,
     Retention,
 )
+from callfs.client.tree_copies import Result
 
 
 @click.command(epilog=STATUS_HELP)
@@ -78,36 +79,45 @@ def cp(
         servers = Servers()
         pairs = _pairs(servers, sources, require_target("cp", sources, target, "/archive/"), failures)
 
-        def look_up(source: RemotePath) -> tuple[RemoteTree, Item, str | None]:
+        def begin(copies: ServerCopies, source: RemotePath) -> list[Callable[[], None]]:
+            """Make the first requests for a source, and return the steps that must wait for its turn."""
+            destination = pairs[source]
             with _hint_if_local(source, sources):
                 tree, root = servers.open_tree(source)
-            is_needed = not (share or root.is_directory)
-            return tree, root, servers.copy_intent(source, pairs[source]) if is_needed else None
+            if root.is_directory and not recursive:
+                raise UsageFailure(f"{source.path} is a directory; use -r to copy it")
+            if root.is_directory and _is_inside(servers, destination, source):
+                raise UsageFailure(f"cannot copy {source.path} into itself")
+
+            def prepare(unfinished: Result | None) -> Callable[[], None]:
+                inherited = None if share else servers.copy_intent(source, destination)
+                copier = RemoteCopier(tree, servers.target_tree(destination), force, share)
+                if unfinished is not None:
+                    copier.target.new_private_directories.update(unfinished.private)
+                options = SyncOptions(
+                    skip_unchanged=False, resumes=unfinished is not None, keep_readers=share, share=share
+                )
+                return Synchronizer(copier, pool, options).prepare(
+                    root, inherited=inherited, merge=destination.path.endswith("/")
+                )
+
+            if not root.is_directory or (copy := copies.copy(source, destination)) is None:
+                return [prepare(None)]
+            if copy.result.is_unfinished:
+                return [partial(copy.report, pool), lambda: prepare(copy.result)()]
+            return [partial(copy.report, pool)]
 
         with TransferPool(jobs, failures) as pool:
-            for source, (tree, root, inherited) in attempt_all(look_up, pairs, pool.report_error, jobs=pool.jobs):
-                destination = pairs[source]
+            for source, steps in attempt_all(
+                partial(begin, ServerCopies(servers, pool, share=share)),
+                pairs,
+                pool.report_error,
+                paths=lambda each: [each.key, pairs[each].key],
+                jobs=pool.jobs,
+            ):
                 with pool.continuing(source.path):
-                    if root.is_directory and not recursive:
-                        raise UsageFailure(f"{source.path} is a directory; use -r to copy it")
-                    if root.is_directory and _is_inside(servers, destination, source):
-                        raise UsageFailure(f"cannot copy {source.path} into itself")
-                    result = None
-                    if root.is_directory:
-                        result = copy_on_server(servers, source, destination, pool, share=share)
-                    if result is not None and not result.is_unfinished:
-                        continue
-                    if root.is_directory and not share:
-                        inherited = servers.copy_intent(source, destination)
-                    copier = RemoteCopier(tree, servers.target_tree(destination), force, share)
-                    if result is not None:
-                        copier.target.new_private_directories.update(result.private)
-                    options = SyncOptions(
-                        skip_unchanged=False, resumes=result is not None, keep_readers=share, share=share
-                    )
-                    Synchronizer(copier, pool, options).run(
-                        root, inherited=inherited, merge=destination.path.endswith("/")
-                    )
+                    for step in steps:
+                        step()
 
 
 def _is_inside(servers: Servers, remote: RemotePath, directory: RemotePath) -> bool:

@@ -88,9 +88,11 @@ def du(
             for user, usage in found.users.items():
                 show("user", user, usage)
             _check(found.accuracy)
-        for user in (client.whoami().id,) if me else users:
+        names = (client.whoami().id,) if me else users
+        for user, usage in attempt_all(
+            lambda name: client.user_usage(None if me else name), names, failures.add, label=str
+        ):
             with failures.continuing(user):
-                usage = client.user_usage(None if me else user)
                 show("user", user, usage)
                 _check(usage.accuracy)
 

@@ -14,6 +14,7 @@ from callfs.cli.files.remote_paths import RemotePath
 from callfs.cli.files.undo import quoted
 from callfs.cli.output import count_text
 from callfs.client import ApiError, CallFSError, Client, Device, HistoryItem, Purged, Rollback
+from callfs.client.parallel import run_all
 
 
 def select_items(
@@ -69,14 +70,21 @@ def select_items(
 
 
 def purge_items(client: Client, items: Sequence[HistoryItem], failures: Failures) -> Purged:
-    """Destroy items in their order, and return the totals."""
-    counts = Counter(purged=0, protected=0, denied=0)
-    for item in items:
+    """Destroy items, those of one path in their order, and return the totals. An error starts no later one."""
+    counts, paths_by_error = Counter(purged=0, protected=0, denied=0), dict[ApiError, str]()
+
+    def purge(item: HistoryItem) -> Purged:
         try:
-            counts.update(asdict(client.purge(item.entry.path, item.version)))
+            return client.purge(item.entry.path, item.version)
         except ApiError as error:
-            failures.add(error, item.entry.path)
-            break
+            paths_by_error[error] = item.entry.path
+            raise
+
+    try:
+        for purged in run_all(purge, items, paths=lambda item: [item.entry.path]):
+            counts.update(asdict(purged))
+    except ApiError as error:
+        failures.add(error, paths_by_error[error])
     return Purged(**counts)
 
 

@@ -14,7 +14,7 @@ from functools import cached_property, partial
 
 import click
 
-from callfs.cli.files.failures import Failures, UsageFailure
+from callfs.cli.files.failures import Failures, UsageFailure, attempt_all
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.trees import Item
 from callfs.cli.options import selected_server
@@ -27,7 +27,7 @@ from callfs.client import (
     PermissionDenied,
     servers,
 )
-from callfs.client.parallel import run_all
+from callfs.client.parallel import IN_FLIGHT, run_all
 from callfs.client.readers import KEEP, PRIVATE
 
 
@@ -203,11 +203,21 @@ class Servers:
 
         :param unique: whether to omit repetitions.
         """
-        found: list[RemotePath] = []
-        for pattern in [parse(text) for text in patterns]:
-            self.client(pattern)
-            with failures.continuing():
-                found += self.glob(pattern)
+        remotes = [parse(text) for text in patterns]
+
+        def on_known_servers() -> Iterator[RemotePath]:
+            for remote in remotes:
+                self.client(remote)  # an unknown server ends the command
+                yield remote
+
+        matches = attempt_all(
+            lambda each: list(self.glob(each)),
+            on_known_servers(),
+            failures.add,
+            label=lambda _: "",
+            jobs=IN_FLIGHT if sum(is_pattern(each.path) for each in remotes) > 1 else 1,
+        )
+        found = [path for _, paths in matches for path in paths]
         return list(dict.fromkeys(found)) if unique else found
 
     def glob(self, remote: RemotePath) -> Iterator[RemotePath]:

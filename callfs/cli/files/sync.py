@@ -132,8 +132,6 @@ class Synchronizer:
         self._is_incomplete = False
         """Whether an existing target directory could not be compared, so that it may have entries to delete."""
         self._private_copies = PrivateCopies(self._target.server, pool.note)
-        pool.call_at_end(self._private_copies.finish)
-        pool.call_at_end(self._target.flush)
         self._merged: set[str] = set()
         """The existing target directories whose readers get the new entries of a private source directory."""
         self._has_noted_merge = False
@@ -181,12 +179,20 @@ class Synchronizer:
             if source.private and self._options.keep_readers and self._target.is_in_private(destination):
                 with suppress(FileNotFound):
                     existing = self._target.stat(destination)
-            return partial(self._copy, Pair(source, existing, destination, inherited=inherited), is_new=False)
+            pair = Pair(source, existing, destination, inherited=inherited)
+            return partial(self._proceed, partial(self._copy, pair, is_new=False))
         try:
             target = None if is_new else self._target.stat(destination)
         except (FileNotFound, FileNotFoundError):
             target = None
-        return self._start_walk(Pair(source, target, destination, inherited=inherited), keeps_mode=merge)
+        pair = Pair(source, target, destination, inherited=inherited)
+        return partial(self._proceed, self._start_walk(pair, keeps_mode=merge))
+
+    def _proceed(self, rest: Callable[[], None]) -> None:
+        # Only now, so that the last notices of several sources are in their order.
+        self._pool.call_at_end(self._private_copies.finish)
+        self._pool.call_at_end(self._target.flush)
+        rest()
 
     def deletions(self) -> list[str]:
         """Return the paths that :meth:`delete` would delete or replace, without their descendants."""

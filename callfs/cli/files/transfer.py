@@ -113,9 +113,14 @@ def get(
         )
         similar: dict[str, list[str]] = {}
         writes = LocalWrites()
+
+        def look_up(remote: RemotePath) -> tuple[RemoteTree, Item]:
+            opened = servers.open_tree(remote, will_walk=has_several)
+            servers.is_hidden(remote)  # caches the modes of the ancestors
+            return opened
+
         with TransferPool(jobs, failures) as pool:
-            open_tree = partial(servers.open_tree, will_walk=has_several)
-            for remote, (source, root) in attempt_all(open_tree, remotes, pool.report_error, jobs=pool.jobs):
+            for remote, (source, root) in attempt_all(look_up, remotes, pool.report_error, jobs=pool.jobs):
                 with pool.continuing(remote.path):
                     earlier = similar.setdefault(fold(remote.name), [])
                     if earlier:

@@ -1,15 +1,18 @@
 """Commands keep several entries in flight, and report them in order."""
 
 import json
+from threading import current_thread, main_thread
+from unittest.mock import Mock
 
 import pytest
 
 from callfs.cli.files import remote_tree, transfer_pool
-from callfs.client import PermissionDenied
+from callfs.cli.files.key_history import purge_items
+from callfs.client import PermissionDenied, Purged
 from callfs.client.connections import ConnectionPool
 from callfs.client.parallel import IN_FLIGHT
 from tests.cli.files.conftest import create
-from tests.support.in_flight import gate_requests
+from tests.support.in_flight import Gate, gate_requests
 
 NAMES = [f"entry{number:02}" for number in range(20)]
 
@@ -32,6 +35,7 @@ def tree(run, folder, home):
         ("get ~/tree/* back/", "HEAD", "/entry"),
         ("sync --delete --allow-empty empty :~/tree", "DELETE", "/file0|/file1"),
         ("cp ~/tree/*/* ~/new/", "POST", "/new/"),
+        (f"ls {' '.join(f'~/tree/{name}/*' for name in NAMES)}", "GET", "/v1/directories/.*/entry"),
         ("mv ~/tree/* ~/new/", "PATCH", "/entry"),
         ("rm -r ~/tree/*", "DELETE", "/entry"),
         ("chmod -R g+w ~/tree", "PATCH", "/entry"),
@@ -85,3 +89,46 @@ def test_a_refused_directory_costs_one_error_and_the_rest_is_reported_in_order(r
     ]
     assert reports[0]["changes"] == reports[1]["changes"]
     assert (len(reports[1]["changes"]), len(reports[1]["errors"])) == (1 + 3 * len(NAMES) - 2, 1)
+
+
+@pytest.mark.usefixtures("tree")
+@pytest.mark.parametrize(("options", "expected"), [("-r", 8), ("-rj2", 2)])
+def test_the_server_copies_several_directories_at_once(run, files, home, monkeypatch, options, expected):
+    files.mkdir(f"{home}/new")
+    gate = gate_requests(monkeypatch, expected, "POST", "/v1/copies")
+    run("cp", options, f"{home}/tree/entry0*", f"{home}/new/")
+    assert (gate.peak, gate.total) == (expected, 10)
+    assert len(list(files.list(f"{home}/new", recursive=True))) == 20
+
+
+@pytest.mark.usefixtures("tree")
+@pytest.mark.parametrize("command", ["cp -rf ~/tree/* ~/new/", "get ~/tree/*/* back/"])
+def test_no_source_costs_a_round_trip_of_its_own(run, home, monkeypatch, command):
+    run("put", "tree", f"{home}/new")
+    serial, send = [], ConnectionPool.send
+
+    def counting(pool, request):
+        if current_thread() is main_thread():
+            serial.append(request)
+        return send(pool, request)
+
+    monkeypatch.setattr(ConnectionPool, "send", counting)
+    run(*command.replace("~", home).split())
+    assert len(serial) < len(NAMES) / 2
+
+
+def test_the_history_of_a_key_is_purged_concurrently_and_each_file_in_order():
+    gate, purged, errors = Gate(IN_FLIGHT), [], Mock()
+
+    def purge(path, version):
+        with gate.passing():
+            if (path, version) == (f"/{NAMES[-1]}", "old"):
+                raise PermissionDenied("refused")
+            purged.append((path, version))
+            return Purged(purged=1, protected=0, denied=0)
+
+    items = [Mock(entry=Mock(path=f"/{name}"), version=version) for name in NAMES for version in ("old", "new")]
+    assert purge_items(Mock(purge=purge), items, errors).purged == len(purged) == len(items) - 2
+    assert gate.peak == IN_FLIGHT
+    assert all(purged.index((f"/{name}", "old")) < purged.index((f"/{name}", "new")) for name in NAMES[:-1])
+    assert [call.args[1] for call in errors.add.mock_calls] == [f"/{NAMES[-1]}"]

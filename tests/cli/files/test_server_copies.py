@@ -113,3 +113,11 @@ def test_a_merge_closes_only_the_top_of_a_new_directory(copy, team):
     team.ann.change(f"{team.home}/docs/new/script", mode=0o755)
     copy(f"{team.home}/docs", team.share)
     assert [team.ann.stat(f"{team.share}/docs/{name}").mode for name in ("new", "new/script")] == [0o700, 0o755]
+
+
+def test_cp_reports_several_directories_in_order(run, team):
+    sources = [f"{team.share}/docs/{number}" for number in range(4)]
+    for source in sources:
+        team.ben.write(f"{source}/secret", b"", private=True)
+    errors = run("cp", "-r", *sources, f"{team.share}/copy/", user="ann", status=4).stderr
+    assert [line.split(": ")[1] for line in errors.splitlines()] == [f"{each}/secret" for each in sources]
