@@ -72,7 +72,7 @@ READS_FILES = ("callfs.config.files", "callfs.config.references")
 USES_TWISTED = ("callfs.web.klein_adapter", "callfs.auth.attempts", "callfs.auth.passwords")
 """Modules in pure folders that need Deferreds or a logger, and are pure otherwise."""
 
-FRONT_END_IMPORTS = {"Filesystem", "Session", "OpenFile", "Listing", "LinkUse", "Handle"}
+FRONT_END_IMPORTS = {"Filesystem", "Session", "OpenFile", "Listing", "LinkUse", "SingleWrite", "Handle"}
 """All that front ends import besides values: the entry point, the session, and the handles that they return."""
 
 COMMANDS_THAT_BUILD_A_NODE = (

@@ -1,7 +1,6 @@
 """The file of an upload in chunks is stored once, whichever nodes try."""
 
 from callfs.errors import MetadataUnavailable, OutcomeUnknown, ResourceLocked
-from callfs.fs.links.single_write import SingleWrite
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.jobs.maintenance.upload_results import delete_expired_results
 from callfs.metadata.buckets.multipart import LINK_RESULTS
@@ -16,8 +15,8 @@ class TestSingleWrite(EngineCase):
         links = self.filesystem.links
         issued = await links.issue(ALICE, "/inbox", 600, LinkTerms(kind=LinkKind.UPLOAD, max_uses=5))
         found = await links.find(issued.token)
-        self.here = SingleWrite(self.filesystem.context, found, "upload")
-        self.elsewhere = SingleWrite(self.make_filesystem().context, found, "upload")
+        self.here = links.single_write(found, "upload")
+        self.elsewhere = self.make_filesystem().links.single_write(found, "upload")
 
     def write_with(self, single):
         async def recheck():

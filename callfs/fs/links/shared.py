@@ -16,6 +16,7 @@ from callfs.fs.history_shortlist import Shortlists
 from callfs.fs.links import browsing, links, passwords
 from callfs.fs.links.allowance import LinkAllowance
 from callfs.fs.links.creator import as_seen_by, closed_for_older_link, is_by_admin, is_lasting
+from callfs.fs.links.single_write import SingleWrite
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.links.use import LinkUse
 from callfs.fs.subtree_ids import FEW_LOOKUPS, ids_within, whole_history
@@ -90,6 +91,15 @@ class SharedLinks:
     def counts_uses(self) -> bool:
         """Whether uses can be claimed. They cannot while the cluster includes nodes of an older version."""
         return self._context.metadata.supports(Feature.FORMAT_2)
+
+    @property
+    def accepts_chunks(self) -> bool:
+        """Whether all nodes understand the records of :meth:`single_write`."""
+        return self._context.metadata.supports(Feature.FORMAT_3)
+
+    def single_write(self, found: FoundLink, upload: str) -> SingleWrite:
+        """Return the write that ends an upload in chunks."""
+        return SingleWrite(self._context, found, upload)
 
     async def issue(
         self,

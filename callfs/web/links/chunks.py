@@ -31,7 +31,6 @@ from callfs.fs.types import FoundLink
 from callfs.fs.uploads.errors import TRANSIENT_ERRORS, upload_not_found
 from callfs.fs.uploads.plan import PARTIAL, UploadPlan
 from callfs.fs.write.spec import Source
-from callfs.metadata.features import Feature
 from callfs.model import UNLIMITED_USES
 from callfs.runtime.deferreds import Mutex
 from callfs.runtime.quantities import size_text
@@ -137,7 +136,7 @@ class LinkChunkResource:
             if (origin := tracing.current()) is not None:  # another node takes the user from it
                 tracing.enter(replace(origin, user=found.creator.user))
             as_creator = replace(request, principal=found.creator, audit=replace(request.audit))
-            single = SingleWrite(self._filesystem.context, found, upload)
+            single = self._filesystem.links.single_write(found, upload)
             try:
                 return await self._continue(request, as_creator, found, upload, single)
             except FileNotFound:
@@ -173,7 +172,7 @@ class LinkChunkResource:
         length = tus.parse_byte_count("Upload-Length", request.header("upload-length"))
         if length > self._max_upload_bytes:
             raise PayloadTooLarge(f"the upload exceeds the limit of {size_text(self._max_upload_bytes)}")
-        if not self._filesystem.context.metadata.supports(Feature.FORMAT_3):  # the last request needs records
+        if not self._filesystem.links.accepts_chunks:
             raise Conflict("uploads in chunks need all nodes to be upgraded; send the file in one request")
         self._filesystem.links.check_available(found)
         spec, path = self._whole.target_of(request, found)
