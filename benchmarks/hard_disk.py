@@ -20,7 +20,7 @@ from benchmarks.subjects import MINIO, Subject, public_minio
 from tests.support.slow_disk import SlowDisk, slow_disk
 
 _SPIN_UP_SECONDS = 8
-_SETTLING_SECONDS = 35
+_SETTLING_SECONDS = 100
 """The time in which a new node finishes its first jobs, and the kernel writes what they have changed."""
 _UPLOADS = 4
 _HEALTH = {MINIO: "/minio/health/live"}

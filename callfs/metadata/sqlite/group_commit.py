@@ -190,7 +190,8 @@ class GroupCommit:
                 self._connection.execute("BEGIN IMMEDIATE")
             before = self._connection.total_changes
             outcomes = self._apply_all(commands)
-            if self._connection.total_changes != before:
+            has_changed = self._connection.total_changes != before
+            if has_changed:
                 self._count_commit()
         except sqlite3.Error as error:
             self._roll_back()
@@ -206,7 +207,8 @@ class GroupCommit:
                 raise _NotCommitted(self._disk.to_client_error(error), error) from error
             unknown = OutcomeUnknown("the metadata store failed while saving this change")
             raise _NotCommitted(unknown, error) from error
-        self._commits_since_checkpoint += 1
+        if has_changed:  # other commits add nothing to the log
+            self._commits_since_checkpoint += 1
         self._previous = self._current
         self._failpoint("metadata.after_commit")
         return outcomes

@@ -13,7 +13,7 @@ import pytest
 from twisted.internet.defer import DeferredList
 from twisted.trial.unittest import TestCase
 
-from callfs.errors import MetadataUnavailable
+from callfs.errors import FileNotFound, MetadataUnavailable
 from callfs.metadata.commands import BeginImport, FinishImport
 from callfs.metadata.interfaces import StoreUnusable
 from tests.contract.metadata_base import failure
@@ -194,12 +194,18 @@ class RestoreTests(SqliteBinding, TestCase):
 
     base_folder = TMPFS
 
-    async def killed(self, backup: Callable[[sqlite3.Connection, Path], object], changes_after: int) -> Path:
+    async def killed(
+        self, backup: Callable[[sqlite3.Connection, Path], object], changes_after: int, was_idle: bool = False
+    ) -> Path:
         """A database as a kill leaves it, with a backup beside it that is older than the last changes."""
         path, make = self.folder() / "callfs.sqlite3", Commands()
         store = await self.opened(path)
         for number in range(30):
             await store.apply(make.create(f"/{number}"))
+        if was_idle:
+            await store.close()
+            await store.open()
+            await failure(store.apply(make.remove("/missing")), FileNotFound)
         connection = sqlite3.connect(path)
         backup(connection, path.with_name("backup"))
         connection.close()
@@ -230,8 +236,8 @@ class RestoreTests(SqliteBinding, TestCase):
 
     async def test_a_copy_by_vacuum(self) -> None:
         """The log is refused, however little has changed since the backup; without it the backup is whole."""
-        for changes_after in (1, 1500):
-            path = await self.killed(vacuumed, changes_after)
+        for changes_after, was_idle in ((1, False), (1500, False), (1, True)):
+            path = await self.killed(vacuumed, changes_after, was_idle)
             shutil.copy(path.with_name("backup"), path)
             with pytest.raises(StoreUnusable, match="a backup is copied over the database") as caught:
                 await self.opened(path)
@@ -263,6 +269,21 @@ def copied(connection: sqlite3.Connection, target: Path) -> None:
     other = sqlite3.connect(target)
     connection.backup(other)
     other.close()
+
+
+class IdleTests(SqliteBinding, TestCase):
+    """A store whose commands change nothing, like those of an idle node's jobs."""
+
+    base_folder = TMPFS
+
+    async def test_no_checkpoint_wakes_the_disk(self):
+        path, make = self.folder() / "callfs.sqlite3", Commands()
+        store = await self.opened(path)
+        await store.apply(make.create("/file"))
+        before = path.read_bytes()
+        for _ in range(130):
+            await failure(store.apply(make.remove("/missing")), FileNotFound)
+        assert path.read_bytes() == before
 
 
 class DamageTests(SqliteBinding, TestCase):
