@@ -150,6 +150,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "slow-rollback": tree_work.measure_slow_rollbacks,
     "second-site": second_site.measure,
     "saves": saves.measure,
+    "released-gets": released.measure_gets,
     "released-puts": released.measure_puts,
     "released-overwrites": released.measure_overwrites,
     "released-sftp": released_sftp.measure,

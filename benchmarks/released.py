@@ -8,10 +8,12 @@ idle machine.
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
 import statistics
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from operator import truediv
@@ -51,6 +53,30 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
         "large download": (partial(_download, source), "ms/GiB"),
     }
     yield from _compare("sqlite", _SMALL | large, directory, extract_release(directory), scale)
+
+
+def measure_gets(directory: Path, scale: Scale) -> Iterator[Figure]:
+    """
+    Measure warm GETs to within about 1%, with both versions loaded at the same time on one core.
+
+    The speed of a virtual core can halve from one second to the next, which alternating rounds do not cancel.
+    """
+    environments, pairs = versions(directory), []
+    core = min(os.sched_getaffinity(0))
+    for _ in range(scale.rounds):
+        with contextlib.ExitStack() as stack:
+            loads = []
+            for name, environment in environments.items():
+                stack.callback(shutil.rmtree, directory / name)
+                load = start_measured("sqlite", directory / name, environment, stack, server={"workers": 1})
+                load.get(_SECONDS, files=1000)
+                os.sched_setaffinity(load.node.pid, {core})
+                loads.append(load)
+            threads = stack.enter_context(ThreadPoolExecutor(len(loads)))
+            get = _SMALL["GET of 1 KiB"][0]
+            new, old = zip(*(list(threads.map(get, loads)) for _ in range(_ROUNDS_PER_PAIR)), strict=True)
+            pairs.append({"new": list(new), "old": list(old)})
+    yield compare_pairs("CPU per GET of 1 KiB, on one core", pairs, "us")
 
 
 def measure_puts(directory: Path, scale: Scale) -> Iterator[Figure]:
