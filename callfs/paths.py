@@ -100,7 +100,7 @@ def from_url(encoded: bytes) -> tuple[str, bool]:
     :raises InvalidPath: as for :func:`canonical`, or the path is not valid UTF-8.
     """
     try:
-        decoded = unquote_to_bytes(encoded).decode("utf-8")
+        decoded = (unquote_to_bytes(encoded) if b"%" in encoded else encoded).decode("utf-8")
     except UnicodeDecodeError:
         raise InvalidPath("the path isn't valid UTF-8") from None
     path = canonical(decoded)

@@ -40,6 +40,7 @@ def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: C
 
     :param now_seconds: a monotonic clock.
     """
+    backend_name = backend.name
 
     def call(name: str, method: Callable[..., Deferred[T]], *args: Any, **kwargs: Any) -> Deferred[T]:
         if name in _NOT_COUNTED:
@@ -48,13 +49,13 @@ def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: C
         started = now_seconds()
         deferred = method(*args, **kwargs)
         if is_settled(deferred):
-            observe(backend.name, operation, now_seconds() - started)
+            observe(backend_name, operation, now_seconds() - started)
         else:
             deferred.addBoth(record, operation, started)
         return deferred.addCallback(instrumented_blob) if name == "stage" else deferred
 
     def record(result: T, operation: str, started: float) -> T:
-        observe(backend.name, operation, now_seconds() - started)
+        observe(backend_name, operation, now_seconds() - started)
         return result
 
     def instrumented_blob(staged: T) -> T:

@@ -14,6 +14,11 @@ from __future__ import annotations
 import math
 import resource
 import threading
+import time
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+T = TypeVar("T")
 
 SPIN_UP_FACTOR = 6
 """How many times its timeout an operation may wait for the disk, which can take 20 seconds to spin up."""
@@ -23,6 +28,7 @@ _SLOW_SECONDS = 0.004
 _STALLED_SECONDS = 0.5
 """A query this slow has waited for the disk, even if its file system does not count reads."""
 _DISTRUST_SECONDS = 60.0
+_RECOUNT_SECONDS = 0.02
 _SPARE_PER_SECOND = 50
 """The rate at which queries go to a thread without a sign of a slow disk. They cost about 0.5% of a core."""
 _MAX_SPARE_SECONDS = 10.0
@@ -36,9 +42,11 @@ class DiskWaits:
     The decision for one database. Times are in seconds on a monotonic clock.
 
     :param is_rotating: whether the database is known to be on a hard disk.
+    :param seconds: that clock.
     """
 
-    def __init__(self, is_rotating: bool, now: float) -> None:
+    def __init__(self, is_rotating: bool, now: float, seconds: Callable[[], float] = time.monotonic) -> None:
+        self._seconds = seconds
         self._slow_until = math.inf if is_rotating else -math.inf
         self._spare_from = now + _AWAKE_SECONDS
 
@@ -51,24 +59,31 @@ class DiskWaits:
         if now >= self._spare_from:
             self._spare_from = max(self._spare_from, now - _MAX_SPARE_SECONDS) + 1 / _SPARE_PER_SECOND
 
-    def note_start(self, now: float) -> None:
-        """Exclude a thread's earlier reads, such as imports, from its next query. Call this on that thread."""
-        if now - getattr(_blocks_read, "counted_at", -math.inf) > _SLOW_SECONDS:  # too costly for every query
-            _blocks_read.counted_at = now
+    def run(self, now: float, query: Callable[..., T], connection: object, args: Sequence[object]) -> T:
+        """Run a query on this thread, and note whether it has waited for the disk."""
+        if now > _blocks_read.recount_at:
+            # Exclude the thread's earlier reads, such as imports. That is too costly for every query.
+            _blocks_read.recount_at = now + _RECOUNT_SECONDS
             _has_read_from_disk()
-
-    def note_query(self, started: float, ended: float) -> None:
-        """Record the duration of a query. Call this on the thread that ran it."""
-        seconds = ended - started
+        result = query(connection, *args)
+        seconds = self._seconds() - now
         if seconds > _SLOW_SECONDS and (_has_read_from_disk() or seconds > _STALLED_SECONDS):
-            self._slow_until = max(self._slow_until, ended + _DISTRUST_SECONDS)
+            self._slow_until = max(self._slow_until, now + seconds + _DISTRUST_SECONDS)
+        return result
 
 
-_blocks_read = threading.local()
+class _BlocksRead(threading.local):
+    """The blocks that a thread had read at its last count."""
+
+    count = 0
+    recount_at = -math.inf
+
+
+_blocks_read = _BlocksRead()
 
 
 def _has_read_from_disk() -> bool:
     """Return whether this thread has read from a disk since its last call. Otherwise it only lacked a core."""
-    before = getattr(_blocks_read, "count", 0)
+    before = _blocks_read.count
     count = _blocks_read.count = resource.getrusage(resource.RUSAGE_THREAD).ru_inblock
     return count != before

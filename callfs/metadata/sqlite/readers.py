@@ -103,18 +103,20 @@ class Readers:
     def _run_timed(self, connection: sqlite3.Connection, query: Query[T], *args: Any) -> T:
         if self._lookups is None:
             return query(connection, *args)
-        self._lookups.waits.note_start(started := time.monotonic())
-        result = query(connection, *args)
-        self._lookups.waits.note_query(started, time.monotonic())
-        return result
+        return self._lookups.waits.run(time.monotonic(), query, connection, args)
 
     def inline(self, query: Query[T], *args: Any) -> Deferred[T]:
         """Run a query that takes microseconds on the reactor thread, unless it may have to wait."""
-        if self._lookups is not None and self.may_wait_for_disk() and not self._closed:
-            self._lookups.waits.note_handoff(time.monotonic())
-            return self._track(self._lookups.jobs.run(self._run, self._run_timed, query, *args), limited=True)
+        if self._closed:
+            return fail(_closed_error())
+        lookups, now = self._lookups, time.monotonic()
+        if lookups is not None and lookups.waits.are_likely(now):
+            lookups.waits.note_handoff(now)
+            return self._track(lookups.jobs.run(self._run, self._run_timed, query, *args), limited=True)
         try:
-            return succeed(self.run_sync(query, *args))
+            if lookups is None:
+                return succeed(query(self._inline, *args))
+            return succeed(lookups.waits.run(now, query, self._inline, args))
         except MetadataUnavailable as error:
             return fail(error)
         except sqlite3.Error as error:

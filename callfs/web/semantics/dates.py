@@ -12,6 +12,7 @@ _MICROSECOND = timedelta(microseconds=1)
 SECOND = 1_000_000
 _DAY_SECONDS = 86_400
 _TWO_DIGITS = tuple(f"{number:02}" for number in range(60))
+_MINUTES = tuple(f"{hour}:{minute}" for hour in _TWO_DIGITS[:24] for minute in _TWO_DIGITS)
 
 # The standard library parses both formats, but also accepts much that is invalid.
 _RFC3339 = re.compile(
@@ -40,7 +41,7 @@ def rfc3339(timestamp: int) -> str:
     """Format a timestamp in UTC, such as ``2026-01-31T08:15:00.000000Z``. The strings sort chronologically."""
     second, microsecond = divmod(timestamp, SECOND)
     day, second = divmod(second, _DAY_SECONDS)
-    return f"{_day(day)[0]}T{_time(second)}.{microsecond:06}Z"
+    return f"{_day(day)[0]}T{_MINUTES[second // 60]}:{_TWO_DIGITS[second % 60]}.{microsecond:06}Z"
 
 
 def parse_rfc3339(text: str) -> int | None:
@@ -60,7 +61,7 @@ def parse_rfc3339(text: str) -> int | None:
 def http_date(timestamp: int) -> str:
     """Format a timestamp, truncated to the second, as an IMF-fixdate (RFC 9110, section 5.6.7)."""
     day, second = divmod(timestamp // SECOND, _DAY_SECONDS)
-    return f"{_day(day)[1]} {_time(second)} GMT"
+    return f"{_day(day)[1]} {_MINUTES[second // 60]}:{_TWO_DIGITS[second % 60]} GMT"
 
 
 @lru_cache(1024)
@@ -68,11 +69,6 @@ def _day(day: int) -> tuple[str, str]:
     """Format a day since 1970 in both formats. It is cached because many files share a day."""
     moment = _EPOCH + timedelta(days=day)
     return moment.isoformat()[:10], format_datetime(moment, usegmt=True)[:16]
-
-
-def _time(second: int) -> str:
-    minute, second = divmod(second, 60)
-    return f"{_TWO_DIGITS[minute // 60]}:{_TWO_DIGITS[minute % 60]}:{_TWO_DIGITS[second]}"
 
 
 def parse_http_date(text: str) -> int | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
 from typing import Annotated
 from urllib.parse import quote
 
@@ -275,13 +276,20 @@ def modified_at(inode: Inode) -> int:
 
 def common_headers(inode: Inode) -> dict[str, str]:
     """Return the headers included in every response about a file or directory."""
+    mode, owner = _shared_values(inode.mode, inode.owner)
     return {
-        "X-CallFS-Type": inode.type.value,
+        "X-CallFS-Type": "directory" if inode.type is InodeType.DIRECTORY else "file",
         "X-CallFS-Size": str(inode.size),
-        "X-CallFS-Mode": mode_text(inode.mode),
-        "X-CallFS-Owner": quote(inode.owner, safe="@"),
+        "X-CallFS-Mode": mode,
+        "X-CallFS-Owner": owner,
         "X-CallFS-MTime": rfc3339(inode.mtime),
     }
+
+
+@lru_cache(1024)
+def _shared_values(mode: int, owner: str) -> tuple[str, str]:
+    """Format the header values that many files share."""
+    return mode_text(mode), quote(owner, safe="@")
 
 
 def validators(inode: Inode) -> dict[str, str]:

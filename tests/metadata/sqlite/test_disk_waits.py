@@ -1,6 +1,5 @@
 """The decision whether a short query may run on the reactor thread."""
 
-import threading
 from types import SimpleNamespace
 
 from callfs.metadata.sqlite import disk_waits
@@ -31,23 +30,25 @@ def test_few_queries_go_to_a_thread_and_many_do_not():
 
 
 def test_a_stalled_query_starts_a_minute_of_distrust():
-    waits = DiskWaits(False, 0)
-    waits.note_query(1, 1.001)
+    waits = DiskWaits(False, 0, iter((1.001, 3)).__next__)
+    waits.run(1, lambda _: None, None, ())
     assert not waits.are_likely(2)
-    waits.note_query(2, 3)
+    waits.run(2, lambda _: None, None, ())
     assert handoffs(waits, 3, 60, 1000) == 60_000
     assert handoffs(waits, 64, 10, 1000) < 1100
 
 
 def test_a_slow_query_starts_distrust_only_if_it_has_read_from_the_disk(monkeypatch):
-    usage, waits = SimpleNamespace(ru_inblock=800), DiskWaits(False, 0)
+    usage, waits = SimpleNamespace(ru_inblock=800), DiskWaits(False, 0, iter((1.01, 2.01, 3.01)).__next__)
     monkeypatch.setattr(disk_waits, "resource", SimpleNamespace(getrusage=lambda _: usage, RUSAGE_THREAD=None))
-    monkeypatch.setattr(disk_waits, "_blocks_read", threading.local())
+    monkeypatch.setattr(disk_waits, "_blocks_read", disk_waits._BlocksRead())
+
+    def read(_, blocks):
+        usage.ru_inblock += blocks
+
     for started, blocks in ((1, 0), (2, 0), (3, 8)):
         usage.ru_inblock += 8  # the thread reads something else between queries
-        waits.note_start(started)
-        usage.ru_inblock += blocks
-        waits.note_query(started, started + 0.01)
+        waits.run(started, read, None, (blocks,))
         assert waits.are_likely(started + 0.5) == bool(blocks)
 
 
