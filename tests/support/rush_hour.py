@@ -67,5 +67,7 @@ def rush_hour(
         }
         sign_ins = [browsers.submit(request, "POST", "/v1/login", credentials, None) for _ in range(SIGN_INS)]
         assert [each.result() for each in sign_ins] == [201] * SIGN_INS
-        assert request("PUT", "/v1/files/fast", content) == 201
+        # Windows and larger buffers can fill the slow user's share. A further transfer of that user then waits.
+        user = "alice" if front_end is SlowHTTP1 else "bob"
+        assert request("PUT", "/v1/files/fast", content, user) == 201
         yield {view: status.result() for view, status in views.items()}
