@@ -24,12 +24,16 @@ class ReceiveWindow:
 
     :param minimum_bytes: the initial size, which is not counted as spare memory.
     :param seconds: a monotonic clock.
+    :param may_idle: see :meth:`callfs.runtime.transfer_memory.TransferMemory.take_spare`.
     :ivar size: the sum of the sender's credit, the data that has not been read, and ``unannounced``.
     :ivar unannounced: credit that is held back, so that fewer updates are sent. It is negative while the sender
         still has credit from before :meth:`reset`.
     """
 
-    def __init__(self, memory: TransferMemory, seconds: Callable[[], float], minimum_bytes: int) -> None:
+    def __init__(
+        self, memory: TransferMemory, seconds: Callable[[], float], minimum_bytes: int, may_idle: bool = False
+    ) -> None:
+        self._may_idle = may_idle
         self.size = self._minimum_bytes = minimum_bytes
         self.unannounced = 0
         self._memory = memory
@@ -50,7 +54,7 @@ class ReceiveWindow:
 
     def grow(self, count: int) -> int:
         """Grow by up to ``count`` bytes, and return the growth."""
-        taken = self._memory.take_spare(count)
+        taken = self._memory.take_spare(count, self._may_idle)
         self.size += taken
         self.unannounced += taken
         return taken

@@ -147,14 +147,16 @@ class TransferMemory:
             with suppress(OSError):  # the connection has just been closed
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 2 * self.buffer_bytes)
 
-    def take_spare(self, count: int) -> int:
+    def take_spare(self, count: int, may_idle: bool = False) -> int:
         """
         Take up to ``count`` bytes for an optional buffer, such as a larger window, and return the amount taken.
 
         Only the first half of the memory is spare. A stalled sender never returns its window, so all such buffers
         together get only a quarter. Return the memory with :meth:`return_spare`.
+
+        :param may_idle: whether the holder can stay idle for days, like a mount. It leaves half of that to others.
         """
-        share = max(self.limit_bytes // 4, _MIN_SPARE_BYTES)
+        share = max(self.limit_bytes // 4, _MIN_SPARE_BYTES) // (2 if may_idle else 1)
         taken = max(0, min(count, self.limit_bytes // 2 - self.used_bytes, share - self._spare_bytes))
         self.used_bytes += taken
         self._spare_bytes += taken

@@ -33,7 +33,7 @@ class SessionMemory:
     ) -> None:
         self._memory = memory
         self._connection = connection
-        self._window = ReceiveWindow(memory, seconds, MIN_WINDOW_BYTES)
+        self._window = ReceiveWindow(memory, seconds, MIN_WINDOW_BYTES, may_idle=True)
         self._transfer: ExitStack | None = None
         self._is_writing = False
 
@@ -42,7 +42,9 @@ class SessionMemory:
         if has_files and self._transfer is None:
             self._transfer = ExitStack()
             self._transfer.enter_context(self._memory.stream())
-            self._transfer.callback(self._memory.return_spare, self._memory.take_spare(TRANSFER_BYTES))
+            self._transfer.callback(
+                self._memory.return_spare, self._memory.take_spare(TRANSFER_BYTES, may_idle=True)
+            )
             self._memory.limit_unsent(self._connection)
         elif not has_files and self._transfer is not None:
             self._transfer.close()

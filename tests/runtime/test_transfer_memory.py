@@ -137,6 +137,11 @@ class TestTransferMemory(SynchronousTestCase):
         memory.take_spare(memory.limit_bytes)
         assert sum(memory.reserve("alice").called for _ in range(400)) == 200
 
+    def test_idle_mounts_leave_windows_for_uploads(self):
+        memory = TransferMemory(400 * TRANSFER_BYTES)
+        assert memory.take_spare(memory.limit_bytes, may_idle=True) == 50 * TRANSFER_BYTES
+        assert memory.take_spare(memory.limit_bytes) == 50 * TRANSFER_BYTES
+
     def test_buffers_shrink(self):
         streams = [self.memory.stream() for _ in range(100)]
         assert self.memory.buffer_bytes == self.memory.queue_bytes == MAX_BUFFER_BYTES
