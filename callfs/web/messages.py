@@ -54,8 +54,8 @@ class Body(Protocol):
         """
 
 
-async def _reserve_nothing(_response: Response) -> None:
-    pass
+async def _reserve_nothing(_response: Response) -> bool:
+    return False
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -70,8 +70,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     :param secure: whether the connection to the client uses TLS.
     :param headers: the headers by lowercase name. The values of a repeated header are joined with ``, ``.
     :param parameters: the decoded query parameters. For a repeated name, the last value wins.
-    :param reserve_memory: waits for the memory to send a response. The transport does this itself, so only a route
-        that reads content before it responds has to call it.
+    :param reserve_memory: waits for the memory to send a response, and returns whether it had to. The transport
+        does this itself, so only a route that reads content before it responds has to call it.
     """
 
     method: str
@@ -87,7 +87,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     parameters: Mapping[str, str]
     body: Body
     audit: AuditDetails = msgspec.field(default_factory=AuditDetails)
-    reserve_memory: Callable[[Response], Awaitable[None]] = _reserve_nothing
+    reserve_memory: Callable[[Response], Awaitable[bool]] = _reserve_nothing
 
     def header(self, name: str) -> str | None:
         """Return the value of a header. The name is case-insensitive."""

@@ -1,6 +1,7 @@
 """A node stays within its memory budget."""
 
 import contextlib
+import json
 import random
 import re
 from concurrent.futures import ThreadPoolExecutor
@@ -116,13 +117,19 @@ def test_visitors_of_a_link_do_not_block_its_creator(start_daemon):
 
 
 def test_a_waiting_download_does_not_occupy_its_link(start_daemon):
-    """It has read no content and claimed no use, so a small request can still take the only use."""
+    """It has read no content and claimed no use, so a small request can take the only use. It can be revoked."""
     node = start_daemon({"limits": {**SMALLEST["limits"], "download_burst": 100}})
     content = random.Random(0).randbytes(300_000)
     with contextlib.closing(node.client()) as alice, contextlib.closing(node.client(None)) as visitor:
         alice.request("PUT", "/v1/files/file", content)
         link = new_link(alice, "/file", kind=None)
-        with contextlib.ExitStack() as stack:
+        order = json.dumps({"path": "/file", "expiry_seconds": 600, "max_uses": 0}).encode()
+        revoked = alice.request("POST", "/v1/links/generate", order).json()
+        (revoked_id,) = (
+            each["id"] for each in alice.request("GET", "/v1/links").json()["links"] if not each["max_uses"]
+        )
+        kept = alice.request("POST", "/v1/links/generate", order).json()
+        with visitor.connect() as refused, visitor.connect() as served, contextlib.ExitStack() as stack:
             for user, count in (("alice", ADMITTED), ("bob", FEW_TRANSFERS), ("carol", FEW_TRANSFERS)):
                 slow = stack.enter_context(SlowTransfers(node.port, {"Authorization": f"Bearer {node.keys[user]}"}))
                 expected = gauge(node, "callfs_open_uploads") + count
@@ -133,6 +140,12 @@ def test_a_waiting_download_does_not_occupy_its_link(start_daemon):
                 waiting.send_request("GET", link, {})
                 eventually(lambda: gauge(node, "callfs_waiting_transfers") == 1, what="a waiting download")
                 assert visitor.request("GET", link, headers={"Range": "bytes=0-9"}).body == content[:10]
+                refused.send_request("GET", f"/download/{revoked['token']}", {})
+                served.send_request("GET", f"/download/{kept['token']}", {})
+                eventually(lambda: gauge(node, "callfs_waiting_transfers") == 3, what="the other downloads")
+            assert alice.request("DELETE", f"/v1/links/{revoked_id}").status == 204
+            stack.close()
+            assert (refused.read_answer().status, served.read_answer().body) == (404, content)
 
 
 def test_sftp_windows_fit_into_the_spare_memory(start_daemon):

@@ -88,14 +88,17 @@ class LinkTransfers:
         try:
             response = self._content(request, opened)
             assert isinstance(response.body, BlobBody)
-            await request.reserve_memory(response)  # a waiting download holds neither content nor a use
-            await prepare_body(response.body)
-            delivery = _delivery(response.body, opened.inode.size)
-            use = await self._links.begin_use(found, delivery)
+            if not await request.reserve_memory(response):  # a waiting download holds neither content nor a use
+                await prepare_body(response.body)
+                delivery = _delivery(response.body, opened.inode.size)
+                use = await self._links.begin_use(found, delivery)
+                return self._track_use(response, use, delivery.has_last_byte)
         except BaseException:
             opened.reader.close()
             raise
-        return self._track_use(response, use, delivery.has_last_byte)
+        # The link or the file may have gone during the wait. The second pass has its memory.
+        opened.reader.close()
+        return await self._send_file(request, await self._links.find(request.captured["token"]))
 
     async def _archive(self, request: Request, found: FoundLink, directory: Inode) -> Response:
         """Return an archive of the files that the link shows."""

@@ -106,6 +106,7 @@ class Exchange:
         self._cancellable = False
         self._upgraded: Upgraded | None = None
         self._reservation: Reservation | None = None
+        self._has_waited = False
 
     def start(self) -> None:
         """Start handling the request. The headers are complete, but the body may still be arriving."""
@@ -163,7 +164,7 @@ class Exchange:
                 return
         except Exception as error:
             response = self._response_for_exception(error)
-        if body_was_complete and not self._is_long_poll:
+        if body_was_complete and not (self._is_long_poll or self._has_waited):
             seconds = self.site.clock.seconds() - self._started_at
             report_if_slow(self.site, self.head.method, self.route, seconds, self.request_id, self.user)
         if response is not None:
@@ -269,11 +270,19 @@ class Exchange:
         with nullcontext() if self._reservation is None else self.site.memory.stream():
             await send(self._transport, head, self.site.memory)
 
-    async def _reserve_memory(self, response: Response) -> None:
-        """Reserve a response's memory, once. File content waits, unless it is small or another node needs it."""
-        if self._reservation is None and (cost := memory_cost(response)):
-            client = ("download", self.user) if self.user else Visitor("download", self.client_address)
-            self._reservation = await self.site.memory.reserve(client, cost, may_wait=self.user != INTERNAL_USER)
+    async def _reserve_memory(self, response: Response) -> bool:
+        """
+        Reserve a response's memory, once, and return whether it had to wait.
+
+        File content waits, unless it is small or another node needs it.
+        """
+        if self._reservation is not None or not (cost := memory_cost(response)):
+            return False
+        client = ("download", self.user) if self.user else Visitor("download", self.client_address)
+        reserving = self.site.memory.reserve(client, cost, may_wait=self.user != INTERNAL_USER)
+        self._has_waited = not reserving.called
+        self._reservation = await reserving
+        return self._has_waited
 
     def _release_memory(self) -> None:
         if self._reservation is not None:
