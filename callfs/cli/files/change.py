@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, closing, suppress
 from functools import partial
 from itertools import groupby
+from pathlib import PurePosixPath
 from posixpath import normpath
 
 import click
@@ -104,20 +105,42 @@ def cp(
             if not root.is_directory or (copy := copies.copy(source, destination)) is None:
                 return [prepare(None)]
             if copy.result.is_unfinished:
-                return [partial(copy.report, pool), lambda: prepare(copy.result)()]
-            return [partial(copy.report, pool)]
+                return [partial(copies.report, copy), lambda: prepare(copy.result)()]
+            return [partial(copies.report, copy)]
 
+        is_serial = _has_overlap(pairs)
         with TransferPool(jobs, failures) as pool:
-            for source, steps in attempt_all(
-                partial(begin, ServerCopies(servers, pool, share=share)),
-                pairs,
-                pool.report_error,
-                paths=lambda each: [each.key, pairs[each].key],
-                jobs=pool.jobs,
-            ):
-                with pool.continuing(source.path):
-                    for step in steps:
-                        step()
+            copies = ServerCopies(servers, pool, share=share)
+            begun = attempt_all(
+                partial(begin, copies), pairs, pool.report_error, jobs=1 if is_serial else pool.jobs
+            )
+            with copies.naming_unreported(), closing(begun):
+                for source, steps in begun:
+                    with pool.continuing(source.path):
+                        for step in steps:
+                            step()
+                    if is_serial:
+                        pool.drain()
+
+
+def _has_overlap(pairs: dict[RemotePath, RemotePath]) -> bool:
+    """Return whether a destination equals, contains or lies inside another pair's source or destination."""
+    readers: dict[str, set[RemotePath]] = {}
+    writers: dict[str, set[RemotePath]] = {}
+    for source, destination in pairs.items():
+        readers.setdefault(source.key, set()).add(source)
+        writers.setdefault(destination.key, set()).add(source)
+
+    def has_other(users: dict[str, set[RemotePath]], path: RemotePath, source: RemotePath) -> bool:
+        at_or_above = (path.key, *map(str, PurePosixPath(path.key).parents))
+        return any(user != source for each in at_or_above for user in users.get(each, ()))
+
+    return any(
+        has_other(writers, source, source)
+        or has_other(writers, destination, source)
+        or has_other(readers, destination, source)
+        for source, destination in pairs.items()
+    )
 
 
 def _is_inside(servers: Servers, remote: RemotePath, directory: RemotePath) -> bool:

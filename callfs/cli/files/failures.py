@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import ssl
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from operator import attrgetter
 from typing import NoReturn, TypeVar
@@ -138,7 +138,7 @@ def attempt_all(
     label: Callable[[T], str] = attrgetter("path"),
     paths: Callable[[T], Iterable[str]] = lambda _: (),
     jobs: int = IN_FLIGHT,
-) -> Iterator[tuple[T, R]]:
+) -> Generator[tuple[T, R], None, None]:
     """
     Call a function for each item concurrently, and yield the items that succeed with their results, in order.
 

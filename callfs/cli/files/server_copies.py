@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 
@@ -55,6 +57,23 @@ class ServerCopies:
         self._pool = pool
         self._share = share
         self._slots = threading.Semaphore(_MAX_COPIES)
+        self._unreported: set[str] = set()
+        """The paths of the copies that the server may have started, until their turn to be reported."""
+
+    @contextmanager
+    def naming_unreported(self) -> Iterator[None]:
+        """Add the copies that an error leaves unreported to its message. No copy may outlast the block."""
+        try:
+            yield
+        except Exception as error:
+            if self._unreported:
+                error.add_note(f"these copies may be incomplete: {', '.join(sorted(self._unreported))}")
+            raise
+
+    def report(self, copy: FinishedCopy) -> None:
+        """Report a copy in its turn; see :meth:`FinishedCopy.report`."""
+        self._unreported.discard(copy.target.path)
+        copy.report(self._pool)
 
     def copy(self, source: RemotePath, target: RemotePath) -> FinishedCopy | None:
         """Copy a directory. Return ``None`` if the server cannot, for example because the target exists."""
@@ -63,8 +82,10 @@ class ServerCopies:
             return None
         leaves_home_or_share = not self._share and client._copy_intent(source.path, target.path) == SOURCE
         with self._slots:
+            self._unreported.add(target.path)
             result = self._run(client, source, target)
         if result is None:
+            self._unreported.discard(target.path)
             return None
         is_shared = leaves_home_or_share and client.exists(target.path) and not client.stat(target.path).is_private
         # The new directories have no grants, so those that are not private all have the same readers.

@@ -113,6 +113,7 @@ def get(
         )
         similar: dict[str, list[str]] = {}
         writes = LocalWrites()
+        has_overlap = not all(remote.name for remote in remotes)  # a source without a name fills TARGET itself
 
         def look_up(remote: RemotePath) -> tuple[RemoteTree, Item]:
             opened = servers.open_tree(remote, will_walk=has_several)
@@ -123,8 +124,9 @@ def get(
             for remote, (source, root) in attempt_all(look_up, remotes, pool.report_error, jobs=pool.jobs):
                 with pool.continuing(remote.path):
                     earlier = similar.setdefault(fold(remote.name), [])
-                    if earlier:
+                    if earlier or (has_overlap and remote != remotes[0]):
                         pool.drain()
+                    if earlier:
                         _check_distinct(destination, remote.name, earlier)
                     earlier.append(remote.name)
                     _get(servers, remote, source, root, destination, target_is_directory, pool, options, writes)

@@ -1,11 +1,13 @@
 """``callfs cp`` and fsspec have the server copy a directory to a new path."""
 
 from contextlib import closing
+from dataclasses import replace
+from threading import Barrier
 
 import pytest
 
 from callfs.cli import interrupt
-from callfs.client import Client
+from callfs.client import Client, InsufficientStorage
 from callfs.client.fsspec_adapter import CallFSFileSystem
 from callfs.client.tree_copies import TreeCopy
 from tests.cli.files.test_team import team
@@ -121,3 +123,34 @@ def test_cp_reports_several_directories_in_order(run, team):
         team.ben.write(f"{source}/secret", b"", private=True)
     errors = run("cp", "-r", *sources, f"{team.share}/copy/", user="ann", status=4).stderr
     assert [line.split(": ")[1] for line in errors.splitlines()] == [f"{each}/secret" for each in sources]
+
+
+def test_the_last_of_overlapping_sources_wins(run, files, home, tmp_path):
+    files.write(f"{home}/a/b/x", bytes(2_000_000))
+    files.write(f"{home}/b/x", b"last")
+    files.mkdir(f"{home}/dst")
+    run("cp", "-rf", f"{home}/a/.", f"{home}/b", f"{home}/dst/")
+    assert files.read(f"{home}/dst/b/x") == b"last"
+    run("get", f"{home}/a/.", f"{home}/b", f"{tmp_path}/back/")
+    assert (tmp_path / "back/b/x").read_bytes() == b"last"
+
+
+def test_a_source_includes_what_an_earlier_one_has_added(run, files, home):
+    files.write(f"{home}/src/a/b/new", b"x")
+    files.write(f"{home}/dst/a/b/old", b"x")
+    run("cp", "-rf", f"{home}/src/a", f"{home}/dst/a/b", f"{home}/dst/")
+    assert names(files, f"{home}/dst/b") == ["/new", "/old"]
+
+
+def test_a_fatal_error_names_the_later_copies_that_had_started(run, files, home, monkeypatch):
+    for name in "ab":
+        files.write(f"{home}/{name}/f", b"x")
+    wait, both_started = TreeCopy.wait, Barrier(2, timeout=20)
+
+    def without_space(copy, progress):
+        both_started.wait()
+        return replace(wait(copy, progress), skipped=1, problems=[("/f", InsufficientStorage("no space"))])
+
+    monkeypatch.setattr(TreeCopy, "wait", without_space)
+    errors = run("cp", "-r", f"{home}/a", f"{home}/b", f"{home}/dst/", status=1).stderr
+    assert f"these copies may be incomplete: {home}/dst/b\n" in errors
