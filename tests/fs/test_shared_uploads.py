@@ -306,9 +306,9 @@ class TestQuotas(EarlyCase):
         def planned(length, path, **options):
             return replace(plan(length, path, **options), user=self.user.user)
 
-        def send(offset, size):
+        def send(offset, size, is_declared=True):
             feed = body(bytes(size))
-            feed.declared_length = size
+            feed.declared_length = size if is_declared else None
             return self.uploads.receive(self.user, visitors.id, offset, feed)
 
         visitors = await self.uploads.create(self.user, planned(90, "", sub="link", concat="partial"))
@@ -316,6 +316,7 @@ class TestQuotas(EarlyCase):
         await self.refused(QuotaExceeded, self.uploads.create(self.user, planned(91, "/a")))
         await self.uploads.create(self.user, planned(80, "/a"))
         await self.refused(QuotaExceeded, send(10, 11))
+        await self.refused(QuotaExceeded, send(10, 11, is_declared=False))
         await send(10, 10)
 
     async def test_a_completion_is_refused_before_the_join(self):

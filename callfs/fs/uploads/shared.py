@@ -276,7 +276,8 @@ class SharedUploads:
                 command = DeclareLength(at=context.now(), upload_id=upload.id, offset=offset, length=length)
                 upload, plan = _upload_of(await context.metadata.apply(command)), declared
             if plan.is_through_link:  # its length is not reserved
-                check = partial(self._check_quotas, principal, plan, body.declared_length or 0)
+                size = plan.length - offset if body.declared_length is None else body.declared_length
+                check = partial(self._check_quotas, principal, plan, size)
                 await with_room(context, check, principal.user, upload.id, is_new_shared=True)
             expiry_seconds = plan.expiry_seconds(self._expiry_seconds)
             append = Append(context, principal, upload, plan.length, body, checksum, expiry_seconds)
