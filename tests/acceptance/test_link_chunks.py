@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from callfs.client import Client
-from callfs.fs.uploads.claims import CLAIM_SECONDS
+from callfs.fs.links.use import CLAIM_SECONDS
 from tests.acceptance.test_crash import SIGKILLED, start_failing
 from tests.support import tus
 from tests.support.cluster import at_once, running_cluster
@@ -101,10 +101,10 @@ def test_a_repeated_last_request_stores_one_file(daemon, alice, nobody, home):
 @pytest.mark.full
 @pytest.mark.parametrize("step", ["write.before_command", "write.after_command"])
 def test_a_last_request_that_is_repeated_after_a_crash_stores_one_file(start_daemon, step):
-    node = start_daemon()
+    node = start_daemon({"limits": {"download_burst": 10_000}})
     with closing(node.client("alice")) as alice, closing(node.client(None)) as visitor:
         alice.stored("/inbox/f", b"mine")
-        url = begun(visitor, f"{new_link(alice, '/inbox')}/f?rename=true", 1)
+        url = begun(visitor, f"{new_link(alice, '/inbox', max_uses=1)}/f?rename=true", 1)
         add(visitor, url, 0, b"x")
     node.terminate()
     start_failing(node, step)
@@ -116,6 +116,7 @@ def test_a_last_request_that_is_repeated_after_a_crash_stores_one_file(start_dae
     with closing(node.client("alice")) as alice:
         assert (stored["name"], alice.names("/inbox")) == ("f (2)", ["f", "f (2)"])
         assert alice.request("GET", tus.UPLOADS).json()["uploads"] == []
+    eventually(lambda: finish_alone(node, url).status == 410)
 
 
 def finish_alone(daemon, url):

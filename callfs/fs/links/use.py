@@ -54,13 +54,14 @@ class LinkUse:
 
     :param token_hash: the hash that identifies the link.
     :param delivery: the part of a file that is sent. Without it, only a completed transfer counts, as one use.
+    :ivar claim_id: the ID of the transfer's claim.
     """
 
     def __init__(self, context: FileContext, token_hash: bytes, delivery: Delivery | None = None) -> None:
         self._delivery = delivery
         self._context = context
         self._token_hash = token_hash
-        self._id = context.token_bytes(_CLAIM_BYTES).hex()
+        self.claim_id = context.token_bytes(_CLAIM_BYTES).hex()
         self._poll_timer: IDelayedCall | None = None
         self._renewed_at = self._progressed_at = context.clock.seconds()
         self._transfer: Transfer | None = None
@@ -90,7 +91,7 @@ class LinkUse:
         now = self._context.credential_time()
         until_at = now + microseconds(CLAIM_SECONDS)
         claim = Claim(
-            self._id, self._context.settings.instance_id, until_at, self._is_stalled, self._progress() or UNSET
+            self.claim_id, self._context.settings.instance_id, until_at, self._is_stalled, self._progress() or UNSET
         )
         await self._context.metadata.apply(ClaimLink(at=now, token_hash=self._token_hash, claim=claim))
 
@@ -142,11 +143,16 @@ class LinkUse:
         """
         if self._ended:
             return
+        self.abandon()
+        settling = self._lock.run(self._settle, completed, self._progress())
+        self._context.background.shield(settling).addErrback(_log_settle_failure)
+
+    def abandon(self) -> None:
+        """End the transfer, and leave its claim to expire or to be settled by a later request."""
         self._ended = True
         if self._poll_timer is not None:
             self._poll_timer.cancel()
-        settling = self._lock.run(self._settle, completed, self._progress())
-        self._context.background.shield(settling).addErrback(_log_settle_failure)
+            self._poll_timer = None
 
     @returns_deferred
     async def _settle(self, completed: bool, delivery: Delivery | None) -> None:
@@ -156,7 +162,7 @@ class LinkUse:
             command = SettleClaim(
                 at=context.credential_time(),
                 token_hash=self._token_hash,
-                claim_id=self._id,
+                claim_id=self.claim_id,
                 used=completed,
                 delivery=delivery,
             )

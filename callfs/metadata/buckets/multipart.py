@@ -98,6 +98,8 @@ class LinkResult(msgspec.Struct, frozen=True):
     :param inode_id: the ID of the file. It exists only if the attempt has succeeded.
     :param path: the file's path, in which / is the link's directory.
     :param is_confirmed: whether the attempt is known to have succeeded.
+    :param claim_id: the claim on one of the link's uses, if they are limited.
+    :param unresolved: the earlier attempts whose commands may still take effect, oldest first.
     """
 
     at: int
@@ -105,6 +107,8 @@ class LinkResult(msgspec.Struct, frozen=True):
     path: str
     size: int
     is_confirmed: bool = False
+    claim_id: str | None = None
+    unresolved: tuple[LinkResult, ...] = ()
 
 
 LINK_RESULTS = RecordKind("job/received", LinkResult)

@@ -15,6 +15,8 @@ from callfs.errors import (
     BadRequest,
     Conflict,
     FileAlreadyExists,
+    LinkUsed,
+    OutcomeUnknown,
     ParentNotADirectory,
     PermissionDenied,
     ResourceLocked,
@@ -129,17 +131,28 @@ class LinkUploadResource:
         spec, path = self.target_of(request, found)
         recheck = partial(self._links.check_creator, found)
         session = self._filesystem.session(found.creator, recheck)
-        use = await self._links.begin_use(found)
+        try:
+            use = await self._links.begin_use(found)
+        except LinkUsed:
+            if single is None:
+                raise
+            # The claim may be that of an attempt that crashed. If the link is used up, admit() refuses the retry.
+            raise ResourceLocked("the link is currently in use; retry shortly") from None
         stored = False
         try:
             with masked_conflicts():
                 if single is not None:
-                    inode = (await single.write(path, spec, source, recheck, wants_rename(request))).inode
+                    claim_id = None if use is None else use.claim_id
+                    inode = (await single.write(path, spec, source, recheck, wants_rename(request), claim_id)).inode
                 elif wants_rename(request):
                     inode = (await session.write_under_free_name(path, spec, source)).inode
                 else:
                     inode = (await session.write(path, spec, source)).inode
             stored = True
+        except OutcomeUnknown:
+            if single is not None and use is not None:
+                use.abandon()  # the retry counts the use if it finds the file
+            raise
         finally:
             if use is not None:
                 use.end(completed=stored)
