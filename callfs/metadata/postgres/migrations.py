@@ -124,7 +124,7 @@ def prepare(
     if version != latest:
         _upgrade(connection, token_bytes, scripts, expected_id)
     if not read_only:
-        indexes.add_missing(connection, is_in_use=version == latest)
+        indexes.add_missing(connection, is_in_use=version != 0)
     store_id, import_id = connection.execute("SELECT id, import_id FROM callfs_store").fetchall()[0]
     (schema,) = connection.execute(
         "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = 'callfs_tree'::regclass"

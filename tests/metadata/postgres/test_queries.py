@@ -152,6 +152,19 @@ def test_a_store_gets_its_missing_indexes_without_a_new_schema() -> None:
         assert queries.select(connection, Selection.TRASH, None, 10) == []
 
 
+def test_indexes_are_built_concurrently_after_a_schema_upgrade() -> None:
+    """Only a concurrent build gets past a writer's lock, far enough to leave an invalid index."""
+    dsn = shared_server().new_schema()
+    with psycopg.connect(dsn, autocommit=True) as connection, psycopg.connect(dsn) as other_node:
+        prepare_session(connection, 10)
+        prepare(connection, secrets.token_bytes, migrations())
+        connection.execute("DROP INDEX callfs_inodes_of_trash; SET lock_timeout = 50")
+        other_node.execute("LOCK TABLE callfs_tree IN ROW EXCLUSIVE MODE")
+        prepare(connection, secrets.token_bytes, [*migrations(), (len(migrations()) + 1, "SELECT 1")])
+        query = "SELECT indisvalid FROM pg_index WHERE indexrelid = to_regclass('callfs_inodes_of_trash')"
+        assert connection.execute(query).fetchall() == [(False,)]
+
+
 @pytest.mark.parametrize("name", PAGES)
 def test_a_page_is_read_in_order(connection: psycopg.Connection[Any], name: str) -> None:
     """A page costs what it shows: nothing is sorted."""
