@@ -7,11 +7,9 @@ ID does, so a list walks the trees unless they are far larger than the number of
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import Sequence
 
 from callfs import paths
-from callfs.grants import settings_of
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode
@@ -23,38 +21,23 @@ _ENTRIES_PER_LOOKUP = 8
 _PAGE_SIZE = 1000
 
 
-class SubtreeIds(NamedTuple):
-    """The IDs of the entries of some trees, and of those among them that have grants."""
-
-    all: set[str]
-    with_grants: set[str]
-
-    def add(self, inodes: Iterable[Inode]) -> None:
-        """Include some entries."""
-        for inode in inodes:
-            self.all.add(inode.id)
-            if inode.is_directory and settings_of(inode).grants:
-                self.with_grants.add(inode.id)
-
-
 async def whole_history(metadata: IMetadataStore) -> list[Inode]:
     """Return the directories with all retained entries."""
     return [top for path in HIDDEN_DIRECTORIES if (top := await metadata.get(path)) is not None]
 
 
-async def ids_within(metadata: IMetadataStore, tops: Sequence[Inode], lookups: int) -> SubtreeIds | None:
+async def ids_within(metadata: IMetadataStore, tops: Sequence[Inode], lookups: int) -> set[str] | None:
     """Return the IDs of some inodes and their descendants, or ``None`` if that costs more than ``lookups`` do."""
-    found, directories = SubtreeIds(set(), set()), [each for each in tops if each.is_directory]
+    found, directories = {each.id for each in tops}, [each for each in tops if each.is_directory]
     if len(directories) > lookups:
         return None
-    found.add(tops)
     for top in directories:
         after = ""
         while page := await metadata.walk_below(top.id, after, _PAGE_SIZE):
-            found.add(page)
+            found.update(each.id for each in page)
             # A walk does not enter a directory whose path is too long.
             is_too_deep = any(each.is_directory and paths.is_too_long(each.path) for each in page)
-            if is_too_deep or len(found.all) > lookups * _ENTRIES_PER_LOOKUP:
+            if is_too_deep or len(found) > lookups * _ENTRIES_PER_LOOKUP:
                 return None
             after = page[-1].path
     return found

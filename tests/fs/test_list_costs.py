@@ -101,18 +101,17 @@ class TestListCosts(HistoryCase):
         await self.link("/d/file")
         assert await self.linked("/d") == ["/d/file"]
 
-    async def test_ways_in_to_the_trash(self):
-        async def share(path):
-            await self.link(f"{path}/file")
-            await self.grant(path, "user:bob", Level.READ)
-            await self.remove(path)
-
-        async def listing():
-            ways = await ways_in.TrashAccess(self.filesystem.context, self.links).ways_in(ADMIN, "/d")
-            return [(each.kind, each.path) for each in ways]
-
-        await share("/d/gone")
-        await self.check(share, listing, [("grant", "/d/gone"), ("link", "/d/gone/file")])
+    async def test_ways_in_to_the_trash_of_a_directory_that_has_forgotten_a_former_path(self):
+        self.patch(lineage, "MAX_FORMER_PATHS", 2)
+        await self.link("/a/0/linked", 7200)
+        await self.remove("/a/0/linked")
+        for number in range(3):
+            await self.deleted(f"/a/{number}/gone-{number}")
+            await self.move(f"/a/{number}", f"/a/{number + 1}")
+        await self.put("/b/live")
+        await self.move("/a/3", "/b/d")
+        ways = await ways_in.TrashAccess(self.filesystem.context, self.links).ways_in(ADMIN, "/b")
+        assert [(each.kind, each.path) for each in ways] == [("link", "/b/d/linked")]
 
     async def test_shared_with_me(self):
         async def share(path, subject="user:bob"):

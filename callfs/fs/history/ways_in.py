@@ -17,7 +17,6 @@ from callfs.fs.context import FileContext
 from callfs.fs.grants import reported_principal
 from callfs.fs.history.stranded_owners import stranded_owners
 from callfs.fs.history_items import FoundItem, ItemReader
-from callfs.fs.history_shortlist import Shortlists
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.subtree_ids import FEW_LOOKUPS, ids_within, whole_history
 from callfs.grants import ANYONE, USER, check_subject, settings_of, subjects_of
@@ -31,9 +30,6 @@ from callfs.publishing import publication_of
 from callfs.runtime.in_flight import map_in_order
 
 WayKind = Literal["grant", "link", "policy", "acl", "private", "owner"]
-
-_WALK_LOOKUPS = 2000
-"""The number of lookups that a walk of a path's deleted trees may cost, before all links and grants are read."""
 
 
 @dataclass(frozen=True)
@@ -134,11 +130,7 @@ async def holders(
     if only_deleted and len(ids) > FEW_LOOKUPS:
         deleted = await ids_within(metadata, await whole_history(metadata), len(ids))
         if deleted is not None:
-            ids &= deleted.all
-    return await _existing(metadata, ids)
-
-
-async def _existing(metadata: IMetadataStore, ids: set[str]) -> list[Inode]:
+            ids &= deleted
     return [inode for inode in await map_in_order(sorted(ids), metadata.get_by_id) if inode is not None]
 
 
@@ -163,7 +155,9 @@ class TrashAccess:
         async with aclosing(reader.scan(path, recursive=True)) as scan:
             if await anext(scan, None) is None:
                 return []
-        links, inodes = await self._deleted_holders(path, ANY_CREATOR if user is None else user, subjects)
+        # A shortlist would be faster, but can lack the items of a directory that has forgotten a former path.
+        links = LinkIndex([link async for link in self._links.unexpired(ANY_CREATOR if user is None else user)])
+        inodes = await holders(context.metadata, links, subjects, only_deleted=True)
         items = [await reader.at_hidden_path(inode.path) for inode in inodes if paths.is_hidden(inode.path)]
         # No index has the policies of buckets.
         items += [item async for _, item in reader.scan(paths.ROOT + path.split("/")[1], recursive=False)]
@@ -175,18 +169,6 @@ class TrashAccess:
         for directory, owner in await stranded_owners(context, caller, path, user):
             ways.append(WayIn("owner", directory, level=Level.READ, owner=owner))
         return sorted(ways, key=lambda way: way.path)
-
-    async def _deleted_holders(
-        self, path: str, creator: str, subjects: Sequence[str]
-    ) -> tuple[LinkIndex, list[Inode]]:
-        """Return some links, and the inodes with one of those or a grant. They include the trash of a path."""
-        metadata = self._context.metadata
-        items = await Shortlists(metadata, self._context.now()).of_path(path)
-        if items is not None and (ids := await ids_within(metadata, items, _WALK_LOOKUPS)) is not None:
-            links = LinkIndex([link async for link in self._links.unexpired_to(ids.all, creator)])
-            return links, await _existing(metadata, ids.with_grants.union(links.by_target))
-        links = LinkIndex([link async for link in self._links.unexpired(creator)])
-        return links, await holders(metadata, links, subjects, only_deleted=True)
 
     async def _concerns(self, reader: ItemReader, item: FoundItem, path: str) -> bool:
         """Return whether an item is at or below a path, or is an ancestor of a deleted entry there."""

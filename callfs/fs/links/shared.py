@@ -281,7 +281,7 @@ class SharedLinks:
                 # Most links seem to lead elsewhere. A walk may cost several times what they have cost so far.
                 walk_at *= _WALK_FACTOR
                 if (ids := await self._target_ids(below, walk_at)) is not None:
-                    candidates, walk_at = self.unexpired_to(ids, user, _position(link)), 0
+                    candidates, walk_at = self._unexpired(self._stored_to(ids, user, _position(link))), 0
 
     async def _listed(self, principal: Principal, link: Link, trash: ItemReader) -> ListedLink | None:
         inode = await self._context.metadata.get_by_id(link.inode_id)
@@ -304,13 +304,7 @@ class SharedLinks:
             return None
         items = await Shortlists(metadata, self._context.now()).of_path(path)
         deleted = await ids_within(metadata, await whole_history(metadata) if items is None else items, lookups)
-        return None if deleted is None else found.all | deleted.all
-
-    def unexpired_to(
-        self, ids: set[str], user: str = ANY_CREATOR, after: tuple[int, bytes] = (0, b"")
-    ) -> AsyncIterator[Link]:
-        """Like :meth:`unexpired`, but only the links to some inodes."""
-        return self._unexpired(self._stored_to(ids, user, after))
+        return None if deleted is None else found | deleted
 
     async def _stored_to(self, ids: set[str], user: str, after: tuple[int, bytes]) -> AsyncIterator[Link]:
         """Like :meth:`_stored`, but only the links to some inodes."""
