@@ -1,13 +1,18 @@
 """Under pressure, the middle of a burst goes first. Each version has its own size, which identifies it."""
 
+import contextlib
 from dataclasses import replace as with_fields
 from random import Random
 
+import pytest
 from msgspec.structs import replace
 
+from callfs.errors import ServiceUnavailable
 from callfs.jobs.health.early_purges import check_early_purges
 from callfs.jobs.purge import bursts as burst_module
+from callfs.jobs.purge import candidates as candidates_module
 from callfs.jobs.purge.candidates import Candidates
+from callfs.jobs.purge.pacing import Interrupted, Pacer
 from callfs.jobs.purge.space_requests import Resource
 from callfs.jobs.purge.store_purge import StoreSpace
 from callfs.metadata.commands import AttributeChanges
@@ -111,6 +116,11 @@ class TestKeepers(BurstCase):
         steps = (await self.filesystem.history.rollback(ADMIN, "/dave", inside)).steps
         assert [(step.path, "was purged" in step.problem) for step in steps] == [(PATH, True)]
 
+    async def test_a_write_that_has_queued_for_long_still_searches_a_short_history(self):
+        await self.save(1, 2, 3, 4, 5, 6)
+        context = with_fields(self.context, clock=self.clock)
+        assert await Candidates(context, "disk", lambda _: 1, waited_seconds=lambda: DAY).has_surplus(4)
+
     async def test_each_version_is_judged_once_and_nothing_goes_in_vain(self):
         await self.save(*range(1, 61))
         queries, read = [], self.store.records
@@ -148,15 +158,42 @@ class TestLongHistory(BurstCase):
         await self.save(51, 52, 53, 54, path="/dave/d/middle")
         await self.save(*range(60, 80), pause=601)
         await self.advance(10)
-        visits = []
-        for _ in range(8):
+        visits, answer = [], None
+        while answer is None and len(visits) < 8:
             self.candidates.refresh(0)
             before = len(self.examined)
-            assert not await self.candidates.has_surplus(5)
+            with contextlib.suppress(Interrupted):
+                answer = await self.candidates.has_surplus(5)
             visits.append(len(self.examined) - before)
+        assert answer is False
         assert max(visits) <= 11
         assert sorted(self.examined) == [each.path for each in await self.store.list_children(HISTORY_ID)]
         assert await self.candidates.has_surplus(4)
+
+    async def test_a_finished_search_no_longer_suspends_rescans(self):
+        weight = 0
+        found = Candidates(with_fields(self.context, clock=self.clock), "disk", lambda _: weight)
+        with pytest.raises(Interrupted):
+            await found.has_surplus(1)
+        while await found.purge(1) is not None:
+            pass
+        weight = 1
+        await self.advance(3600)
+        assert found.refresh()
+        assert await found.has_surplus(1)
+
+    async def test_the_searches_of_one_request_share_a_deadline(self):
+        self.context.quotas.protected_seconds = DAY
+        pacer, context = Pacer(self.clock, lambda: False), with_fields(self.context, clock=self.clock)
+        found = Candidates(context, "disk", lambda _: 1, waited_seconds=pacer.waited_seconds)
+
+        async def request():
+            for _ in range(2):
+                with pytest.raises(Interrupted):
+                    await found.suffice(5)
+
+        await pacer.run(request)
+        assert len(self.examined) <= 13
 
 
 class TestQuota(BurstCase):
@@ -202,3 +239,14 @@ class TestProtectedSpace(TestSpace):
     async def setUp(self):
         await super().setUp()
         self.context.quotas.protected_seconds = DAY
+
+    async def test_an_unfinished_search_neither_purges_nor_blames_the_protection(self):
+        await self.disk.leave(MIB)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(candidates_module, "_SEARCH_FRACTION", 0)
+            patch.setattr(candidates_module, "_MIN_SEARCH_FRACTION", 0)
+            with pytest.raises(ServiceUnavailable):
+                await self.ask(Resource.DISK, 5 * FILE)
+        assert await self.items() == 16
+        assert await self.ask(Resource.DISK, 5 * FILE)
+        await self.check_only_the_surplus_went()

@@ -151,6 +151,7 @@ class SurplusVersions:
     backward through the *gap*, because the burst that has used up the space is probably recent.
 
     :param weigh: returns how much of the short resource the purge of an item would free.
+    :ivar is_cut_short: whether the last search ran out of time, so that more surplus may exist.
     """
 
     def __init__(self, context: StorageContext, weigh: Callable[[Inode], Awaitable[int]]) -> None:
@@ -167,14 +168,14 @@ class SurplusVersions:
         """The visited versions that follow ``_after``."""
         self._gap: tuple[str, str] | None = None
         """The versions between which the scan has skipped items."""
-        self._is_cut_short = False
+        self.is_cut_short = False
         self._found = deque[_Found]()
         self._undecided = deque[Inode](maxlen=_MAX_UNDECIDED)
 
     def start_over_if_cheap(self) -> None:
         """Begin a new scan, but rarely after a long one, because writes wait for it."""
         age_seconds = self._context.clock.seconds() - self._started_seconds
-        is_short = self._visited <= _SHORT_SCAN and not self._is_cut_short
+        is_short = self._visited <= _SHORT_SCAN and not self.is_cut_short
         if is_short or age_seconds >= _LONG_SCAN_SECONDS:
             self.start_over()
 
@@ -202,10 +203,10 @@ class SurplusVersions:
         began_seconds = self._context.clock.seconds()
         if self._known_weight(at) >= wanted:
             await self._drop_missing(at, wanted)
-        if not await self._search_until(at, wanted, began_seconds + seconds / 2):
-            self._is_cut_short = True
+        if not (is_finished := await self._search_until(at, wanted, began_seconds + seconds / 2)):
             self._skip_to_present()
-            await self._search_until(at, wanted, began_seconds + seconds)
+            is_finished = await self._search_until(at, wanted, began_seconds + seconds)
+        self.is_cut_short = not is_finished
         return self._known_weight(at)
 
     async def _search_until(self, at: int, wanted: int, deadline: float) -> bool:
@@ -279,6 +280,7 @@ class SurplusVersions:
                     self._visited += is_new
                     yield await self._visit(item) if is_new else None
             self._gap = None
+        self.is_cut_short = False
 
     async def _visit(self, item: Inode) -> _Found | None:
         edit = _brief_edit(item, self._context.quotas.single_key_users)

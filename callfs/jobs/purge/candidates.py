@@ -24,6 +24,7 @@ from twisted.logger import Logger
 
 from callfs.fs.history_protection import purgeable_until
 from callfs.jobs.purge.bursts import SurplusVersions
+from callfs.jobs.purge.pacing import Interrupted
 from callfs.jobs.purge.space_requests import MAX_WAIT_FRACTION
 from callfs.metadata.commands import MAX_PURGE_PATHS, Destroyed, Purge, PurgeReason
 from callfs.metadata.history.early_purges import BURST
@@ -54,6 +55,8 @@ _TRACE_BYTES = 1024
 _PAGE_SIZE = 200
 _SEARCH_FRACTION = MAX_WAIT_FRACTION / 2
 """The part of ``server.file_op_timeout`` for which a write searches for surplus. The purge needs the rest."""
+_MIN_SEARCH_FRACTION = 0.02
+"""The part that a search gets even after that time, so that a short history is still searched completely."""
 _ENTRIES_PER_CALL = 1000
 _FINISHED = "\U0010ffff"
 
@@ -126,6 +129,7 @@ class Candidates:
     :param find_shared: returns the part of that which stays occupied after a purge. The rest is the weight.
     :param select: returns whether an item counts at all. By default, all do.
     :param is_protectable: false if only unfinished uploads are selected.
+    :param waited_seconds: returns how long the current write has waited. All its searches share one deadline.
     :ivar weight: the total weight as of the last finished count, less what has been purged here since.
     """
 
@@ -137,7 +141,9 @@ class Candidates:
         find_shared: Callable[[Sequence[Inode]], Awaitable[Sequence[int]]] = _nothing_shared,
         select: Callable[[Inode], Awaitable[bool]] | None = None,
         is_protectable: bool = True,
+        waited_seconds: Callable[[], float] = lambda: 0.0,
     ) -> None:
+        self._waited_seconds = waited_seconds
         self._is_protectable = is_protectable
         self._until_at = NEVER
         self.weight = 0
@@ -197,7 +203,11 @@ class Candidates:
         return True
 
     async def suffice(self, wanted: int) -> bool:
-        """Return whether the weight that may be purged is at least ``wanted``."""
+        """
+        Return whether the weight that may be purged is at least ``wanted``.
+
+        :raises Interrupted: the search for surplus ran out of time. The next call continues it.
+        """
         await self._read_protection()
         if await self._older_suffice(wanted):
             return True
@@ -207,7 +217,10 @@ class Candidates:
             [each.weight async for each in self._unfinished() if retained_of(each.item).at > self._until_at]
         )
         recent += await self._surplus_after(self._until_at, wanted - recent)
-        return recent > 0 and await self._older_suffice(wanted - recent)
+        if recent > 0 and await self._older_suffice(wanted - recent):
+            return True
+        self._check_search_finished()
+        return False
 
     async def is_held_back(self, wanted: int) -> bool:
         """Return whether the weight reaches ``wanted`` only together with the protected history."""
@@ -250,20 +263,24 @@ class Candidates:
             return thinned
         return await self._purge_oldest(wanted, until_at)
 
-    async def has_surplus(self, wanted: int, waited_seconds: float = 0.0) -> bool:
-        """
-        Return whether the surplus of bursts that can be found in time has the weight ``wanted``.
+    async def has_surplus(self, wanted: int) -> bool:
+        """Return whether the surplus of bursts has the weight ``wanted``. Raises like :meth:`suffice`."""
+        if await self._surplus_after(0, wanted) >= wanted:
+            return True
+        self._check_search_finished()
+        return False
 
-        :param waited_seconds: how long the write has already waited.
-        """
-        return await self._surplus_after(0, wanted, waited_seconds) >= wanted
-
-    async def thin_if_enough(self, wanted: int, waited_seconds: float = 0.0) -> bool:
+    async def thin_if_enough(self, wanted: int) -> bool:
         """Purge some surplus of bursts if :meth:`has_surplus`, and return whether it did."""
-        return await self.has_surplus(wanted, waited_seconds) and await self._thin(wanted) is not None
+        return await self.has_surplus(wanted) and await self._thin(wanted) is not None
 
-    async def _surplus_after(self, at: int, wanted: int, waited_seconds: float = 0.0) -> int:
-        seconds = _SEARCH_FRACTION * self._context.settings.file_op_timeout_seconds - waited_seconds
+    def _check_search_finished(self) -> None:
+        if self._surplus.is_cut_short:
+            raise Interrupted
+
+    async def _surplus_after(self, at: int, wanted: int) -> int:
+        timeout = self._context.settings.file_op_timeout_seconds
+        seconds = max(_SEARCH_FRACTION * timeout - self._waited_seconds(), _MIN_SEARCH_FRACTION * timeout)
         return await self._timed(partial(self._surplus.weight_after, at, wanted, seconds))
 
     async def _thin(self, wanted: int) -> int | None:

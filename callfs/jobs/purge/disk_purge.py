@@ -62,7 +62,11 @@ class DiskPurge:
 
     def __init__(self, context: StorageContext, disk: LocalSpace, pacer: Pacer, collector: Collector) -> None:
         self.candidates = Candidates(
-            context, "disk", lambda inode: sum(local_blobs(context, inode).values()), self._find_shared
+            context,
+            "disk",
+            lambda inode: sum(local_blobs(context, inode).values()),
+            self._find_shared,
+            waited_seconds=pacer.waited_seconds,
         )
         self.is_sparing = False
         self._evacuation = Evacuation(context, pacer)

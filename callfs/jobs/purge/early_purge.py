@@ -153,8 +153,11 @@ class EarlyPurge(PeriodicService):
         return await self._disk.free(self._disk.min_free_bytes + request.size)
 
     async def _free_allowance(self, shortfall: Shortfall, refused_seconds: float) -> Verdict:
-        if await self._quotas.thin(shortfall, self._context.clock.seconds() - refused_seconds):
-            return Verdict.GRANTED
+        try:
+            if await self._quotas.thin(shortfall, self._context.clock.seconds() - refused_seconds):
+                return Verdict.GRANTED
+        except Interrupted:
+            return Verdict.LATER
         if await protected_period(self._context):
             await report_refusal(self._context, "quota", shortfall.user)
         return Verdict.REFUSED

@@ -15,7 +15,7 @@ _MAX_PAUSE_SECONDS = 0.1
 
 
 class Interrupted(Exception):
-    """The node is stopping, or a write is waiting for the background work."""
+    """The node is stopping, a write is waiting for the background work, or a search needs more time."""
 
 
 class Pacer:
@@ -30,11 +30,13 @@ class Pacer:
         self.is_background = False
         self._clock = clock
         self._lock = DeferredLock()
+        self._queued_seconds = 0.0
 
     async def run(self, work: Callable[[], Awaitable[T]], is_background: bool = False) -> T:
         """Run work with the lock held."""
+        queued_seconds = self._clock.seconds()
         await self._lock.acquire()
-        self.is_background = is_background
+        self.is_background, self._queued_seconds = is_background, queued_seconds
         try:
             return await work()
         finally:
@@ -50,6 +52,10 @@ class Pacer:
         is_idle = self.is_background and not self._lock.waiting
         await deferLater(self._clock, min(self._clock.seconds() - began_seconds, _MAX_PAUSE_SECONDS) * is_idle)
         return result
+
+    def waited_seconds(self) -> float:
+        """Return how long a write has waited for the holder, including its time in the queue."""
+        return 0.0 if self.is_background else self._clock.seconds() - self._queued_seconds
 
     def is_interrupted(self) -> bool:
         """Return whether the holder must stop."""

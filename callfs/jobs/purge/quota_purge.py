@@ -83,13 +83,17 @@ class QuotaPurge:
         self._candidates: dict[_Target, Candidates] = {}
         self._for_writes: dict[_Target, Candidates] = {}
         """The candidates of :meth:`thin`, which can be called during a run."""
+        self._waited_seconds = 0.0
+        """How long the write in :meth:`thin` waited for its turn."""
 
     async def thin(self, shortfall: Shortfall, waited_seconds: float = 0.0) -> bool:
         """
         Return whether thinning makes room for a write, and do it if that has its content. Any node may.
 
         :param waited_seconds: how long the write has already waited for other writes.
+        :raises callfs.jobs.purge.pacing.Interrupted: the search for surplus ran out of time.
         """
+        self._waited_seconds = waited_seconds
         target = _Target(shortfall.user, shortfall.unit, Pool.SHARED if shortfall.is_shared else Pool.PRIVATE)
         if target not in self._for_writes:
             self._for_writes[target] = self._new_candidates(target)
@@ -97,7 +101,7 @@ class QuotaPurge:
         candidates.refresh(MAX_REFUSAL_AGE_SECONDS)
         self._pools.forget_directories()
         attempt = candidates.thin_if_enough if shortfall.has_content else candidates.has_surplus
-        return not await self._context.is_rewound() and await attempt(shortfall.amount, waited_seconds)
+        return not await self._context.is_rewound() and await attempt(shortfall.amount)
 
     async def run(self) -> None:
         """Bring every user's history within their quota, as far as it may be purged."""
@@ -216,6 +220,7 @@ class QuotaPurge:
             partial(_weight, target.user, target.unit),
             select=partial(self._is_in, target),
             is_protectable=target.pool is not Pool.UNFINISHED,
+            waited_seconds=lambda: self._waited_seconds,
         )
 
     async def _purge(self, target: _Target) -> None:

@@ -120,8 +120,8 @@ class StorePurge:
         self._traces = traces
         self._pacer = pacer
         self._collector = collector
-        self._inline = Candidates(context, "metadata", _inline_weight)
-        self._any = Candidates(context, "metadata", _metadata_weight)
+        self._inline = Candidates(context, "metadata", _inline_weight, waited_seconds=pacer.waited_seconds)
+        self._any = Candidates(context, "metadata", _metadata_weight, waited_seconds=pacer.waited_seconds)
         self.pause = PurgePause(context, "metadata")
         self._freed_seconds = self._next_vacuum_seconds = self._next_refill_seconds = -math.inf
         self._unmergeable_seconds = -math.inf
