@@ -182,6 +182,19 @@ class TestLongHistory(BurstCase):
         assert found.refresh()
         assert await found.has_surplus(1)
 
+    async def test_a_slow_upload_keeps_the_surplus_that_admitted_it(self):
+        await self.save(51, 52, 53, 54, path="/dave/d/middle")
+        await self.save(*range(60, 80), pause=601)
+        await self.advance(10)
+        with pytest.raises(Interrupted):
+            await self.candidates.has_surplus(5)
+        for _ in range(8):
+            with contextlib.suppress(Interrupted):
+                await self.candidates.has_surplus(5)
+        await self.advance(3600)
+        self.candidates.refresh(0)
+        assert await self.candidates.has_surplus(4)
+
     async def test_the_searches_of_one_request_share_a_deadline(self):
         self.context.quotas.protected_seconds = DAY
         pacer, context = Pacer(self.clock, lambda: False), with_fields(self.context, clock=self.clock)

@@ -168,14 +168,16 @@ class SurplusVersions:
         """The visited versions that follow ``_after``."""
         self._gap: tuple[str, str] | None = None
         """The versions between which the scan has skipped items."""
-        self.is_cut_short = False
+        self.is_cut_short = self._was_cut_short = False
         self._found = deque[_Found]()
         self._undecided = deque[Inode](maxlen=_MAX_UNDECIDED)
 
     def start_over_if_cheap(self) -> None:
         """Begin a new scan, but rarely after a long one, because writes wait for it."""
         age_seconds = self._context.clock.seconds() - self._started_seconds
-        is_short = self._visited <= _SHORT_SCAN and not self.is_cut_short
+        # A slow upload must find the surplus for which it was admitted, without another search that may time out.
+        is_slow = self.is_cut_short or (self._was_cut_short and self._found)
+        is_short = self._visited <= _SHORT_SCAN and not is_slow
         if is_short or age_seconds >= _LONG_SCAN_SECONDS:
             self.start_over()
 
@@ -207,6 +209,7 @@ class SurplusVersions:
             self._skip_to_present()
             is_finished = await self._search_until(at, wanted, began_seconds + seconds)
         self.is_cut_short = not is_finished
+        self._was_cut_short |= self.is_cut_short
         return self._known_weight(at)
 
     async def _search_until(self, at: int, wanted: int, deadline: float) -> bool:
