@@ -1,9 +1,11 @@
 """A node stays within its memory budget."""
 
 import contextlib
+import io
 import json
 import random
 import re
+import zipfile
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -116,14 +118,16 @@ def test_visitors_of_a_link_do_not_block_its_creator(start_daemon):
         assert chunk.result().status == 200
 
 
-def test_a_waiting_download_does_not_occupy_its_link(start_daemon):
+@pytest.mark.parametrize("target", ["/d/file", "/d"])
+def test_a_waiting_download_does_not_occupy_its_link(start_daemon, target):
     """It has read no content and claimed no use, so a small request can take the only use. It can be revoked."""
     node = start_daemon({"limits": {**SMALLEST["limits"], "download_burst": 100}})
     content = random.Random(0).randbytes(300_000)
     with contextlib.closing(node.client()) as alice, contextlib.closing(node.client(None)) as visitor:
-        alice.request("PUT", "/v1/files/file", content)
-        link = new_link(alice, "/file", kind=None)
-        order = json.dumps({"path": "/file", "expiry_seconds": 600, "max_uses": 0}).encode()
+        alice.request("PUT", "/v1/files/d/file", content)
+        link = new_link(alice, "/d/file", kind=None)
+        query = "?archive=zip" if target == "/d" else ""
+        order = json.dumps({"path": target, "kind": "download", "expiry_seconds": 600, "max_uses": 0}).encode()
         revoked = alice.request("POST", "/v1/links/generate", order).json()
         (revoked_id,) = (
             each["id"] for each in alice.request("GET", "/v1/links").json()["links"] if not each["max_uses"]
@@ -140,12 +144,14 @@ def test_a_waiting_download_does_not_occupy_its_link(start_daemon):
                 waiting.send_request("GET", link, {})
                 eventually(lambda: gauge(node, "callfs_waiting_transfers") == 1, what="a waiting download")
                 assert visitor.request("GET", link, headers={"Range": "bytes=0-9"}).body == content[:10]
-                refused.send_request("GET", f"/download/{revoked['token']}", {})
-                served.send_request("GET", f"/download/{kept['token']}", {})
+                refused.send_request("GET", f"/download/{revoked['token']}{query}", {})
+                served.send_request("GET", f"/download/{kept['token']}{query}", {})
                 eventually(lambda: gauge(node, "callfs_waiting_transfers") == 3, what="the other downloads")
             assert alice.request("DELETE", f"/v1/links/{revoked_id}").status == 204
             stack.close()
-            assert (refused.read_answer().status, served.read_answer().body) == (404, content)
+            assert refused.read_answer().status == 404
+            body = served.read_answer().body
+            assert (zipfile.ZipFile(io.BytesIO(body)).read("d/file") if query else body) == content
 
 
 def test_sftp_windows_fit_into_the_spare_memory(start_daemon):

@@ -58,6 +58,9 @@ class LinkTransfers:
         try:
             if inode.is_directory:
                 response = await self._archive(request, found, inode)
+                if await request.reserve_memory(response):  # the link may have gone during the wait
+                    found = await self._links.find(request.captured["token"])
+                    response = await self._archive(request, found, inode)
                 return self._track_use(response, await self._links.begin_use(found), True)
             if not self._links.counts_uses:
                 opened = await self._filesystem.redeem_link(request.captured["token"])
