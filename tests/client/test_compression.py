@@ -7,7 +7,7 @@ import pytest
 from callfs.client import CallFSError, wire
 from callfs.client.connections import Response
 
-COMPRESSED = gzip.compress(b"content")
+COMPRESSED = gzip.compress(b"content", mtime=0)
 
 
 @pytest.fixture
