@@ -112,6 +112,9 @@ class TestListCosts(HistoryCase):
         await self.move("/a/3", "/b/d")
         ways = await ways_in.TrashAccess(self.filesystem.context, self.links).ways_in(ADMIN, "/b")
         assert [(each.kind, each.path) for each in ways] == [("link", "/b/d/linked")]
+        for number in range(3):
+            await self.filesystem.history.purge(ADMIN, f"/b/d/gone-{number}")
+        assert await ways_in.TrashAccess(self.filesystem.context, self.links).ways_in(ADMIN, "/b") == ways
 
     async def test_shared_with_me(self):
         async def share(path, subject="user:bob"):

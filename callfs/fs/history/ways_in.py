@@ -7,7 +7,6 @@ They stay with a deleted entry. Grants of ``write`` still reach it in the trash,
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Literal
 
@@ -152,10 +151,7 @@ class TrashAccess:
             raise PermissionDenied("only administrators may list what is shared with another user")
         subjects = [] if user is None else subjects_of(await reported_principal(context, caller, user))
         reader = ItemReader(context.metadata, caller, context.now())
-        async with aclosing(reader.scan(path, recursive=True)) as scan:
-            if await anext(scan, None) is None:
-                return []
-        # A shortlist would be faster, but can lack the items of a directory that has forgotten a former path.
+        # The index of paths would be faster, but can lack the items of a directory that forgot a former path.
         links = LinkIndex([link async for link in self._links.unexpired(ANY_CREATOR if user is None else user)])
         inodes = await holders(context.metadata, links, subjects, only_deleted=True)
         items = [await reader.at_hidden_path(inode.path) for inode in inodes if paths.is_hidden(inode.path)]
