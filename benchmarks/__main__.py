@@ -57,6 +57,7 @@ from benchmarks import (
     transfers,
     tree_copies,
     tree_work,
+    two_way,
     uploads,
     usage,
     web_ui,
@@ -92,6 +93,8 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "distant-cli": distant_clients.measure_trees,
     "distant-fsspec": distant_clients.measure_fsspec,
     "distant-chunks": distant_clients.measure_chunks,
+    "two-way": two_way.measure,
+    "two-way-memory": two_way.measure_memory,
     "nginx-upload": nginx_uploads.measure,
     "pages": pages.measure,
     "search": search.measure,
@@ -175,6 +178,8 @@ def main(arguments: Sequence[str]) -> None:
                 raise SystemExit(f"{benchmark} needs {program} on the PATH; conda-forge has it as {package}")
     if "http3" in options.only:
         http3.require_client()
+    if "two-way" in options.only:
+        two_way.require_rclone()
     if set(_GROUPS["sftp"]) & set(options.only):
         sftp_servers.require_openssh()
     if any(name.startswith("scale-out-") for name in options.only):

@@ -25,7 +25,7 @@ from tests.support.forking import child_environment
 
 _FILES_PER_DIRECTORY = 100
 _LARGE_FILES = 4
-_REPORTING_MEMORY = """
+REPORTING_MEMORY = """
 import atexit, runpy
 atexit.register(lambda: print(open("/proc/self/status").read().partition("VmHWM:")[2].split()[0]))
 runpy.run_module("callfs", run_name="__main__")
@@ -84,7 +84,7 @@ def _write_small_files(root: Path, count: int, per_directory: int) -> None:
 def _import(node: Daemon, source: Path) -> tuple[float, int]:
     """Import a directory to a new path. Return the duration and the peak memory of the command."""
     arguments = ("import", "-c", node.config_path, source, f"/{next(_numbers)}")
-    seconds, output = _run(sys.executable, "-c", _REPORTING_MEMORY, *arguments)
+    seconds, output = _run(sys.executable, "-c", REPORTING_MEMORY, *arguments)
     return seconds, int(output.split()[-1]) * 1024
 
 
