@@ -232,6 +232,14 @@ def test_a_refused_write_names_the_home(light, node):
     assert (status, "/home/dora" in output) == (4, True)
 
 
+def test_login_with_a_key_for_one_directory(light, node, tmp_path):
+    with Client(node.origin, node.keys["carol"]) as admin:
+        admin.write("/laptop/files/a", b"text")
+        key = admin.create_key(level="write", path="/laptop/files").key
+    line = f"callfs login {node.origin} && callfs cat :/laptop/files/a"
+    assert light.shell(line, key, HOME=str(tmp_path)) == (0, "text")
+
+
 def test_the_status_of_a_server_that_gives_none(light, receiver):
     _, output = light.shell("callfs status --json", CALLFS_CLIENT_URL=receiver.heartbeat_url, CALLFS_CLIENT_KEY="k")
     report = json.loads(output)

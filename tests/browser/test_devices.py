@@ -4,6 +4,7 @@ import json
 import os
 import re
 import subprocess
+import sys
 from contextlib import closing
 
 import pytest
@@ -15,6 +16,7 @@ from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import PHONE, button, dialog, sign_in, window
 from tests.support.daemon import Daemon
+from tests.support.forking import child_environment
 from tests.support.http import Client as HttpClient
 
 PASSWORD = "correct horse battery"
@@ -51,6 +53,10 @@ def open_form(page, name):
 
 def shown_values(page):
     return [page.get_by_label(label).input_value() for label in ("WebDAV address", "User name", "Key (enter")]
+
+
+def shown_commands(page):
+    return [page.get_by_label(label).input_value() for label in ("Login command", "Sync command")]
 
 
 def assert_qr_code(page, text):
@@ -140,6 +146,7 @@ def test_administrator_without_a_home(blank, node, admin, rclone):
     button(page, "Connect").click()
     address, _, key = shown_values(page)
     assert address == f"{node.origin}/dav/"
+    assert shown_commands(page)[1] == "callfs sync --two-way ~/CallFS :/ --watch"
     assert status(node, key, "GET", "users") == 403
     assert status(node, key, "POST", "keys", label="more") == 403
     assert status(node, key, "POST", "devices", label="more", path="/", url=node.origin) == 403
@@ -156,6 +163,36 @@ def test_public_url_takes_precedence(blank, node, admin):
     address, _, key = shown_values(blank)
     assert address == f"{public}/dav/home/erin/"
     assert_qr_code(blank, f"{public}/#device?key={key}")
+    assert shown_commands(blank) == [
+        f"callfs login {public}",
+        "callfs sync --two-way ~/CallFS-erin :/home/erin --watch",
+    ]
+
+
+def test_sync_commands_work_in_a_shell(blank, node, admin, tmp_path):
+    name = """-Zoë's "$HOME" `id` *; a&b! ~"""
+    folder = f"/team files/{name}"
+    admin.write(f"{folder}/a.txt", b"text")
+    key = admin.add_user("gil", restricted=True).key
+    admin.set_grants(folder, {"user:gil": "write"})
+    sign_in(blank, node.origin, key)
+    open_form(blank, "laptop")
+    blank.get_by_label("Folder").select_option(folder)
+    button(blank, "Connect").click()
+    login, sync = shown_commands(blank)
+    key = shown_values(blank)[2]
+    assert key not in login + sync
+
+    def shell(definition, line):
+        environment = child_environment({"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path)})
+        command = ["sh", "-c", f'callfs() {{ {definition} "$@"; }}; {line}', sys.executable]
+        done = subprocess.run(command, env=environment, input=key, capture_output=True, text=True, timeout=60)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    arguments = shell("printf '%s\\n'", sync).splitlines()
+    assert arguments == ["sync", "--two-way", f"{tmp_path}/CallFS-{name}", f":{folder}", "--watch"]
+    assert shell('"$0" -m callfs', f"{login} && callfs whoami") == f"gil on {node.origin}\n"
 
 
 def test_limited_key_gets_an_explanation(blank, node, admin):

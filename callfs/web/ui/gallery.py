@@ -137,7 +137,7 @@ def has_picture(inode: Inode, has_thumbnails: bool) -> bool:
 
 
 def is_system_file(inode: Inode) -> bool:
-    """Return whether an entry holds only the bookkeeping of macOS, Windows or the manual's bisync recipe."""
+    """Return whether an entry holds only the bookkeeping of macOS, Windows or the former bisync recipe."""
     name = paths.name(inode.path)
     if inode.is_directory:
         return name == ".sync-markers"

@@ -3,18 +3,18 @@
 import { BASE_URL, call, get } from "../common/api.js";
 import { showDialog, showForm } from "../common/dialogs.js";
 import { useLoad, useTitle } from "../common/hooks.js";
-import { cleanPath } from "../common/paths.js";
+import { cleanPath, nameOf } from "../common/paths.js";
 import { html, useState } from "../common/preact.js";
 import { Action, Copyable, Field } from "../common/widgets.js";
 import { stat } from "../files/stat.js";
 import { withConfirmation } from "./confirmation.js";
 import { WebdavSettings } from "./device-settings.js";
-import { KeyTable, lifetimeField } from "./keys.js";
+import { KeyTable, lifetimeField, shellQuote } from "./keys.js";
 import { QrCode } from "./qr-code.js";
 import { isLimited } from "./session.js";
 
 /** @typedef {{user: string, is_admin: boolean, is_restricted: boolean, level: string, path: string}} Me */
-/** @typedef {{label: string, user: string, key: string, settings: {webdav: string, rclone: string, qr_code: string[]}}} Device */
+/** @typedef {{label: string, user: string, key: string, path: string, settings: {webdav: string, rclone: string, qr_code: string[]}}} Device */
 
 const ANOTHER_FOLDER = "";
 
@@ -69,8 +69,26 @@ async function existingFolder(text) {
   return path;
 }
 
-/** @param {Device} device */
-function showSettings({ label, user, key, settings }) {
+/**
+ * The commands that keep a computer's folder in sync. They do not contain the key, which a shell would keep in its history.
+ * @param {{url: string, path: string}} properties
+ */
+function SyncCommands({ url, path }) {
+  // The first sync uploads what the local folder holds, so its name must not be that of an existing one, such as Documents.
+  const local = path === "/" ? "CallFS" : `CallFS-${nameOf(path)}`;
+  return html`
+    <${Copyable} label="Login command" text=${`callfs login ${shellQuote(url.replace(/\/$/, ""))}`} />
+    <p class="hint">Paste the key when it asks for one. This replaces the computer's default login.</p>
+    <${Copyable} label="Sync command" text=${`callfs sync --two-way ~/${shellQuote(local)} ${shellQuote(`:${path}`)} --watch`} />
+    <p class="hint">It creates the folder ~/${local} on the computer, and syncs both ways for as long as it runs.</p>
+  `;
+}
+
+/**
+ * @param {Device} device
+ * @param {string} url
+ */
+function showSettings({ label, user, key, path, settings }, url) {
   /** @param {() => void} close */
   const content = (close) => html`
     <p>Enter these values on the device now, because the key cannot be shown again.</p>
@@ -81,6 +99,9 @@ function showSettings({ label, user, key, settings }) {
         <p class="hint">Scan it with a phone's camera to copy the values there.</p>
       </div>
     </div>
+    <h3>Keep a computer's folder in sync</h3>
+    <${SyncCommands} url=${url} path=${path} />
+    <h3>Mount a drive with rclone</h3>
     <${Copyable} label="rclone configuration" text=${settings.rclone} />
     <p class="hint">Add it to the file that <code>rclone config file</code> names. It contains the key, and so does the QR code.</p>
     <${Copyable} label="Mount command" text="rclone mount callfs: /mnt/files --vfs-cache-mode writes --dir-cache-time 1s" />
@@ -110,14 +131,14 @@ async function connect(me, onCreated) {
     return device;
   }
   const device = await showForm("Connect a device", fields, { label: "Connect", submit });
-  if (device) await showSettings(device);
+  if (device) await showSettings(device, url);
 }
 
 /** @param {{me: Me}} properties */
 function Devices({ me }) {
   const keys = useLoad(() => get("keys"));
   return html`
-    <p>Upload a phone's photos, open your files as a drive, or keep a computer's folder in sync. Any WebDAV app can connect.</p>
+    <p>Upload a phone's photos or open your files as a drive with any WebDAV app, or keep a computer's folder in sync with the callfs command.</p>
     <div><${Action} class="main" run=${() => connect(me, keys.reload)}>Connect a device<//></div>
     <h2>Your keys</h2>
     <p class="hint">Each device has its own key. If you lose a device, revoke its key.</p>

@@ -16,7 +16,8 @@ const DAY = 86_400;
 const LIFETIMES = [["", "never"], [DAY, "in 1 day"], [30 * DAY, "in 30 days"], [365 * DAY, "in 1 year"]];
 const MAX_KEY_FILE_BYTES = 16_384;
 
-const shellQuote = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+/** @param {string} text */
+export const shellQuote = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 const exportsOf = (variables) => Object.entries(variables).map(([name, value]) => `export ${name}=${shellQuote(value)}`).join("\n");
 
 /** Return the ready-made settings for a new key, as `[label, text]` pairs. */

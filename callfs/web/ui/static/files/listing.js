@@ -19,7 +19,7 @@ const RECENT_FILES = 100;
 const RETRY_MS = 3000;
 // Files that macOS and Windows create for themselves.
 const SYSTEM_FILE = /^(\.DS_Store|\._.+|Thumbs\.db|desktop\.ini)$/is;
-// The folder that the manual's bisync recipe creates.
+// The folder that the bisync recipe of earlier releases creates.
 const SYNC_MARKERS = ".sync-markers";
 
 const byName = new Intl.Collator(undefined, { numeric: true, sensitivity: "base" });
