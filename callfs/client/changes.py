@@ -52,12 +52,15 @@ class ChangePage:
     :ivar cursor: the cursor for the next page. It can advance even if there are no changes.
     :ivar more: whether the feed continues after this page.
     :ivar store_id: the ID of the server's metadata store. It needs ``rescan`` and a server after 0.3.0.
+    :ivar epoch: an ID that changes whenever a node starts or notices that the store went back in time. It needs
+        ``rescan`` and a server after 0.5.0, and is missing during an upgrade or while a start is unrecorded.
     """
 
     changes: Sequence[Change]
     cursor: str
     more: bool
     store_id: str | None = None
+    epoch: str | None = None
 
 
 def parse_page(page: Mapping[str, Any]) -> ChangePage:
@@ -76,7 +79,7 @@ def parse_page(page: Mapping[str, Any]) -> ChangePage:
         )
         for item in page["changes"]
     ]
-    return ChangePage(changes, page["cursor"], page["more"], page.get("store_id"))
+    return ChangePage(changes, page["cursor"], page["more"], page.get("store_id"), page.get("epoch"))
 
 
 class Watch:

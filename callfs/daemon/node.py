@@ -80,6 +80,7 @@ from callfs.jobs.bucket.recall import recall_batch
 from callfs.jobs.charges import ChargeJob
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.departures import Departures
+from callfs.jobs.epoch_start import EpochStart
 from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
 from callfs.jobs.guarded_store import guarded_store
 from callfs.jobs.health.acknowledgments import acknowledge
@@ -321,6 +322,7 @@ class Node:
     locks: Locks
     jobs: BackgroundJobs
     clock_watch: ClockWatch
+    epoch_start: EpochStart
     maintenance_lease: MaintenanceLease | None
     departures: Departures | None
     rewind_watch: Service | None
@@ -624,6 +626,8 @@ def build(
     clock_watch = ClockWatch(storage, CLOCK)
     jobs = BackgroundJobs()
     jobs.add("the clock check", clock_watch)
+    epoch_start = EpochStart(storage, processes.procedure)
+    jobs.add("the record of the start", epoch_start)
     bucket_reports = NodeBucketReports(storage, bucket, node_keys.spare_bytes, reports.bucket_report)
     bucket_checks: BucketChecks | None = None
     if bucket is None:
@@ -699,12 +703,12 @@ def build(
         metrics,
         readiness,
         render,
-        credentials,
         sign_in,
         StatusResource(
             inspector.assess, inspector.recent, notifier.send_test, partial(acknowledge, storage), inspector.nodes
         ),
         RecallResource(partial(recall_batch, file_context, bucket_reports)),
+        ChangeResource(filesystem, credentials.reauthenticate, epoch_start.is_recorded),
         None if host_keys is None else host_keys.public_keys,
     )
     resources.append(NodeResource(filesystem, store, partial(read_cluster, storage), reconciler.retry_now))
@@ -788,6 +792,7 @@ def build(
         locks=locks,
         jobs=jobs,
         clock_watch=clock_watch,
+        epoch_start=epoch_start,
         maintenance_lease=lease,
         departures=departures,
         rewind_watch=rewind_watch,
@@ -826,10 +831,10 @@ def _resources(
     metrics: Metrics,
     readiness: ReadinessCheck,
     render: Render,
-    credentials: RequestAuthenticator,
     sign_in: SignIn,
     status: StatusResource,
     recall: RecallResource,
+    changes: ChangeResource,
     host_keys: Callable[[], Awaitable[list[str]]] | None,
 ) -> list[object]:
     instance_id = config.instance_discovery.instance_id
@@ -865,7 +870,7 @@ def _resources(
         GroupResource(filesystem),
         KeyResource(filesystem, keys.signing),
         TokenResource(filesystem, keys.signing, CLOCK.for_credentials, config.external_url),
-        ChangeResource(filesystem, credentials.reauthenticate),
+        changes,
         *sign_in.resources,
         WebhookResource(filesystem),
         SyncResource(filesystem),

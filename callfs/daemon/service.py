@@ -224,6 +224,7 @@ class NodeService(Service):
         await self._retry_until_available(self._identity_checks.check_advertised_url)
         await self._retry_until_available(self._node.clock_watch.check)
         await self._retry_until_available(lambda: check_root_user(config.auth, node.filesystem.users))
+        await node.epoch_start.record()
         await self._remove_staged_blobs()
         await self._node.filesystem.uploads.start()
         await self._node.filesystem.accounts.forget_configured()

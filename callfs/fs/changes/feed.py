@@ -11,6 +11,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from callfs.errors import PermissionDenied
 from callfs.fs.access import is_waypoint
+from callfs.fs.changes.epochs import check_epoch, current_epoch
 from callfs.fs.changes.grant_log import GrantLogs
 from callfs.fs.changes.tail import Tail
 from callfs.fs.changes.view import Event, View
@@ -75,6 +76,14 @@ class ChangeFeed:
         joined = () if stored is None else sorted(stored.value.joined_at.items())
         view = repr((principal.user, role, sorted(principal.groups), joined))
         return await feed_id(self._metadata), hashlib.blake2b(view.encode(), digest_size=8).hexdigest()
+
+    async def epoch(self) -> str | None:
+        """Return the ID of the current epoch, or ``None`` while some node would not understand it in a cursor."""
+        return await current_epoch(self._metadata) if self._metadata.supports(Feature.FORMAT_6) else None
+
+    async def check_epoch(self, epoch_id: str, cursor: Cursor) -> None:
+        """See :func:`callfs.fs.changes.epochs.check_epoch`."""
+        await check_epoch(self._metadata, epoch_id, cursor)
 
     def now(self) -> int:
         """Return the time for a change that has no entry."""

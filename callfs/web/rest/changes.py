@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 from klein import Klein
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from callfs.errors import BadRequest, CursorExpired
+from callfs.errors import BadRequest, CursorExpired, ServiceUnavailable
 from callfs.fs.changes.feed import MAX_CHANGES
 from callfs.fs.feed_entries import Cursor
 from callfs.fs.filesystem import Filesystem
@@ -21,6 +21,7 @@ from callfs.web.schemas import Count, DateTime, documented
 from callfs.web.semantics.dates import rfc3339
 
 MAX_WAIT_SECONDS = 300
+_EPOCH_ATTEMPTS = 10
 
 _CURSOR = Parameter("cursor", "The cursor of an earlier response or change. Defaults to the present.")
 _WAIT = Parameter(
@@ -35,7 +36,8 @@ _LIMIT = Parameter(
 _RESCAN = Parameter(
     "rescan",
     "Return one rescan if the cursor is too old, or if the caller's role or groups have changed. 410 then means "
-    "that the store was restored or replaced. Send it with every request, because it extends the cursors.",
+    "that the store was restored or replaced, or went back in time. Send it with every request, because it extends "
+    "the cursors.",
     bool,
     is_reserved=False,
 )
@@ -70,12 +72,15 @@ class FeedPage(Struct):
     :param cursor: the cursor for the next request. It can advance even if there are no changes.
     :param more: whether the feed continues after this page.
     :param store_id: with rescan, the ID of the metadata store. It is the same on all nodes and after a restore.
+    :param epoch: with rescan, an ID that changes whenever a node starts or notices that the store went back in
+        time. It is present only if the server checks cursors against epochs and honors X-CallFS-If-Readable.
     """
 
     changes: list[FeedChange]
     cursor: str
     more: bool
     store_id: str | UnsetType = UNSET
+    epoch: str | UnsetType = UNSET
 
 
 class ChangeResource:
@@ -84,14 +89,21 @@ class ChangeResource:
 
     :param authenticate: returns the principal for an ``Authorization`` header, or raises. A key can be revoked
         while its request waits.
+    :param is_start_recorded: returns whether this node's start has begun an epoch. A full store can delay that.
     """
 
     router = Klein()
     runs_in_workers = True
 
-    def __init__(self, filesystem: Filesystem, authenticate: Callable[[str | None], Awaitable[Principal]]) -> None:
+    def __init__(
+        self,
+        filesystem: Filesystem,
+        authenticate: Callable[[str | None], Awaitable[Principal]],
+        is_start_recorded: Callable[[], Awaitable[bool]],
+    ) -> None:
         self._feed = filesystem.changes
         self._authenticate = authenticate
+        self._is_start_recorded = is_start_recorded
 
     @route(
         router, "/v1/changes/{path}", parameters=(_CURSOR, _WAIT, _LIMIT, _RESCAN), long_poll=True, is_listing=True
@@ -108,28 +120,52 @@ class ChangeResource:
         changed, or that an ancestor was moved or deleted. Its path may no longer be readable.
         """
         seconds = _parse_wait(request.parameters.get(_WAIT.name, "0"))
-        limit, given, feed = _LIMIT.of(request), _CURSOR.of(request), self._feed
-        # An extended cursor also names the feed and the reader's view of it.
-        identity = await feed.identify(request.principal) if _RESCAN.of(request) else ()
-        position, *earlier = given.split(".", 2) if given is not None and identity else (given,)
-        suffix = "".join(f".{part}" for part in identity)
-        cursor = await feed.present(request.principal, request.path) if position is None else Cursor.parse(position)
-        is_same_feed, is_same_view = earlier[:1] == [*identity[:1]], not earlier or earlier[1:] == [*identity[1:]]
-        authorization = request.header("authorization")
+        if not _RESCAN.of(request):
+            given = _CURSOR.of(request)
+            return await self._page(request, None if given is None else Cursor.parse(given), seconds, "")
+        is_recorded = await self._is_start_recorded()
+        epoch = await self._feed.epoch()
+        for _ in range(_EPOCH_ATTEMPTS):
+            page = await self._extended_page(request, epoch, seconds)
+            # A page belongs to an epoch only if that was current both before and after it was read.
+            earlier, epoch = epoch, await self._feed.epoch()
+            if epoch == earlier:
+                page.store_id = self._feed.store_id
+                page.epoch = epoch if epoch is not None and is_recorded else UNSET
+                return page
+            seconds = 0
+        raise ServiceUnavailable("nodes keep starting while the changes are read; try again")
+
+    async def _extended_page(self, request: Request, epoch: str | None, seconds: float) -> FeedPage:
+        """Return a page whose cursors also name the feed, the reader's view of it and any epoch."""
+        feed, given = self._feed, _CURSOR.of(request)
+        feed_id, view = await feed.identify(request.principal)
+        suffix = f".{feed_id}.{view}" if epoch is None else f".{feed_id}.{view}.{epoch}"
+        if given is None:
+            return await self._page(request, None, seconds, suffix)
+        position, *parts = given.split(".", 3)
+        cursor = Cursor.parse(position)
+        if parts[2:] and parts[2] != epoch:
+            await feed.check_epoch(parts[2], cursor)
+        is_same_feed, is_same_view = parts[:1] == [feed_id], not parts or parts[1:2] == [view]
         try:
-            page = await feed.poll(
-                lambda: self._authenticate(authorization), request.path, cursor, seconds * is_same_view, limit
-            )
+            page = await self._page(request, cursor, seconds if is_same_view else 0, suffix)
         except CursorExpired:
-            if not (earlier and is_same_feed and await feed.is_trimmed(cursor)):
+            if not (is_same_feed and await feed.is_trimmed(cursor)):
                 raise
             return await self._rescan(request, suffix)
-        if not is_same_view:
-            return await self._rescan(request, suffix)
+        return page if is_same_view else await self._rescan(request, suffix)
+
+    async def _page(self, request: Request, cursor: Cursor | None, seconds: float, suffix: str) -> FeedPage:
+        limit, authorization = _LIMIT.of(request), request.header("authorization")
+        cursor = cursor or await self._feed.present(request.principal, request.path)
+        page = await self._feed.poll(
+            lambda: self._authenticate(authorization), request.path, cursor, seconds, limit
+        )
         changes = [
             FeedChange(**each.fields(rfc3339) | {"cursor": f"{each.cursor}{suffix}"}) for each in page.events
         ]
-        return FeedPage(changes, f"{page.cursor}{suffix}", page.more, feed.store_id if identity else UNSET)
+        return FeedPage(changes, f"{page.cursor}{suffix}", page.more)
 
     async def _rescan(self, request: Request, suffix: str) -> FeedPage:
         cursor, now = (
@@ -137,7 +173,7 @@ class ChangeResource:
             rfc3339(self._feed.now()),
         )
         change = FeedChange(kind="rescan", path=request.path, type="directory", time=now, user="", cursor=cursor)
-        return FeedPage([change], cursor, False, self._feed.store_id)
+        return FeedPage([change], cursor, False)
 
 
 def _parse_wait(given: str) -> float:

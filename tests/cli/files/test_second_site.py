@@ -93,6 +93,21 @@ class Sites:
         assert restored.returncode == 0, restored.stderr
         self.main.start()
 
+    def snapshot(self):
+        """Copy the main server's database file, and return a function that puts the copy back."""
+        copy = self.folder / "snapshot.sqlite3"
+        with closing(sqlite3.connect(self.main.database)) as database, closing(sqlite3.connect(copy)) as target:
+            database.backup(target)
+
+        def revert():
+            self.main.terminate()
+            for path in self.main.folder.glob("callfs.sqlite3*"):
+                path.unlink()
+            shutil.copy(copy, self.main.database)
+            self.main.start()
+
+        return revert
+
     def erase(self):
         self.main.terminate()
         shutil.rmtree(self.main.root)
@@ -215,6 +230,23 @@ def test_a_source_that_was_restored_from_a_backup_never_changes_the_target(sites
         sites.trim_feed()
         process = sites.watch()
     assert process.wait(30) == 5
+    assert "was restored" in sites.log.read_text()
+    assert sites.copy() == before
+
+
+@pytest.mark.slow
+def test_a_source_that_was_reverted_and_trimmed_never_changes_the_target(sites):
+    revert = sites.snapshot()
+    sites.source.write("/projects/newer", b"only at the second site")
+    process = sites.watch()
+    sites.wait_for("the target is up to date")
+    process.kill()
+    before = sites.copy()
+    revert()
+    for number in range(5):
+        sites.source.write(f"/projects/{number}", b"")
+    sites.trim_feed()
+    assert sites.watch().wait(15) == 5
     assert "was restored" in sites.log.read_text()
     assert sites.copy() == before
 

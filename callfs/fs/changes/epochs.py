@@ -1,0 +1,113 @@
+"""
+Epochs: the periods of a store's history between the starts of its nodes and its detected rewinds.
+
+A cursor's checksum reveals a store that went back in time only while the feed has the cursor's position. An epoch
+reveals it after the feed was trimmed too. A store that went back either lacks the cursor's epoch, or has ended that
+epoch before the cursor's position.
+
+An epoch begins in two steps, because other nodes keep issuing cursors. Its record is created first, and the end of
+the feed is read and stored afterward. A reader that finds an epoch still current *after* it has read a position
+therefore never has a position beyond that epoch's end.
+
+The records are ``job/epoch/<number>``. Each takes about 70 bytes, and none is ever deleted. Exports omit them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+import msgspec
+
+from callfs.errors import BadRequest, Conflict, CursorExpired
+from callfs.fs.feed_entries import Cursor, latest_cursor, read_after
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.feed import name_of
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import RecordKind, SetRecord
+
+_MAX_ATTEMPTS = 100
+_MAX_INTERRUPTED = 20
+"""The number of consecutive epochs without a position that a check looks past."""
+_ID = re.compile(r"([1-9][0-9]{0,15})-[0-9a-f]{16}")
+
+
+class _Epoch(msgspec.Struct, frozen=True, array_like=True):
+    """
+    :param id: the epoch's number and a random part.
+    :param position: the position up to which this history contains the earlier epochs. It is ``None`` between the
+        two steps, and stays so if the node fails there.
+    """
+
+    id: str
+    position: int | None
+
+
+_EPOCHS = RecordKind("job/epoch", _Epoch)
+
+
+async def begin_epoch(
+    store: IMetadataStore, at: int, token_bytes: Callable[[int], bytes], is_rewind: bool = False
+) -> None:
+    """
+    End the current epoch, and begin another.
+
+    :param is_rewind: whether the store has lost commits while it was in use. The feed may have grown again since,
+        so no position of the current epoch is known to have survived.
+    """
+
+    async def write(record: SetRecord) -> None:
+        await store.apply(WriteRecords(at=at, lock="epoch", writes=(record,)))
+
+    for _ in range(_MAX_ATTEMPTS):
+        last = await _EPOCHS.read_last(store)
+        number = 1 if last is None else int(last.name) + 1
+        is_complete = is_rewind or last is None
+        epoch = _Epoch(f"{number}-{token_bytes(8).hex()}", 0 if is_complete else None)
+        created = _EPOCHS.create(name_of(number), epoch)
+        try:
+            await write(created)
+        except Conflict:
+            continue
+        if not is_complete:
+            completed = _EPOCHS.create(name_of(number), _Epoch(epoch.id, (await latest_cursor(store)).position))
+            await write(SetRecord(created.key, created.new, completed.new))
+        return
+    raise Conflict("other nodes keep beginning epochs; try again")
+
+
+async def current_epoch(store: IMetadataStore) -> str | None:
+    """Return the ID of the current epoch, or ``None`` if none has begun."""
+    last = await _EPOCHS.read_last(store)
+    return None if last is None else last.value.id
+
+
+async def check_epoch(store: IMetadataStore, epoch_id: str, cursor: Cursor) -> None:
+    """
+    Check that a cursor that was issued in an epoch belongs to this store's history.
+
+    :raises BadRequest: the ID is malformed.
+    :raises CursorExpired: it does not.
+    """
+    if (match := _ID.fullmatch(epoch_id)) is None:
+        raise BadRequest("invalid cursor: use the cursor of an earlier response or change")
+    epochs = await _EPOCHS.read_page(store, after=name_of(int(match[1]) - 1), limit=_MAX_INTERRUPTED + 2)
+    if epochs and epochs[0].value.id == epoch_id:
+        end = next((each.value.position for each in epochs[1:] if each.value.position is not None), None)
+        if end is None and len(epochs) <= _MAX_INTERRUPTED + 1:
+            return
+        if (end is not None and cursor.position <= end) or await _has_entry(store, cursor):
+            return
+    raise CursorExpired(
+        "the server went back in time, or the cursor belongs to another server, so changes may be undone; start "
+        "again without a cursor, and then list the directory"
+    )
+
+
+async def _has_entry(store: IMetadataStore, cursor: Cursor) -> bool:
+    """Return whether the feed has a cursor's entry, which proves that a rewind did not reach back to it."""
+    try:
+        await read_after(store, cursor, limit=1)
+    except CursorExpired:
+        return False
+    return True
