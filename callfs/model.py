@@ -350,6 +350,7 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
     :param if_modified_at: the second in which the file must have been last modified. It requires ``in_bucket``.
     :param delivery: the stamp of an entry whose upload the change continues. While it is current, ``append``
         suffices; see :mod:`callfs.fs.deliveries`.
+    :param if_readable: whether the principal must be able to read the entry that is removed or moved.
     """
 
     if_match: tuple[str, ...] | None = None
@@ -361,6 +362,7 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
     if_size: int | None = None
     if_modified_at: int | None = None
     delivery: str | None = None
+    if_readable: bool = False
 
 
 NO_PRECONDITIONS = Preconditions()

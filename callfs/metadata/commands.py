@@ -315,6 +315,8 @@ class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
     is_save: bool | msgspec.UnsetType = msgspec.UNSET
 
     def required_feature(self) -> Feature:
+        if self.preconditions.if_readable:
+            return Feature.FORMAT_6
         if self.is_save is not msgspec.UNSET or self.preconditions.delivery is not None:
             return Feature.FORMAT_5
         return Feature.FORMAT_1 if self.permanent is self.is_scratch is msgspec.UNSET else Feature.FORMAT_3
@@ -435,6 +437,8 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
         return system_attributes.required_feature(headers, formats, self._feature_of_fields())
 
     def _feature_of_fields(self) -> Feature:
+        if self.preconditions.if_readable:
+            return Feature.FORMAT_6
         if self.readers is not None or self.save_began is not None or self.preconditions.delivery is not None:
             return Feature.FORMAT_5
         if self.destination_inside is not None or self.min_keep:

@@ -144,6 +144,8 @@ def lower(store: IMetadataStore, command: Command[R], node: LocalNode | None = N
         require_attributes(store, command.headers, command.mode)
     elif isinstance(command, Move):
         require_attributes(store, command.attributes.headers)
+    if isinstance(command, Move | Remove) and command.preconditions.if_readable:
+        require(store, Feature.FORMAT_6, "the condition X-CallFS-If-Readable")
     if not store.supports(Feature.FORMAT_4):
         command = _to_format_3(command)
     if not store.supports(Feature.FORMAT_3):

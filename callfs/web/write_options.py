@@ -47,6 +47,13 @@ IF_PRIVATE = (
         "The percent-encoded path of an ancestor. 412 unless it is still a private directory.",
     ),
 )
+IF_READABLE = (
+    Parameter(
+        "X-CallFS-If-Readable",
+        "412 unless the caller can read the entry that is deleted or moved.",
+        Literal["true"],
+    ),
+)
 DIGESTS = (
     Parameter("Content-Digest", "A digest of the body to verify: sha-256=:base64: or sha-512=:base64: (RFC 9530)."),
     Parameter("Repr-Digest", "Treated the same as Content-Digest."),
@@ -98,9 +105,8 @@ PLACEMENT_PARAMETERS = (
 
 CONDITIONS = ETAGS + DATE + LOCK_TOKENS
 CHECKS = DIGESTS + MD5 + LENGTH
-ALL = (
-    CONDITIONS + IF_PRIVATE + CHECKS + RANGE + TYPE + STORED + TAGS + MODE + READERS + MTIME + OC_MTIME + PLACEMENT
-)
+_ATTRIBUTES = TYPE + STORED + TAGS + MODE + READERS + MTIME + OC_MTIME
+ALL = CONDITIONS + IF_PRIVATE + IF_READABLE + CHECKS + RANGE + _ATTRIBUTES + PLACEMENT
 
 
 _METADATA_PREFIX = "x-callfs-meta-"
@@ -109,6 +115,7 @@ _PLACEMENT_NAMES = {
 }
 _RANGE_START = re.compile(r"[^0-9]*0*([0-9]{1,20})-")
 _RANGE_FROM_ZERO = re.compile(r"[^0-9]*0+-([0-9]{1,20})/([0-9]{1,20})")
+_NO_REMOVAL = {"it applies only when REST or WebDAV deletes or moves an entry": IF_READABLE}
 _MODE = re.compile(r"[0-7]{3,4}")
 _NOTHING: Mapping[str, Options] = MappingProxyType({})
 _NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
@@ -121,7 +128,7 @@ class WriteOptions:
 
     :param honors: the options that :meth:`parse` and :meth:`read` turn into a specification.
     :param native: the options that the protocol defines itself. Its front end honors or refuses them.
-    :param refuses: the options that get 400, by the advice that the error gives.
+    :param refuses: the options that get 400, by the advice that the error gives. :data:`IF_READABLE` always does.
     :param ignores: the options that have no effect, by the reason why that is harmless.
     :param is_copy: whether the content comes from another file on the server.
     """
@@ -136,6 +143,7 @@ class WriteOptions:
         is_copy: bool = False,
     ) -> None:
         self._intents = (Intent.KEEP, Intent.PRIVATE, Intent.SOURCE if is_copy else Intent.LOCAL)
+        refuses = {**refuses, **_NO_REMOVAL}
         classified = [each.name for part in (honors, native, *refuses.values(), *ignores.values()) for each in part]
         if sorted(classified) != sorted(option.name for option in ALL):
             wrong = {option.name for option in ALL if classified.count(option.name) != 1}
@@ -356,6 +364,21 @@ async def confine(request: Request, session: Session, path: str, conditions: Pre
     if "x-callfs-if-private" not in request.headers:
         return conditions
     return await session.confine(path, conditional.private_directory(request.headers, path), conditions)
+
+
+def with_readable(headers: Mapping[str, str], conditions: Preconditions) -> Preconditions:
+    """Add the condition of ``X-CallFS-If-Readable``, if any, for a deletion or the source of a move."""
+    if "x-callfs-if-readable" not in headers:
+        return conditions
+    if headers["x-callfs-if-readable"].strip() != "true":
+        raise BadRequest("X-CallFS-If-Readable must be true; omit it for no condition")
+    return replace(conditions, if_readable=True)
+
+
+def refuse_readable(headers: Mapping[str, str]) -> None:
+    """Refuse ``X-CallFS-If-Readable`` in a request that has no :class:`WriteOptions` and cannot honor it."""
+    if "x-callfs-if-readable" in headers:
+        raise BadRequest(f"X-CallFS-If-Readable isn't supported here: {next(iter(_NO_REMOVAL))}")
 
 
 def range_start(headers: Mapping[str, str]) -> int | None:

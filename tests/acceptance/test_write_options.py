@@ -54,6 +54,7 @@ PROBES = {
     "If-Unmodified-Since": Guard("Mon, 01 Jan 2001 00:00:00 GMT", needs_file=True),
     "If": None,  # see the test of lock tokens
     "X-CallFS-If-Private": Guard("{bucket}", "{bucket}/private"),
+    "X-CallFS-If-Readable": Guard("true"),
     "Content-Digest": Guard(f"sha-256=:{encoded('sha256', OLD)}:", f"sha-256=:{encoded('sha256', CONTENT)}:"),
     "Repr-Digest": Guard(f"sha-512=:{encoded('sha512', OLD)}:", f"sha-512=:{encoded('sha512', CONTENT)}:"),
     "OC-Checksum": Guard(f"SHA1:{hashlib.sha1(OLD).hexdigest()}", f"SHA1:{hashlib.sha1(CONTENT).hexdigest()}"),
@@ -257,6 +258,15 @@ def test_a_move_checks_that_its_destination_is_private(requests, method):
     assert move(requests.directory) < 300
 
 
+def test_s3_deletions_refuse_the_condition_to_be_readable(requests):
+    headers, keys = {"X-CallFS-If-Readable": "true"}, b"<Delete><Object><Key>private/source</Key></Object></Delete>"
+    assert requests.s3("DELETE", requests.source, b"", headers).status == 400
+    assert requests.s3("DELETE", requests.bucket, b"", headers).status == 400
+    checked = headers | {"Content-MD5": encoded("md5", keys)}
+    assert requests.s3("POST", f"{requests.bucket}?delete=", keys, checked).status == 400
+    assert requests.client.exists(requests.source)
+
+
 @pytest.mark.parametrize("method", ["PATCH", "MOVE", "LOCK"])
 def test_the_intent_of_a_move_or_lock(requests, method):
     target, body = {
@@ -319,16 +329,18 @@ def test_no_request_ignores_an_option_that_prevents_a_loss():
 
 
 def test_an_option_must_be_classified_once():
+    options = set(write_options.ALL) - set(write_options.IF_READABLE)
     with pytest.raises(ValueError, match=r"exactly once: Content-Range$"):
-        write_options.WriteOptions(honors=tuple(set(write_options.ALL) - set(write_options.RANGE)))
+        write_options.WriteOptions(honors=tuple(options - set(write_options.RANGE)))
     with pytest.raises(ValueError, match=r"exactly once: Content-MD5$"):
-        write_options.WriteOptions(honors=write_options.ALL, ignores={"a reason": write_options.MD5})
+        write_options.WriteOptions(honors=tuple(options), ignores={"a reason": write_options.MD5})
 
 
 SFTP_SIZES = {"in memory": len(CONTENT), "streamed": 600_000, "staged": 600_000}
 NOT_IN_SFTP = {
     "version 3 has no checksums and no expected size": write_options.CHECKS,
     "its attributes have no names": write_options.TYPE + write_options.STORED + write_options.TAGS,
+    "a removal or rename has no conditions": write_options.IF_READABLE,
     "the directory's policy decides": write_options.PLACEMENT,
 }
 """The options that an SFTP client cannot express, by the reason."""

@@ -17,7 +17,7 @@ Each entry has a version, and its command follows that version's rules wherever 
 - Version 8: format 5. Directories have a sharing policy, and commands carry intents.
   Entries follow rules version 5.
 - Version 9: format 6. Keys can sign tokens, and a principal can have the limits of one.
-  Entries follow rules version 6.
+  A removal or move can require that its entry is readable. Entries follow rules version 6.
 
 Newer command types and fields are omitted unless they are used, because a node that does not know them would halt.
 

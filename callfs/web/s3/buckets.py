@@ -9,6 +9,7 @@ from callfs import paths
 from callfs.errors import PermissionDenied
 from callfs.model import Level
 from callfs.publishing import Ownership, may_list, publication_of
+from callfs.web import write_options
 from callfs.web.messages import Response
 from callfs.web.s3 import acl, keys, object_lock, public_access, tagging
 from callfs.web.s3.content import SMALL_BYTES, read_body
@@ -155,6 +156,7 @@ async def get_bucket_location(request: S3Request) -> Response:
 @OPERATIONS.add("DeleteBucket", "DELETE", BUCKET)
 async def delete_bucket(request: S3Request) -> Response:
     """Delete an empty bucket."""
+    write_options.refuse_readable(request.headers)
     await request.fs.buckets.delete(request.principal, request.bucket_path)
     return Response(status=204)
 

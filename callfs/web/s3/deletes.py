@@ -11,6 +11,7 @@ from callfs import paths
 from callfs.errors import CallFSError, FileNotFound
 from callfs.model import IN_BUCKET, Level, Preconditions
 from callfs.runtime.in_flight import map_in_order
+from callfs.web import write_options
 from callfs.web.messages import Response
 from callfs.web.s3 import keys, versioning
 from callfs.web.s3.attributes import entity_tags, refuse_conditions
@@ -80,6 +81,7 @@ async def delete_object(request: S3Request) -> Response:
     """Delete an object or one of its versions."""
     headers, size = request.headers, request.number("x-amz-if-match-size", -1, maximum=2**62)
     refuse_conditions(headers, "if-none-match", "if-unmodified-since")
+    write_options.refuse_readable(headers)
     if request.flag("x-minio-force-delete"):
         raise not_implemented("MinIO's forced deletion of a prefix; delete its objects and versions one by one")
     conditions = _conditions(
@@ -101,6 +103,7 @@ async def delete_object(request: S3Request) -> Response:
 @OPERATIONS.add("DeleteObjects", "POST", BUCKET, "delete")
 async def delete_objects(request: S3Request) -> Response:
     """Delete several objects, and report the result for each."""
+    write_options.refuse_readable(request.headers)
     await request.fs.buckets.find_usable(request.principal, request.bucket_path)
     root = await read_xml(request, "Delete", max_bytes=_MAX_BODY_BYTES, max_elements=6 * MAX_KEYS + 2)
     deletions = [_parse(node) for node in root.only("Object", "Quiet").children("Object")]

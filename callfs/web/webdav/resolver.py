@@ -14,6 +14,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.write_locks import locks_on
 from callfs.model import NO_PRECONDITIONS, Inode, Preconditions
+from callfs.web import write_options
 from callfs.web.messages import Request
 from callfs.web.semantics import conditional
 from callfs.web.webdav import headers, if_header, names
@@ -127,6 +128,10 @@ class RequestResolver:
         """
         given = conditional.write_preconditions(conditional.with_quoted_tags(request.headers), is_if_evaluated=True)
         target = conditional.resolve_date(given, inode)
+        if request.method in ("DELETE", "MOVE"):
+            target = write_options.with_readable(request.headers, target)
+        else:
+            write_options.refuse_readable(request.headers)
         header = request.header("if")
         if header is None:
             return Conditions(target)

@@ -32,7 +32,7 @@ from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.deliveries import continues_delivery
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import check_may_delete, existing_entry
-from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.decisions.tree.preconditions import check_preconditions, check_readable
 from callfs.metadata.decisions.tree.replaced import replaced_retention
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
@@ -60,6 +60,7 @@ def remove(command: Remove, facts: Facts, deletes_version: bool = False) -> Deci
     inode, chain, ancestors = access.inode, access.chain, access.chain[:-1]
     descendants = _check_descendants(command, access, facts)
     is_retainable = _check_history(command, access, descendants, facts)
+    check_readable(access, command.preconditions)
     check_preconditions(inode, command.preconditions)
     check_locks(facts, chain, command.path, command.at, command.principal, command.preconditions, renames=True)
     entries = ForeignEntries(facts)

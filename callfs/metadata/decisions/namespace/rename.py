@@ -69,7 +69,7 @@ from callfs.metadata.decisions.tree.lookup import (
     new_parents,
     resolve_path,
 )
-from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
+from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions, check_readable
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.metadata.decisions.tree.publishing import after_move
 from callfs.metadata.decisions.tree.quotas import charged_after_move, check_move_fits
@@ -124,6 +124,7 @@ def move(command: Move, facts: Facts) -> Decision:
     check_stays_inside(access.chain, command.destination, command.at)
     for chain in (access.chain, lookup.chain):
         check_not_versioned(chain, "nothing can move into, out of or within it; copy the files and delete them")
+    check_readable(access, command.preconditions)
     check_preconditions(inode, command.preconditions)
     check_preconditions(lookup.inode, Preconditions(if_match=command.destination_if_match))
     _check_locks(command, (*ancestors, inode), facts, command.source, renames=True)

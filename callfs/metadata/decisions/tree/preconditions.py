@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 from callfs.errors import Conflict, FileNotFound, PreconditionFailed
 from callfs.metadata.buckets.objects import bucket_of, etag_of
-from callfs.model import Inode, Preconditions
+from callfs.model import Inode, Level, Preconditions
+from callfs.permissions import Access
 
 _ANY = ("*",)
 _SECOND = 1_000_000
@@ -40,6 +41,12 @@ def _check_object(inode: Inode | None, preconditions: Preconditions) -> None:
         raise PreconditionFailed("the object has a different size")
     elif preconditions.if_modified_at not in (None, min(inode.mtime, inode.ctime) // _SECOND * _SECOND):
         raise PreconditionFailed("the object has a different modification time")
+
+
+def check_readable(access: Access, preconditions: Preconditions) -> None:
+    """Evaluate ``if_readable``. Write access to a directory lets a user remove entries that they cannot read."""
+    if preconditions.if_readable and access.level < Level.READ:
+        raise PreconditionFailed(f"X-CallFS-If-Readable failed: you cannot read {access.inode.path}")
 
 
 def check_inside(ancestors: Sequence[Inode], path: str, preconditions: Preconditions) -> None:

@@ -261,7 +261,7 @@ class FileResource:
         "files",
         description="A directory and its whole subtree are renamed atomically.",
         errors=(*_WRITE_ERRORS, 403, 404, 413, 507),
-        headers=write_options.CONDITIONS,
+        headers=write_options.CONDITIONS + write_options.IF_READABLE,
         body=file_patch.Change,
         returns=file_patch.Changed,
         sends=response_headers.VALIDATORS,
@@ -296,9 +296,14 @@ class FileResource:
         readers = write_options.parse_intent(request.headers)
         if move.destination != move.source:
             confined = await write_options.confine(request, session, move.destination, conditions)
-            move = dataclasses.replace(move, destination_inside=confined.inside, readers=readers)
+            of_source = write_options.with_readable(request.headers, conditions)
+            move = dataclasses.replace(
+                move, preconditions=of_source, destination_inside=confined.inside, readers=readers
+            )
         elif readers is not None:
             raise BadRequest("X-CallFS-Readers applies only to a move; set the mode instead")
+        else:
+            write_options.refuse_readable(request.headers)
         preview = Preview()
         may_close_replaced = move.overwrite and move.destination != move.source and is_private(inode.mode)
         if may_close_replaced or paths.parent(move.destination) != paths.parent(move.source):
@@ -329,7 +334,7 @@ class FileResource:
         "files",
         {204: "Deleted. If the entry is in the trash, X-CallFS-Version identifies it."},
         errors=(*_WRITE_ERRORS, 403, 404),
-        headers=write_options.CONDITIONS,
+        headers=write_options.CONDITIONS + write_options.IF_READABLE,
         sends=response_headers.RETAINED,
     )
     async def delete(self, request: Request) -> Response:
@@ -352,7 +357,7 @@ class FileResource:
         )
 
     async def _preconditions(self, request: Request) -> Preconditions:
-        given = conditional.write_preconditions(request.headers)
+        given = write_options.with_readable(request.headers, conditional.write_preconditions(request.headers))
         if given.if_unmodified_since is not None:
             with suppress(FileNotFound, PermissionDenied):
                 return conditional.resolve_date(
