@@ -138,9 +138,11 @@ def body_of(content: Content, progress: Progress | None = None) -> Body:
     return part_of(file, start, size, progress)
 
 
-def part_of(file: BinaryIO, start: int, size: int, progress: Progress | None = None) -> RangedBody:
+def part_of(
+    file: BinaryIO, start: int, size: int, progress: Progress | None = None, sha256: bytes | None = None
+) -> RangedBody:
     """Create a body from a byte range of a seekable file."""
-    return RangedBody(lambda offset, count: _read_range(file, start + offset, count), size, progress)
+    return RangedBody(lambda offset, count: _read_range(file, start + offset, count), size, progress, sha256)
 
 
 def _split(view: memoryview) -> Iterator[bytes]:

@@ -222,14 +222,35 @@ class FileMethods(ReaderMethods):
             self.change(path, mode=0o700)
         return is_created
 
-    def move(self, source: ServerPath, path: ServerPath, *, overwrite: bool = False) -> None:
-        """Move or rename a file or a directory tree, creating any missing parent directories."""
-        self.move_and_report(source, path, overwrite=overwrite)
+    def move(
+        self, source: ServerPath, path: ServerPath, *, overwrite: bool = False, if_match: str | None = None
+    ) -> None:
+        """
+        Move or rename a file or a directory tree, creating any missing parent directories.
 
-    def move_and_report(self, source: ServerPath, path: ServerPath, *, overwrite: bool = False) -> Moved:
-        """Like :meth:`move`, but return who has gained or lost access, and how many links have ended."""
+        :param if_match: the entity tag that the source file must still have.
+        """
+        self.move_and_report(source, path, overwrite=overwrite, if_match=if_match)
+
+    def move_and_report(
+        self,
+        source: ServerPath,
+        path: ServerPath,
+        *,
+        overwrite: bool = False,
+        if_match: str | None = None,
+        if_readable: bool = False,
+        if_private: ServerPath | None = None,
+    ) -> Moved:
+        """
+        Like :meth:`move`, but return who has gained or lost access, and how many links have ended.
+
+        :param if_readable: as for :meth:`remove`.
+        :param if_private: as for :meth:`write`.
+        """
         fields = {"destination": path_text(path), "overwrite": overwrite, "create_parents": True}
-        return parse_moved(self._json(json_request("PATCH", path_target(source), fields)))
+        headers = match_headers(if_match) | _readable_headers(if_readable) | private_headers(if_private)
+        return parse_moved(self._json(json_request("PATCH", path_target(source), fields, headers)))
 
     def change(
         self,
@@ -270,21 +291,28 @@ class FileMethods(ReaderMethods):
         self._patch(path, changes, match_headers(if_match), True)
 
     def remove(
-        self, path: ServerPath, *, recursive: bool = False, if_match: str | None = None, permanent: bool = False
+        self,
+        path: ServerPath,
+        *,
+        recursive: bool = False,
+        if_match: str | None = None,
+        if_readable: bool = False,
+        permanent: bool = False,
     ) -> Retention | None:
         """
         Delete a file or a directory.
 
         :param recursive: whether to delete a directory's contents as well.
         :param if_match: the entity tag that the file must still have.
+        :param if_readable: whether you must still be able to read the entry, which its owner may have made private.
+            Servers up to 0.5.0 do not check this.
         :param permanent: whether to bypass the trash. This requires the level ``manage``.
         :return: how to restore the entry, or ``None`` if it was not retained.
         """
         options = {"recursive": recursive, "permanent": permanent}
         target = path_target(path, {name: "true" for name, is_set in options.items() if is_set})
-        return parse_retention(
-            self._execute(Request(method="DELETE", target=target, headers=match_headers(if_match))).headers
-        )
+        headers = match_headers(if_match) | _readable_headers(if_readable)
+        return parse_retention(self._execute(Request(method="DELETE", target=target, headers=headers)).headers)
 
     def _patch(
         self, path: ServerPath, fields: Mapping[str, Any], headers: Mapping[str, str], repeatable: bool
@@ -307,6 +335,10 @@ def _version_target(path: ServerPath, version: str | None) -> str:
 def private_headers(directory: ServerPath | None) -> dict[str, str]:
     """Return the header that makes a write depend on a private directory."""
     return {} if directory is None else {"X-CallFS-If-Private": quote("/" + path_text(directory).lstrip("/"))}
+
+
+def _readable_headers(is_required: bool) -> dict[str, str]:
+    return {"X-CallFS-If-Readable": "true"} if is_required else {}
 
 
 def match_headers(etag: str | None) -> dict[str, str]:

@@ -246,6 +246,8 @@ class WriteMethods(FileMethods):
         *,
         content_type: str | None = None,
         overwrite: bool = True,
+        if_match: str | None = None,
+        sha256: bytes | None = None,
         private: bool = False,
         readers: str | None = None,
         if_private: ServerPath | None = None,
@@ -260,17 +262,18 @@ class WriteMethods(FileMethods):
         If a large upload is interrupted, calling this method again resumes it. If the file grows during the upload,
         the stored file has the length that it had at the start.
 
+        :param sha256: the digest that the content must have. The source must then be a regular file.
         :raises OSError: the local file cannot be read.
         :raises ChecksumMismatch: the file was modified during the upload, and nothing was stored.
         """
         path = path_text(path)
-        media_type, conditions = content_type or content_type_of(path), write_conditions(overwrite, None)
+        media_type, conditions = content_type or content_type_of(path), write_conditions(overwrite, if_match)
         attributes = encode_stored_headers(headers or {})
         attributes |= self._attribute_headers(tags, metadata) | private_headers(if_private)
         with Path(source).open("rb") as file:
 
             def send(path: str, conditions: Mapping[str, str]) -> Stored:
-                return self._upload(file, path, media_type, {**conditions, **attributes}, progress)
+                return self._upload(file, path, media_type, {**conditions, **attributes}, progress, sha256)
 
             # Every attempt uses the same temporary name, so that it can resume the previous one.
             token = hashlib.sha256(os.fsencode(f"{os.uname().nodename}:{os.path.abspath(source)}:{path}"))
@@ -279,19 +282,25 @@ class WriteMethods(FileMethods):
             )
 
     def _upload(
-        self, file: BinaryIO, path: str, media_type: str, conditions: Mapping[str, str], progress: Progress | None
+        self,
+        file: BinaryIO,
+        path: str,
+        media_type: str,
+        conditions: Mapping[str, str],
+        progress: Progress | None,
+        sha256: bytes | None = None,
     ) -> Stored:
         # Read the mtime before the content. Otherwise old content could get the mtime of a later change and appear
         # up to date.
         status = os.fstat(file.fileno())
         mtime = from_microseconds(status.st_mtime_ns // 1000)
         # Pipes, devices and the files in /proc report no size although they have content.
-        if not (stat.S_ISREG(status.st_mode) and status.st_size):
+        if sha256 is None and not (stat.S_ISREG(status.st_mode) and status.st_size):
             body = body_of(iter(lambda: file.read(CHUNK_BYTES), b""), progress)
             return self._write(path, body, media_type, conditions, mtime)
         source = os.path.abspath(os.fsdecode(file.name))
         return self._send_file(
-            source, part_of(file, 0, status.st_size, progress), path, media_type, conditions, mtime
+            source, part_of(file, 0, status.st_size, progress, sha256), path, media_type, conditions, mtime
         )
 
     def _send_file(
