@@ -66,6 +66,7 @@ PURE = (
     "web",
     "auth",
     "web/semantics",
+    "cli/two_way/planning",
 )
 """Folders whose own files do no I/O, read no clock, and draw no random numbers."""
 READS_FILES = ("callfs.config.files", "callfs.config.references")

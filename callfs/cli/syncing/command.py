@@ -31,6 +31,14 @@ from callfs.runtime.disk_check import forget_disk, require_disk
 @click.command(epilog=STATUS_HELP)
 @click.argument("source")
 @click.argument("target")
+@click.option(
+    "--two-way", is_flag=True, help="Keep the local SOURCE and the remote TARGET equal, in both directions."
+)
+@click.option(
+    "--resolve",
+    type=click.Choice(["merge", "server", "apply", "share"]),
+    help="With --two-way: go on as the message of a stopped sync suggests.",
+)
 @click.option("--delete", is_flag=True, help="Delete entries in TARGET that are not in SOURCE.")
 @click.option("--allow-empty", is_flag=True, help="With --delete: delete even if SOURCE contains no files.")
 @click.option("--checksum", is_flag=True, help="Also compare the content of files with the same size and time.")
@@ -60,6 +68,8 @@ from callfs.runtime.disk_check import forget_disk, require_disk
 def sync(
     source: str,
     target: str,
+    two_way: bool,
+    resolve: str | None,
     delete: bool,
     allow_empty: bool,
     checksum: bool,
@@ -92,10 +102,38 @@ def sync(
     history to protect it, and changes to it are undone only at the start.
 
     If SOURCE is private and TARGET has another owner or other grants, the copies are private. See --share.
+
+    With --two-way, changes on either side are repeated on the other, including deletions and renames. If both have
+    changed a file, both versions are kept. Replaced local files stay in SOURCE/.callfs-sync/trash for 30 days. The
+    sync stops with status 5 rather than repeat a mass change or trust a restored server.
     """
     exit_on_signals("sync")
     with report_failures("sync") as failures:
         check_not_empty(source, target)
+        if two_way:
+            one_way = {"--delete": delete, "--allow-empty": allow_empty, "--checksum": checksum, "--share": share}
+            modes = {"--watch": watch, "--forget": forget, "--dry-run": dry_run, "--resolve": bool(resolve)}
+            _check_two_way(source, target, one_way, modes)
+            # It needs system calls that not every platform has, and its imports would slow down other commands.
+            from callfs.cli.two_way import command
+
+            request = command.Request(
+                local=source,
+                remote=parse(target),
+                excludes=excludes,
+                resolve=resolve,
+                watch=watch,
+                forget=forget,
+                dry_run=dry_run,
+                default_modes=default_modes,
+                verbose=verbose,
+                as_json=as_json,
+                jobs=jobs,
+            )
+            command.run(request, failures)
+            return
+        if resolve:
+            raise UsageFailure("--resolve requires --two-way")
         if not (is_remote(source) or is_remote(target)):
             raise UsageFailure(
                 "at least one of SOURCE and TARGET must be on a server, written as NAME:PATH or :PATH"
@@ -139,6 +177,17 @@ def sync(
                 totals = _run_once(task, failures)
         if not as_json:
             click.echo(_summary(totals, failures, dry_run))
+
+
+def _check_two_way(source: str, target: str, one_way: dict[str, bool], modes: dict[str, bool]) -> None:
+    """Refuse the arguments and the given options that do not suit ``--two-way``."""
+    if is_remote(source) or not is_remote(target):
+        raise UsageFailure("--two-way needs a local directory and then a remote one, as in: ~/Files :/home/NAME")
+    if option := next((name for name, is_given in one_way.items() if is_given), None):
+        raise UsageFailure(f"{option} cannot be combined with --two-way")
+    given = [name for name, is_given in modes.items() if is_given]
+    if len(given) > 1 and given != ["--dry-run", "--resolve"]:
+        raise UsageFailure(f"{given[1]} cannot be combined with {given[0]}; run the command once for each")
 
 
 def _upload(

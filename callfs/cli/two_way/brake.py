@@ -1,0 +1,43 @@
+"""Stops a sync before it repeats a mass change. Files are counted across a day, or ``--watch`` would never stop."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from callfs.cli.two_way import halts
+from callfs.cli.two_way.planning.values import UNMEASURED, Action, Operation, is_content, is_file
+from callfs.cli.two_way.state import State
+
+ALWAYS_ALLOWED = 10
+NEVER_ALLOWED = 500
+"""Between these numbers of files, the limit is a quarter of all."""
+_DAY = 24 * 3600
+
+
+def _key(operation: Operation) -> str | None:
+    """Return the side and path of the data that an operation destroys, if any."""
+    if operation.action is Action.MEASURE or not (is_content(operation.old) or operation.old == UNMEASURED):
+        return None
+    return f"{'remote' if operation.action.is_remote else 'local'}:{operation.path}"
+
+
+def check(state: State, operations: Iterable[Operation], now: float) -> None:
+    """Raise a halt if the operations would exceed the limit on either side."""
+    state.destroyed.replace({key: at for key, at in state.destroyed.items() if abs(now - at) < _DAY})
+    planned = {key for key in map(_key, operations) if key is not None} - state.destroyed.keys()
+    for side in ("remote:", "local:"):
+        if not any(key.startswith(side) for key in planned):
+            continue
+        paths = {key.removeprefix(side) for key in (*planned, *state.destroyed) if key.startswith(side)}
+        if len(paths) > ALWAYS_ALLOWED:
+            total = len(paths) + sum(
+                is_file(each.digest) and path not in paths for path, each in state.base.items()
+            )
+            if len(paths) > NEVER_ALLOWED or len(paths) > total / 4:
+                raise halts.mass_change(len(paths), total, on_server=side == "remote:")
+
+
+def count(state: State, operation: Operation, now: float) -> None:
+    """Count a successful operation."""
+    if (key := _key(operation)) is not None:
+        state.destroyed.put(key, now)

@@ -1,0 +1,134 @@
+"""Opens a local directory for a sync: its lock, its state, and the checks that it is the expected one."""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+
+from callfs.cli.files.failures import UsageFailure
+from callfs.cli.two_way import halts
+from callfs.cli.two_way.disk import INCOMING, STAGED, STATE, Disk
+from callfs.cli.two_way.state import Database, State
+from callfs.cli.two_way.trash import empty_trash, move_to_trash
+from callfs.runtime.disk_check import forget_disk, require_disk, state_directory
+from callfs.runtime.durable_files import make_directories, replace_durably
+
+_DATABASE = f"{STATE}/state.db"
+
+
+class SyncDirectory:
+    """
+    The local side of a sync.
+
+    :param starts_anew: whether the user has accepted that the state may not describe the files.
+    :ivar is_new: whether it has no state yet.
+    :raises callfs.cli.two_way.halts.Halt: the directory may be unmounted.
+    """
+
+    def __init__(self, root: str, *, starts_anew: bool = False) -> None:
+        if sys.getfilesystemencoding() != "utf-8":
+            raise UsageFailure("file names must be in UTF-8; set LANG=C.UTF-8 or PYTHONUTF8=1")
+        if os.path.exists(root) and not os.path.isdir(root):
+            raise UsageFailure(f"{root} is not a directory")
+        self.root = root
+        self._starts_anew = starts_anew
+        self._database = os.path.join(root, _DATABASE)
+        self.is_new = not os.path.exists(self._database)
+        require_disk(root)
+        if self.is_new and not starts_anew and _note_of(root).exists():
+            raise halts.state_missing(root)
+
+    @contextmanager
+    def opened(self, *, is_private: bool, uses_modes: bool) -> Iterator[Disk]:
+        """
+        Create what is missing, and lock the directory.
+
+        :param is_private: whether to keep other local users out of a new sync's directory.
+        """
+        Path(self.root).mkdir(parents=True, exist_ok=True)
+        for name in (STATE, INCOMING, STAGED):
+            make_directories(Path(self.root, name))
+        disk = Disk(self.root, uses_modes=uses_modes)
+        with _locked(self.root):
+            disk.check_features()
+            if self.is_new and is_private and uses_modes:
+                os.chmod(self.root, os.stat(self.root).st_mode & 0o7700)
+            yield disk
+
+    @contextmanager
+    def state(self, disk: Disk, remote_root: str, *, is_read_only: bool = False) -> Iterator[State]:
+        """Load the state, after checking that it belongs to this pair of directories."""
+        disk.check()
+        is_in_memory = is_read_only and self.is_new
+        with closing(Database(":memory:" if is_in_memory else self._database, is_read_only=is_read_only)) as store:
+            state = State(store, (lambda: None) if is_read_only else disk.flush)
+            if (known := state.settings.get("root", remote_root)) != remote_root:
+                raise halts.other_root(self.root, known or "/")
+            # A copy has other inodes. So has a restored backup, even at the same path.
+            identity = "" if is_in_memory else str(os.stat(self._database).st_ino)
+            if state.settings.get("identity", identity) != identity:
+                if not self._starts_anew:
+                    raise halts.state_copied(self.root)
+                for path in list(state.base):
+                    state.void(path)
+            is_first = "root" not in state.settings
+            state.settings.put("root", remote_root)
+            state.settings.put("identity", identity)
+            if not is_read_only:
+                if is_first:
+                    state.commit()
+                    disk.note(_DATABASE)
+                    disk.flush()
+                self._leave_note()
+            yield state
+
+    def _leave_note(self) -> None:
+        if not (note := _note_of(self.root)).exists():
+            make_directories(note.parent)
+            replace_durably(note, os.fsencode(os.path.realpath(self.root)) + b"\n", 0o600)
+
+
+def tidy(disk: Disk, state: State, *, is_complete: bool) -> None:
+    """Delete the expired trash, and after a complete pass the remains of interrupted downloads."""
+    # The earlier of two clocks, so that one wrong clock destroys nothing.
+    empty_trash(disk, min(time.time(), state.settings.get("server_time", 0)))
+    for name in os.listdir(disk.locate(INCOMING)) if is_complete else ():
+        os.unlink(disk.locate(f"{INCOMING}/{name}"))
+
+
+def forget(root: str) -> bool:
+    """Delete the state of a directory, but keep its trash. Return whether there was any."""
+    note, database = _note_of(root), os.path.join(root, _DATABASE)
+    was_known = note.exists() or os.path.exists(database)
+    with ExitStack() as stack:
+        if os.path.isdir(os.path.join(root, STAGED)):
+            stack.enter_context(_locked(root))
+            disk = Disk(root)
+            for name in os.listdir(disk.locate(STAGED)):
+                move_to_trash(disk, f"{STAGED}/{name}", name, time.time())
+        for path in (f"{database}-wal", f"{database}-shm", database, note):
+            with suppress(FileNotFoundError):
+                os.unlink(path)
+    forget_disk(root)
+    return was_known
+
+
+def _note_of(root: str) -> Path:
+    """Return the file, outside the directory, whose existence says that the directory has been synced."""
+    return state_directory() / f"two-way-{hashlib.sha256(os.fsencode(os.path.realpath(root))).hexdigest()[:16]}"
+
+
+@contextmanager
+def _locked(root: str) -> Iterator[None]:
+    with Path(root, STATE, "lock").open("ab") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise FileExistsError(f"another sync of {root} is running; stop it first, or use --dry-run") from None
+        yield

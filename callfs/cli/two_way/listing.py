@@ -1,0 +1,142 @@
+"""
+Keeps the copy of the server's tree current.
+
+The feed only says where to look. It is read again after each fetch, because a concurrent move hides entries from a
+paged listing, and because the cursor must cover all that was fetched: a restore that undoes any of it then makes
+the server refuse the cursor.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from itertools import chain
+
+from callfs.cli.two_way import halts
+from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, RemoteEntry, Subtrees
+from callfs.cli.two_way.server import Server
+from callfs.cli.two_way.state import State
+from callfs.client import Change, CursorExpired, PermissionDenied
+from callfs.client.parallel import run_all
+
+_REFUSED = "refused"
+"""The saved cursor after the server has refused the real one, which could later pass for one that is merely old."""
+_MAX_FETCHES = 3
+_MAX_LOOKUPS = 64
+_ENTRIES_PER_LOOKUP = 25
+"""The number of entries that a listing delivers in the time that one of many concurrent lookups takes."""
+
+
+class Listing:
+    """
+    The maintainer of :attr:`State.remote`, and of the tables that describe it.
+
+    :param observe: called with each change and its relative paths.
+    """
+
+    def __init__(
+        self, state: State, server: Server, observe: Callable[[Change, str, str | None], object], jobs: int
+    ) -> None:
+        self._state = state
+        self._server = server
+        self._observe = observe
+        self._jobs = jobs
+
+    def reset(self) -> None:
+        """Forget the position in the feed, so that the next refresh lists everything."""
+        self._state.settings.put("cursor", None)
+
+    def refresh(self) -> None:
+        """Fetch what has changed. Paths that keep changing remain in :attr:`State.stale`."""
+        state = self._state
+        self._read_feed()
+        for _ in range(_MAX_FETCHES):
+            if not state.stale:
+                return
+            fetched, epoch = dict(state.stale), state.settings["epoch"]
+            self._fetch(fetched)
+            state.stale.replace({})
+            self._read_feed()
+            if _has_restarted(epoch, state.settings["epoch"]):
+                for path, with_descendants in fetched.items():
+                    self._mark(path, with_descendants)
+
+    def _read_feed(self) -> None:
+        settings = self._state.settings
+        while True:
+            cursor = settings.get("cursor")
+            try:
+                if cursor == _REFUSED:
+                    raise halts.went_back(self._server.client.url)
+                page = self._server.changes(cursor)
+            except CursorExpired as error:
+                settings.put("cursor", _REFUSED)
+                self._state.commit()
+                raise halts.went_back(self._server.client.url) from error
+            except PermissionDenied:
+                self._server.check_root()
+                raise
+            if cursor is None:
+                self._mark("", True)
+            for change in page.changes:
+                self._note(change)
+            settings.put("cursor", page.cursor)
+            settings.put("epoch", page.epoch)
+            if not page.more:
+                return
+
+    def _note(self, change: Change) -> None:
+        path = self._server.relative(change.path)
+        source = None if change.old_path is None else self._server.relative(change.old_path)
+        with_descendants = change.is_directory and change.kind not in ("created", "attributes")
+        for each in (path,) if source is None else (path, source):
+            if each or with_descendants:
+                self._mark(each, with_descendants)
+        self._state.settings.put("server_time", change.time.timestamp())
+        self._observe(change, path, source)
+
+    def _mark(self, path: str, with_descendants: bool) -> None:
+        self._state.stale.put(path, with_descendants or self._state.stale.get(path, False))
+
+    def _fetch(self, stale: Mapping[str, bool]) -> None:
+        state = self._state
+        trees = Subtrees(path for path, with_descendants in stale.items() if with_descendants)
+        if "" in trees or len(stale) > max(_MAX_LOOKUPS, len(state.remote) // _ENTRIES_PER_LOOKUP):
+            self._server.check_root()
+            trees, paths = Subtrees([""]), [""]
+        else:
+            paths = [path for path in stale if not trees.covers(path.rpartition("/")[0])]
+        missing = {path for path in state.remote if trees.covers(path)} if trees else set()
+        missing.update(paths)
+        found = run_all(lambda path: self._look_up(path, path in trees), paths, jobs=self._jobs)
+        for path, entry in chain.from_iterable(found):
+            missing.discard(path)
+            self._store(path, entry)
+        for path in missing:
+            state.remote.put(path, None)
+        for directory in [each for each in state.shared if trees.covers(each) or each in stale]:
+            state.shared.put(directory, None)
+        if state.measured:
+            etags = {entry.etag for entry in state.remote.values()}
+            state.measured.replace({etag: digest for etag, digest in state.measured.items() if etag in etags})
+
+    def _look_up(self, path: str, with_descendants: bool) -> Iterable[tuple[str, RemoteEntry]]:
+        if not path:
+            return self._server.list("", recursive=True)
+        if (entry := self._server.entry(path)) is None:
+            return []
+        if with_descendants and entry.digest == DIRECTORY and not entry.is_foreign:
+            return [(path, entry), *self._server.list(path, recursive=True)]
+        return [(path, entry)]
+
+    def _store(self, path: str, entry: RemoteEntry) -> None:
+        state = self._state
+        if entry.digest == UNMEASURED and entry.etag in state.measured:
+            entry = entry._replace(digest=state.measured[entry.etag])
+        elif path in state.local and state.local[path].digest == entry.digest:
+            entry = entry._replace(digest=state.local[path].digest)  # one object instead of two
+        state.remote.put(path, entry)
+
+
+def _has_restarted(epoch: str, later_epoch: str) -> bool:
+    """Return whether the server may have gone back to a state between two cursors, which it would both accept."""
+    return epoch != later_epoch

@@ -1,0 +1,354 @@
+"""
+Decides the operation for each path that differs.
+
+===========================================  ==============================================================
+Case                                         Decision
+===========================================  ==============================================================
+Both sides are equal                         Record that in the base
+One side has changed                         Repeat the change on the other side
+One side has changed, the other has deleted  The change wins
+Both have changed                            The local file takes a conflict name
+A file and a directory have the same name    The file takes a conflict name
+A directory was deleted                      Delete it, unless something in it stays
+Each side has removed a copy of a file       Keep the local copy, because each side may have only moved it
+An entry has become private                  Upload any edit privately, and then delete the local copy
+===========================================  ==============================================================
+
+A decision takes one step, and the next round decides again. Paths are visited children first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+
+from callfs.cli.files.trees import lineage, parent
+from callfs.cli.two_way.planning.moves import moved_directories, with_file_moves
+from callfs.cli.two_way.planning.values import (
+    ABSENT,
+    DIRECTORY,
+    NO_BASE,
+    NO_LOCAL,
+    NO_REMOTE,
+    UNMEASURED,
+    Action,
+    BaseEntry,
+    Operation,
+    Subtrees,
+    Trees,
+    agreement,
+    conflict_names,
+    is_content,
+    is_file,
+)
+from callfs.client.readers import LOCAL, PRIVATE
+
+MKDIRS = (Action.MKDIR_REMOTE, Action.MKDIR_LOCAL)
+DELETIONS = (Action.DELETE_REMOTE, Action.DELETE_LOCAL)
+
+
+class Problem(Enum):
+    """The reasons why a path that differs has no operation."""
+
+    HELD = 1
+    PRIVATE = 2
+    NO_PARENT = 3
+
+
+@dataclass(frozen=True, kw_only=True)
+class Limits:
+    """
+    The paths to which the ordinary rules do not apply.
+
+    :ivar excluded: ignored on both sides. They leave the base, so that ending an exclusion deletes nothing.
+    :ivar unknown: unreadable, still changing, or failed in this pass. They keep their base entries.
+    :ivar withheld: the private entries that are not synced.
+    :ivar held: the local entries that must not become readable; see :mod:`~callfs.cli.two_way.planning.holds`.
+    :ivar unmovable: the entries that the server does not move, so that they have to be uploaded again.
+    :ivar is_complete: whether no entry can have been overlooked on either side.
+    """
+
+    excluded: Subtrees = field(default_factory=Subtrees)
+    unknown: Subtrees = field(default_factory=Subtrees)
+    withheld: Subtrees = field(default_factory=Subtrees)
+    held: Subtrees = field(default_factory=Subtrees)
+    unmovable: Subtrees = field(default_factory=Subtrees)
+    is_complete: bool = True
+
+
+@dataclass
+class Plan:
+    """
+    The result of planning.
+
+    :ivar operations: in an order in which they can be performed.
+    :ivar base: the base entries to save before that. ``None`` deletes one.
+    :ivar needs_complete_view: whether a decision was put off because of :attr:`Limits.is_complete`.
+    """
+
+    operations: list[Operation] = field(default_factory=list)
+    base: dict[str, BaseEntry | None] = field(default_factory=dict)
+    problems: dict[str, Problem] = field(default_factory=dict)
+    needs_complete_view: bool = False
+
+
+def plan(trees: Trees, limits: Limits, label: str) -> Plan:
+    """
+    Return the next steps toward equal sides.
+
+    :param label: the machine and time that conflict names contain.
+    """
+    return _Planner(trees, limits, label).run()
+
+
+def last_copies(trees: Trees, paths: Sequence[str], limits: Limits) -> set[str]:
+    """Return the local files that must stay, because the sync is about to remove their content from the server."""
+    leaving, removable = set(), set()
+    for path in paths:
+        base, local, remote = trees.digests(path)
+        is_unknown = limits.unknown.covers(path)
+        if is_content(base) and local != base and (remote == base or is_unknown):
+            leaving.add(base)
+        if not is_unknown and (
+            local == base != remote or (local in (base, remote) and limits.withheld.covers(path))
+        ):
+            removable.add(path)
+    if not (leaving and removable):
+        return set()
+    leaving -= {entry.digest for path, entry in trees.local.items() if path not in removable}
+    return {path for path in removable if trees.local.get(path, NO_LOCAL).digest in leaving}
+
+
+class _Planner:
+    def __init__(self, trees: Trees, limits: Limits, label: str) -> None:
+        self._trees = trees
+        self._limits = limits
+        self._label = label
+        self._plan = Plan()
+        self._last_copies: set[str] = set()
+        self._needed: set[str] = set()
+        """The directories with a descendant that will exist on both sides."""
+        self._occupied_locally: set[str] = set()
+        """The directories with a local descendant that is left alone."""
+        self._occupied_remotely: set[str] = set()
+
+    def run(self) -> Plan:
+        trees, limits = self._trees, self._limits
+        differing = set(trees.differences())
+        if limits.withheld:
+            differing.update(path for path in trees.local if limits.withheld.covers(path))
+        paths = sorted(differing, reverse=True)
+        del differing
+        self._last_copies = last_copies(trees, paths, limits)
+        moving = self._move_directories(paths)
+        for path in limits.excluded | limits.unknown | moving:
+            is_unknown = path not in limits.excluded
+            if is_unknown or path not in trees.remote:
+                _add_ancestors(self._occupied_locally, path)
+            if is_unknown or path in trees.remote:
+                _add_ancestors(self._occupied_remotely, path)
+        for path in paths:
+            if limits.excluded.covers(path):
+                self._forget(path)
+            elif limits.unknown.covers(path) or moving.covers(path):
+                continue
+            elif limits.withheld.covers(path):
+                self._withdraw(path)
+            else:
+                self._decide(path)
+        self._order()
+        return self._plan
+
+    def _move_directories(self, paths: Sequence[str]) -> Subtrees:
+        """Plan the moves of whole directories. Return both ends of each, which the next round compares."""
+        limits = self._limits
+        barred = Subtrees(limits.excluded | limits.unknown | limits.withheld | limits.unmovable)
+        moves = moved_directories(self._trees, [path for path in paths if not barred.covers(path)])
+        for source, target in moves.items():
+            self._plan.operations.append(Operation(Action.MOVE_REMOTE, target, source, DIRECTORY))
+            _add_ancestors(self._needed, target)
+        return Subtrees((*moves, *moves.values()))
+
+    def _decide(self, path: str) -> None:
+        trees = self._trees
+        base, local, remote = trees.digests(path)
+        if local == remote:
+            self._plan.base[path] = agreement(trees.local[path], trees.remote[path]) if local else None
+            return
+        if base not in (local, remote) or path in self._last_copies:
+            base = self._void(path)
+        if local and local != base and self._is_held(path):
+            self._leave(path, Problem.HELD)
+            return
+        if local == DIRECTORY:
+            action = self._for_local_directory(path, base, remote)
+        elif remote == DIRECTORY:
+            action = self._for_remote_directory(path, base, local)
+        else:
+            action = _for_files(base, local, remote)
+        if action is not None:
+            self._add(action, path)
+            if action not in DELETIONS or (local and remote):
+                _add_ancestors(self._needed, path)
+
+    def _is_held(self, path: str) -> bool:
+        is_private_upload = path not in self._trees.remote and self._trees.base.get(path, NO_BASE).is_private
+        return self._limits.held.covers(path) and not is_private_upload
+
+    def _for_local_directory(self, path: str, base: bytes, remote: bytes) -> Action | None:
+        if base == DIRECTORY and path not in self._needed:
+            if path not in self._occupied_locally:
+                return Action.DELETE_LOCAL
+            if not remote:
+                return None
+        if not remote:
+            return Action.MKDIR_REMOTE
+        return Action.DELETE_REMOTE if remote == base else Action.CONFLICT_REMOTE
+
+    def _for_remote_directory(self, path: str, base: bytes, local: bytes) -> Action | None:
+        if base == DIRECTORY and path not in self._needed:
+            if path not in self._occupied_remotely:
+                return Action.DELETE_REMOTE
+            if not local:
+                return None
+        if not local:
+            return Action.MKDIR_LOCAL
+        return Action.DELETE_LOCAL if local == base else Action.CONFLICT_LOCAL
+
+    def _withdraw(self, path: str) -> None:
+        """Decide for a path at or below a private entry."""
+        trees = self._trees
+        base, local, remote = trees.digests(path)
+        if remote:
+            _add_ancestors(self._occupied_remotely, path)
+        if not local:
+            self._forget_withdrawn(path)
+        elif path not in trees.base:  # it has never been synced, so it is not the sync's to remove
+            self._leave(path, None if local == remote else Problem.PRIVATE)
+        elif local == DIRECTORY:
+            if path in self._occupied_locally:
+                self._forget_withdrawn(path)
+            elif path not in self._needed:
+                self._add(Action.DELETE_LOCAL, path)
+        elif local in (base, remote) and path not in self._last_copies:
+            self._add(Action.DELETE_LOCAL, path)
+        elif local == remote:
+            self._leave(path, None)
+        else:
+            self._upload_privately(path, self._void(path) if path in self._last_copies else base, remote)
+
+    def _upload_privately(self, path: str, base: bytes, remote: bytes) -> None:
+        entries, directory = self._trees.remote, parent(path)
+        if any(entries.get(each, NO_REMOTE).is_foreign for each in lineage(directory)) or not self._has_directory(
+            directory, on_server=True
+        ):
+            self._leave(path, Problem.PRIVATE)
+            self._forget_withdrawn(path)
+            return
+        if not remote:
+            self._plan.base[path] = BaseEntry(ABSENT, is_private=True)
+        is_edit = remote == base and is_file(remote) and not entries[path].is_foreign
+        self._add(Action.UPLOAD if is_edit or not remote else Action.CONFLICT_LOCAL, path)
+        _add_ancestors(self._needed, path)
+
+    def _forget_withdrawn(self, path: str) -> None:
+        # The base entry keeps new files held. A scan that a move has disturbed may have missed the renamed copy.
+        if self._limits.is_complete:
+            self._forget(path)
+        elif path in self._trees.base:
+            self._plan.needs_complete_view = True
+
+    def _forget(self, path: str) -> None:
+        if path in self._trees.base:
+            self._plan.base[path] = None
+
+    def _void(self, path: str) -> bytes:
+        """End the agreement on a path, so that no later return to its content passes for "unchanged"."""
+        if path in self._trees.base:
+            self._plan.base[path] = BaseEntry(ABSENT, self._trees.base[path].is_private)
+        return ABSENT
+
+    def _leave(self, path: str, problem: Problem | None) -> None:
+        _add_ancestors(self._occupied_locally, path)
+        if path in self._trees.remote:
+            _add_ancestors(self._occupied_remotely, path)
+        if problem is not None:
+            self._plan.problems[path] = problem
+
+    def _add(self, action: Action, path: str) -> None:
+        trees = self._trees
+        local, remote = trees.local.get(path, NO_LOCAL), trees.remote.get(path, NO_REMOTE)
+        was_private = (self._plan.base.get(path) or trees.base.get(path, NO_BASE)).is_private
+        if action in (Action.CONFLICT_LOCAL, Action.CONFLICT_REMOTE):
+            target = next(
+                name
+                for name in conflict_names(path, self._label)
+                if not (
+                    name in trees.local or name in trees.remote or name in trees.base or name in self._plan.base
+                )
+            )
+            if action is Action.CONFLICT_LOCAL and (
+                was_private or remote.is_private or self._limits.withheld.covers(path)
+            ):
+                self._plan.base[target] = BaseEntry(ABSENT, is_private=True)
+            moved = remote if action.is_remote else local
+            operation = Operation(action, target, path, moved.digest, etag=remote.etag)
+        elif action.is_remote:
+            readers = "" if remote.digest else PRIVATE if was_private else LOCAL if local.is_private else ""
+            new, size = (ABSENT, 0) if action in DELETIONS else (local.digest, local.size)
+            operation = Operation(action, path, "", new, remote.digest, remote.etag, readers, size=size)
+        else:
+            readers = PRIVATE if remote.is_private else ""
+            new, size = (ABSENT, 0) if action in DELETIONS else (remote.digest, remote.size)
+            operation = Operation(action, path, "", new, local.digest, remote.etag, readers, local.inode, size)
+        self._plan.operations.append(operation)
+
+    def _has_directory(self, path: str, *, on_server: bool) -> bool:
+        return not path or self._trees.digests(path)[2 if on_server else 1] == DIRECTORY
+
+    def _makes_room(self, operation: Operation, are_any_put_off: bool) -> bool:
+        """Return whether an operation prepares a directory for operations of the next round."""
+        if operation.action in DELETIONS:
+            return (
+                are_any_put_off and is_file(operation.old) and DIRECTORY in self._trees.digests(operation.path)[1:]
+            )
+        return operation.new == DIRECTORY and (are_any_put_off or bool(operation.source))
+
+    def _order(self) -> None:
+        """Sort the operations, and put off those whose directory cannot exist yet."""
+        ready, put_off, created = [], [], set()
+        for each in sorted(self._plan.operations, key=lambda each: each.path):
+            directory = parent(each.path)
+            if directory not in created and not self._has_directory(directory, on_server=each.action.is_remote):
+                put_off.append(each.path)
+                continue
+            ready.append(each)
+            # Writes into a directory that may be private wait for a listing, so that they can depend on that.
+            if each.action is Action.MKDIR_LOCAL or (each.action is Action.MKDIR_REMOTE and not each.readers):
+                created.add(each.path)
+        ready = with_file_moves(ready, self._limits.unmovable)
+        if any(self._makes_room(each, bool(put_off)) for each in ready):  # the next round may recognize more moves
+            ready = [each for each in ready if each.action not in DELETIONS or self._makes_room(each, True)]
+        self._plan.operations = [
+            *(each for each in ready if each.action in MKDIRS),
+            *(each for each in ready if each.action not in MKDIRS and each.action not in DELETIONS),
+            *(each for each in reversed(ready) if each.action in DELETIONS),
+        ]
+        if not ready:
+            self._plan.problems |= dict.fromkeys(put_off, Problem.NO_PARENT)
+
+
+def _for_files(base: bytes, local: bytes, remote: bytes) -> Action:
+    if remote == base:
+        return Action.UPLOAD if local else Action.DELETE_REMOTE
+    if local and remote == UNMEASURED:
+        return Action.MEASURE
+    if local == base:
+        return Action.DOWNLOAD if remote else Action.DELETE_LOCAL
+    return Action.CONFLICT_LOCAL
+
+
+def _add_ancestors(directories: set[str], path: str) -> None:
+    while (path := parent(path)) and path not in directories:
+        directories.add(path)

@@ -1,0 +1,78 @@
+"""
+Finds the private entries that are not synced, and holds their possible local copies.
+
+A local copy cannot stay private, because editors discard modes when they save or rename. An entry is therefore
+withheld if it is private in a directory that other people can read.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable, Iterable
+
+from callfs.cli.files.trees import lineage, parent
+from callfs.cli.two_way.planning.holds import updated_holds
+from callfs.cli.two_way.planning.values import Subtrees
+from callfs.cli.two_way.server import Server
+from callfs.cli.two_way.state import State
+from callfs.client.parallel import run_all
+
+
+def find_withheld(state: State, server: Server, excluded: Subtrees, jobs: int) -> Subtrees:
+    """Return the topmost withheld entries."""
+    private = sorted(path for path, entry in state.remote.items() if entry.is_private and not excluded.covers(path))
+    directories = {parent(path) for path in private if not state.remote[path].is_foreign}
+    answers = {directory: state.shared[directory] for directory in directories if directory in state.shared}
+    # Links are not in the feed, so an answer is reused only while nothing is to be done in its directory.
+    for path in state.trees.differences() if answers else ():
+        if path in state.local and not excluded.covers(path):
+            for directory in lineage(parent(path)):
+                answers.pop(directory, None)
+    asked = sorted(directories - answers.keys())
+    for directory, is_shared in zip(asked, run_all(server.is_shared, asked, jobs=jobs), strict=True):
+        if is_shared is None:  # the next refresh discards this answer
+            state.stale.put(directory, True)
+        answers[directory] = is_shared is not False
+    state.shared.replace(answers)
+    withheld = Subtrees()
+    for path in private:
+        if (state.remote[path].is_foreign or answers.get(parent(path))) and not withheld.covers(path):
+            withheld.add(path)
+    return withheld
+
+
+def hold_copies(
+    state: State,
+    withheld: Subtrees,
+    unknown: Subtrees,
+    is_complete: Callable[[], bool],
+    report: Callable[[str, bool], object],
+) -> bool:
+    """
+    Update the held entries, and report the entries that are newly withheld. Return false if another round is due.
+
+    :param unknown: the local paths that were not scanned.
+    :param is_complete: returns whether no entry can have been overlooked. Until then, no reason to hold is dropped.
+    """
+    checksums = _checksums(state.remote if withheld else (), withheld)
+    has_changed = any(state.withheld.get(path) != checksum for path, checksum in checksums.items())
+    held = updated_holds(state.trees, state.held, withheld, unknown, has_changed)
+    for path in sorted(withheld - state.withheld.keys()):
+        report(path, not state.remote[path].is_foreign)
+        state.withheld.put(path, -1)
+    if held == state.held and checksums == state.withheld:
+        return True
+    if not is_complete():
+        state.held.replace(held | state.held)
+        return False
+    state.held.replace(held)
+    state.withheld.replace(checksums)
+    return True
+
+
+def _checksums(paths: Iterable[str], withheld: Subtrees) -> dict[str, int]:
+    checksums = dict.fromkeys(withheld, 0)
+    for path in paths:
+        if (root := withheld.root_of(path)) is not None:
+            checksums[root] += zlib.crc32(path.encode())
+    return checksums

@@ -1,0 +1,169 @@
+"""The requests of a sync. Paths are relative to its directory on the server."""
+
+from __future__ import annotations
+
+import hashlib
+import sys
+from collections.abc import Iterator
+
+from callfs.cli.files.failures import UsageFailure
+from callfs.cli.files.trees import is_relative, parent
+from callfs.cli.two_way import halts
+from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, Operation, RemoteEntry
+from callfs.client import (
+    ChangePage,
+    Client,
+    ContentChanged,
+    Entry,
+    FileNotFound,
+    Moved,
+    NotADirectory,
+    PermissionDenied,
+)
+from callfs.client.bodies import Progress
+from callfs.client.readers import EXPLICIT, LOCAL, PRIVATE
+
+
+class Server:
+    """
+    A directory on a server. Call :meth:`check_root` first.
+
+    :param root: its canonical path, without a trailing slash.
+    :ivar private_root: the absolute path of the nearest private directory at or above the root.
+    :ivar may_be_missing: whether a missing root counts as empty, as in the dry run of a new sync.
+    """
+
+    def __init__(self, client: Client, root: str) -> None:
+        self.client = client
+        self.root = root
+        self.private_root: str | None = None
+        self.may_be_missing = False
+        self._user = ""
+
+    def locate(self, path: str) -> str:
+        """Return the absolute form of a path."""
+        return f"{self.root}/{path}" if path else self.root or "/"
+
+    def relative(self, path: str) -> str:
+        """Return the relative form of a path from the server, or raise ``ValueError`` if it is outside the root."""
+        if path.rstrip("/") == self.root:
+            return ""
+        relative = path.removeprefix(f"{self.root}/")
+        if relative == path or not is_relative(relative) or "\0" in path:
+            raise ValueError(f"the server named {path}, which is outside {self.root}/")
+        return sys.intern(relative)
+
+    def check_root(self) -> None:
+        """Raise a halt unless the root is a readable directory. Losing access otherwise looks like a deletion."""
+        try:
+            access = self.client.access(self.locate(""), links=False)
+        except (FileNotFound, NotADirectory, PermissionDenied) as error:
+            if self.may_be_missing and isinstance(error, FileNotFound):
+                return
+            raise halts.root_unavailable(self.locate("")) from error
+        if access.type != "directory" or access.level == "none":
+            raise halts.root_unavailable(self.locate(""))
+        self._user = access.user
+        self.private_root = max((each.path for each in access.private), key=len, default=None)
+
+    def changes(self, cursor: str | None, wait_seconds: float = 0) -> ChangePage:
+        """Return the next page of the feed."""
+        page = self.client.changes(self.locate(""), cursor, wait_seconds=wait_seconds, rescan=True)
+        if page.epoch is None:
+            raise UsageFailure(
+                f"{self.client.url} cannot tell whether it was restored; two-way sync needs version 0.6.0 or later "
+                "on all of its nodes"
+            )
+        return page
+
+    def entry(self, path: str) -> RemoteEntry | None:
+        """Return an entry, or ``None`` if it is missing or hidden."""
+        try:
+            return self._convert(self.client.stat(self.locate(path)))
+        except (FileNotFound, NotADirectory):
+            return None
+        except PermissionDenied:  # its directory shows the name and mode of another user's private entry
+            return next((entry for name, entry in self.list(parent(path), recursive=False) if name == path), None)
+
+    def list(self, path: str, *, recursive: bool) -> Iterator[tuple[str, RemoteEntry]]:
+        """Yield the entries of a directory. If it has just gone or become private, the feed will say so."""
+        try:
+            for entry in self.client.list(self.locate(path), recursive=recursive, details=True):
+                yield self.relative(entry.path), self._convert(entry)
+        except (FileNotFound, NotADirectory, PermissionDenied):
+            self.check_root()
+
+    def _convert(self, entry: Entry) -> RemoteEntry:
+        is_foreign = entry.is_private and entry.owner != self._user
+        if entry.is_directory:
+            return RemoteEntry(DIRECTORY, "", 0, entry.is_private, is_foreign)
+        return RemoteEntry(entry.sha256 or UNMEASURED, entry.etag or "", entry.size, entry.is_private, is_foreign)
+
+    def is_shared(self, directory: str) -> bool | None:
+        """Return whether anyone but the user and administrators can read a directory, or ``None`` if it is gone."""
+        try:
+            access = self.client.access(self.locate(directory))
+        except (FileNotFound, NotADirectory, PermissionDenied):
+            return None
+        own = f"user:{access.user}"
+        return (
+            access.others_level != "none"
+            or any(each.covers_new_files and not each.blocked_by and each.subject != own for each in access.grants)
+            or any(each.user != access.user and each.level != "none" for each in access.owners)
+            or any(each.kind == "download" for each in access.links or ())
+        )
+
+    def upload(self, operation: Operation, source: str, if_private: str | None, progress: Progress) -> str:
+        """Upload a local file if it has the planned content. Return the new entity tag."""
+        return self.client.upload(
+            source,
+            self.locate(operation.path),
+            overwrite=bool(operation.old),
+            if_match=operation.etag or None,
+            sha256=operation.new,
+            readers=operation.readers or None,
+            if_private=if_private,
+            progress=progress,
+        ).etag
+
+    def download(self, operation: Operation, target: str, progress: Progress, *, is_private: bool) -> None:
+        """Download the planned version of a file."""
+        entry = self.client.download(self.locate(operation.path), target, private=is_private, progress=progress)
+        _check_version(entry, operation)
+
+    def measure(self, operation: Operation, progress: Progress) -> bytes:
+        """Return the SHA-256 of the planned version of a file."""
+        hasher = hashlib.sha256()
+        with self.client.open(self.locate(operation.path)) as file:
+            _check_version(file.entry, operation)
+            while chunk := file.read(256 * 1024):
+                hasher.update(chunk)
+                progress(len(chunk))
+        return hasher.digest()
+
+    def mkdir(self, path: str, readers: str, if_private: str | None) -> None:
+        """Create a directory, with the readers that ``callfs put`` would give it."""
+        absolute = self.locate(path)
+        is_private = readers == PRIVATE or (readers == LOCAL and self.client._sharing(absolute) != EXPLICIT)
+        self.client.mkdir(absolute, private=is_private, if_private=if_private)
+
+    def move(self, operation: Operation, if_private: str | None) -> Moved:
+        """Move an entry to a free name, unless it has changed or become unreadable."""
+        return self.client.move_and_report(
+            self.locate(operation.source) + ("/" if operation.new == DIRECTORY else ""),
+            self.locate(operation.path),
+            if_match=operation.etag or None,
+            if_readable=True,
+            if_private=if_private,
+        )
+
+    def remove(self, operation: Operation) -> None:
+        """Delete an unchanged file or an empty directory, unless it has become unreadable."""
+        # The trailing slash spares a file that has replaced the directory.
+        path = self.locate(operation.path) + ("/" if operation.old == DIRECTORY else "")
+        self.client.remove(path, if_match=operation.etag or None, if_readable=True)
+
+
+def _check_version(entry: Entry, operation: Operation) -> None:
+    if entry.etag != operation.etag:
+        raise ContentChanged("it has changed on the server")
