@@ -21,7 +21,7 @@ from tests.support import tus
 from tests.support.caller import Caller
 from tests.support.cluster import WITH_SFTP, at_once, running_cluster
 from tests.support.daemon import callfs
-from tests.support.feed import Reader, changes_target, page
+from tests.support.feed import SHORT_FEED, Reader, changes_target, page
 from tests.support.forking import begin, child_environment
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.sftp import sftp_settings
@@ -436,3 +436,42 @@ def test_an_extended_cursor_turns_another_view_into_a_rescan(daemon, home):
         page = admin.changes(home, start.cursor, wait_seconds=60, rescan=True)
         assert [(each.kind, each.path) for each in page.changes] == [("rescan", home)]
         assert not admin.changes(home, page.cursor, rescan=True).changes
+
+
+@pytest.mark.slow
+def test_restarts_change_the_epoch_and_keep_cursors_valid(start_daemon):
+    daemon = start_daemon({"server": {"workers": 2}})
+    daemon.client().stored("/first")
+    first = page(daemon.client(), "/", rescan="true")
+    assert "epoch" not in page(daemon.client(), "/")
+    released, _, epoch = first["cursor"].rpartition(".")
+    assert {page(daemon.client(), "/", rescan="true")["epoch"] for _ in range(6)} == {epoch}
+    unknown = changes_target("/", cursor=f"{released}.1-{'0' * 16}", rescan="true", wait=30)
+    assert daemon.client().request("GET", unknown).refused(410, "CURSOR_EXPIRED")
+
+    def kinds(cursor):
+        read = page(daemon.client(), "/", cursor=cursor, rescan="true")
+        assert read["cursor"].endswith(f".{read['epoch']}")
+        assert read["epoch"] != epoch
+        return [each["kind"] for each in read["changes"]]
+
+    daemon.terminate()
+    daemon.start()
+    daemon.client().stored("/second")
+    assert kinds(first["cursor"]) == kinds(released) == ["created"]
+    daemon.terminate()
+    daemon.start(launcher=SHORT_FEED)
+    eventually(lambda: kinds(first["cursor"]) == ["rescan"], what="the trimming")
+    assert kinds(released) == ["rescan"]
+
+
+@pytest.mark.slow
+def test_a_poll_that_outlasts_the_start_of_another_node_has_the_new_epoch(tmp_path):
+    with running_cluster(tmp_path, "redis", nodes=2) as cluster, ThreadPoolExecutor(1) as thread:
+        staying, restarting = cluster.nodes
+        first = page(staying.client(), "/", rescan="true")
+        poll = thread.submit(page, staying.client(), "/new", cursor=first["cursor"], rescan="true", wait=60)
+        restarting.terminate()
+        restarting.start()
+        restarting.client().stored("/new")
+        assert poll.result(30)["epoch"] == page(restarting.client(), "/", rescan="true")["epoch"] != first["epoch"]

@@ -16,6 +16,7 @@ import pytest
 
 from tests.acceptance.conftest import ROOMY_LIMITS, shown_on_failure
 from tests.support.daemon import SERVER, Daemon
+from tests.support.feed import page
 from tests.support.raftcluster import RaftCluster, running_raft_cluster
 from tests.support.waiting import eventually
 
@@ -121,6 +122,7 @@ def test_node_by_node(cluster: RaftCluster) -> None:
     for node in nodes:
         eventually(lambda: follows_newer_rules(node), within_seconds=20, what="the newer rules")  # noqa: B023
     client = nodes[0].client()
+    eventually(lambda: "epoch" in page(client, "/", rescan="true"), what="the record of the start")
     assert put_small(nodes[0], "/small") == "inline"
     assert two_uses(nodes[0]) == [201, 200, 410]
     assert client.put("/coded", b"x" * 10_000).status == 201

@@ -19,6 +19,7 @@ from callfs.errors import (
     NotAFile,
     ParentNotADirectory,
     PermissionDenied,
+    PreconditionFailed,
 )
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.feed_entries import latest_cursor
@@ -26,7 +27,7 @@ from callfs.fs.grants import change_grants
 from callfs.fs.types import MoveRequest
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.system_attributes import IMPLICIT, with_attribute
-from callfs.model import Level, Principal
+from callfs.model import Level, Preconditions, Principal
 from tests.support.engine import as_write
 
 NONE, READ, APPEND, WRITE, MANAGE = Level
@@ -39,6 +40,7 @@ REFUSALS = (
     NotAFile,
     ParentNotADirectory,
     PermissionDenied,
+    PreconditionFailed,
 )
 
 ADMIN = Principal("root", is_admin=True)
@@ -197,6 +199,12 @@ class Model:
         self.entries |= moved
         return True
 
+    def remove_readable(self, who, path):
+        return self.level(who, path) >= READ and self.remove(who, path)
+
+    def move_readable(self, who, path, target):
+        return self.level(who, path) >= READ and self.move(who, path, target)
+
     def may_manage(self, who, path):
         if self.level(who, path) < MANAGE or not self.entries[path].is_directory:
             return False
@@ -242,13 +250,19 @@ class Operations:
         mode = (0o755 if is_open else 0o700) & (0o777 if inode.is_directory else 0o666)
         return await self.filesystem.session(who).set_attributes(path, AttributeChanges(mode=mode))
 
-    async def remove(self, who, path):
-        await self.filesystem.session(who).remove(path, recursive=True)
+    async def remove(self, who, path, **options):
+        await self.filesystem.session(who).remove(path, recursive=True, **options)
         return True
 
-    def move(self, who, path, target):
-        request = MoveRequest(source=path, destination=target, overwrite_tree=True, create_parents=True)
+    def move(self, who, path, target, **options):
+        request = MoveRequest(source=path, destination=target, overwrite_tree=True, create_parents=True, **options)
         return self.filesystem.session(who).move(request)
+
+    def remove_readable(self, who, path):
+        return self.remove(who, path, preconditions=Preconditions(if_readable=True))
+
+    def move_readable(self, who, path, target):
+        return self.move(who, path, target, preconditions=Preconditions(if_readable=True))
 
     def grant(self, who, path, subject, level):
         return change_grants(self.filesystem.context, who, path, {subject: level})
@@ -288,6 +302,8 @@ class Run:
             + [("touch", path), ("chmod", path, not is_open), ("chmod", path, is_open), ("remove", path)]
             + [("set_others_may_create", path, choice((True, False, None)))]
         )
+        if name in ("remove", "move") and is_open:
+            name += "_readable"
         return name, self.principal(path), arguments
 
     async def run(self, steps):
@@ -301,7 +317,7 @@ class Run:
 
     async def apply(self, name, who, arguments):
         model, watcher = self.model, self.principal(arguments[0])
-        if name == "move" and arguments[0] == arguments[1]:
+        if name.startswith("move") and arguments[0] == arguments[1]:
             return
         before, listed, cursor = await self.everything(), model.listed(watcher), await latest_cursor(self.store)
         user = next(each for each in USERS if each.user == who.user)

@@ -14,7 +14,8 @@ from twisted.internet.defer import fail, maybeDeferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
-from callfs.errors import Conflict, InsufficientStorage, PeerUnavailable
+from callfs.errors import Conflict, CursorExpired, InsufficientStorage, PeerUnavailable
+from callfs.fs.changes.epochs import begin_epoch, check_epoch, current_epoch
 from callfs.fs.feed_entries import latest_cursor
 from callfs.fs.usage.bounds import UsageBounds
 from callfs.fs.usage.reader import Accuracy, UsageReader
@@ -131,6 +132,19 @@ class Rewinds:
         assert (await held_blobs(self.store))(lost.blob.id)
         assert len(self.inventories) == 1
         assert await REVISIONS.read(self.store, REVISION_NAME) is not None
+
+    async def test_a_rewind_ends_the_epoch_although_the_feed_has_caught_up(self):
+        await begin_epoch(self.store, 1, secrets.token_bytes)
+        rewind = self.checkpoint()
+        await self.create("/lost")
+        epoch, cursor = await current_epoch(self.store), await latest_cursor(self.store)
+        assert await self.alarms() == []
+        rewind()
+        await self.create("/a")
+        await self.create("/b")
+        assert await self.alarms() == ["rewind"]
+        with pytest.raises(CursorExpired):
+            await check_epoch(self.store, epoch, cursor)
 
     async def test_a_lost_revocation_is_noticed_although_the_counter_has_caught_up(self):
         link = await self.store.apply(self.make.issue_link(self.file))

@@ -2,6 +2,13 @@
 
 from __future__ import annotations
 
+import secrets
+
+import pytest
+
+from callfs.errors import CursorExpired
+from callfs.fs.changes.epochs import begin_epoch, check_epoch, current_epoch
+from callfs.fs.feed_entries import latest_cursor
 from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.jobs.rewinds.alarm import check_rewind, end_alarm
 from tests.model.oracle import intact_data, pieces_of
@@ -29,6 +36,7 @@ class Rewinds:
         for node in cluster.nodes.values():
             node.server.crash()
         await self._rest()
+        await begin_epoch(properties, cluster.now(), secrets.token_bytes)
         cluster.log("the standby falls behind")
         rewind, contents = properties.checkpoint(self._checkpoint), dict(clients.contents)
         old_pieces = await self._intact_pieces()
@@ -42,12 +50,17 @@ class Rewinds:
         new_pieces = await self._intact_pieces()
         assert not await self._is_alarming(), "an alarm without a rewind"
 
+        epoch, cursor = await current_epoch(cluster.store), await latest_cursor(cluster.store)
         cluster.log("the standby is promoted")
         rewind()
+        is_cursor_lost = cursor != await latest_cursor(cluster.store)
         cluster.failovers += 1
         clients.contents = contents
         assert await properties.digests() == digests_of(contents)
         assert await self._is_alarming(), "the rewind was not noticed"
+        if is_cursor_lost:
+            with pytest.raises(CursorExpired):
+                await check_epoch(cluster.store, epoch, cursor)
         await self._rest()
         is_held, disks = await held_blobs(cluster.store), properties.disks()
         for inode, piece in (*old_pieces, *new_pieces):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 import threading
 from collections import Counter
 from contextlib import suppress
@@ -18,6 +19,13 @@ from tests.support.waiting import eventually
 
 LOOPBACK = {"webhooks": {"allowed_networks": ["127.0.0.1"]}}
 """The settings that let a daemon reach a :class:`Receiver`."""
+SHORT_FEED = (
+    sys.executable,
+    "-c",
+    "from callfs.jobs import feed_trimming; feed_trimming.MAX_AGE_SECONDS = 0; from callfs.cli import main; main()",
+    "server",
+)
+"""The launcher of a daemon whose feed keeps one entry."""
 
 
 def changes_target(path, **query):

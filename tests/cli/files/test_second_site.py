@@ -19,6 +19,7 @@ from callfs.metadata.sync_targets import SyncTarget
 from tests.acceptance.conftest import start_daemon
 from tests.support.advice import follows_advice
 from tests.support.daemon import callfs
+from tests.support.feed import SHORT_FEED
 from tests.support.following import local_snapshot, log_in, remote_snapshot, without_attributes
 from tests.support.forking import begin, child_environment
 from tests.support.waiting import eventually
@@ -26,12 +27,6 @@ from tests.support.waiting import eventually
 __all__ = ["start_daemon"]
 
 PAIR = ("main:/projects", "offsite:/projects")
-SHORT_FEED = (
-    sys.executable,
-    "-c",
-    "from callfs.jobs import feed_trimming; feed_trimming.MAX_AGE_SECONDS = 0; from callfs.cli import main; main()",
-    "server",
-)
 STATE = SyncState(session="1", source="https://main/x", store_id="s", cursor="c", is_watching=True)
 
 

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import Conflict, PreconditionFailed, ServiceUnavailable
+from callfs.fs.changes.epochs import begin_epoch, current_epoch
 from callfs.metadata.buckets.directories import CreateBucket
 from callfs.metadata.buckets.multipart import UploadState
 from callfs.metadata.commands import MarkDamaged, RepairInline, SetDirectory, WriteRecords
@@ -176,3 +177,18 @@ class TestCredentialsInFormat5(SingleLogBinding, StoreTests, TestCase):
         assert item.headers[":retained"].endswith(',false,""]')
         with pytest.raises(ServiceUnavailable):
             await filesystem_over(self).history.limited_rollback(ADMIN, "/", 0, user="alice")
+
+
+class TestSyncInFormat5(SingleLogBinding, StoreTests, TestCase):
+    version = Feature.FORMAT_5
+
+    async def test_the_condition_to_be_readable_is_never_dropped(self):
+        await self.apply(self.make.create("/f"))
+        for command in (self.make.remove("/f"), self.make.move("/f", "/g")):
+            conditional = replace(command, preconditions=Preconditions(if_readable=True))
+            assert "X-CallFS-If-Readable" in (await self.refused(conditional, ServiceUnavailable)).message
+
+    async def test_an_epoch_is_recorded_but_not_issued(self):
+        await begin_epoch(self.store, 1, bytes)
+        assert await current_epoch(self.store) is not None
+        assert await filesystem_over(self).changes.epoch() is None
