@@ -42,12 +42,13 @@ from callfs.model import (
     Link,
     LinkTerms,
     Preconditions,
+    Preconditions,
     Replication,
     ReplicationTask,
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "2a78f8fa6293b84515eccd4796e08a40ef9ac39afbc1497e9c2a07a89886bf02"
+WIRE_FORMAT = "4ead1c409de519ceef997119f0d6866968ad2c96e0b6ea721c03efa8060a2b1a"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by
@@ -152,6 +153,14 @@ def test_byte_counts_of_links_need_format_3() -> None:
         (5, False)
     ] * 2
     assert [each.required_feature() for each in commands(delivery=Delivery(1, 1, True))] == [6, 6]
+
+
+def test_the_condition_to_be_readable_needs_format_6() -> None:
+    for command in (Commands().remove("/f"), Commands().move("/f", "/g")):
+        assert b"if_readable" not in encode_command(command)
+        assert (
+            msgspec.structs.replace(command, preconditions=Preconditions(if_readable=True)).required_feature() == 9
+        )
 
 
 def test_copy_leases_and_modes_need_format_2() -> None:
