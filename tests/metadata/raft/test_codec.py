@@ -42,7 +42,6 @@ from callfs.model import (
     Link,
     LinkTerms,
     Preconditions,
-    Preconditions,
     Replication,
     ReplicationTask,
 )
