@@ -1,9 +1,15 @@
-"""The bisync recipe of the device guide, with a current rclone and an invited member after ``callfs setup``."""
+"""
+The device guide's two-way sync, for an invited member after ``callfs setup``.
+
+The guide of 0.5.0 had a script around ``rclone bisync`` instead. Devices still run it, so the server must keep what
+it uses. ``tests/data/bisync-recipe.txt`` is that script as released.
+"""
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import shutil
 import sys
@@ -14,13 +20,15 @@ from pathlib import Path
 import pytest
 
 from tests.support.machine import CONFIG
-from tests.support.manual import block, blocks
+from tests.support.manual import ROOT, block
 
 pytestmark = pytest.mark.timeout(300)
 
 URL = "https://files.example.org"
 PASSWORD = "correct horse battery"
 SYNC = "~/sync-files"
+MERGE = f"{SYNC} merge"
+UNIT = ".config/systemd/user/callfs-two-way.service"
 UNTOUCHED = {f"old/{number} é & #%.txt": f"old {number}" for number in range(5)} | {"RCLONE_TEST": ""}
 
 
@@ -58,7 +66,7 @@ class Laptop:
 
     def start(self, files):
         self.edit(UNTOUCHED | files)
-        self.machine.run(block("devices", "bisync()"))
+        self.machine.run(MERGE)
 
     def edit(self, files):
         for name, text in files.items():
@@ -92,6 +100,7 @@ class Laptop:
 @pytest.fixture
 def laptop(machine, rclone):
     shutil.copy(rclone, machine.path("/usr/local/bin/rclone"))
+    shutil.copy(ROOT / "tests/data/bisync-recipe.txt", machine.path("sync-files")).chmod(0o755)
     machine.write("/run/password", PASSWORD)
     machine.run(
         "callfs setup --yes --host files.example.org --certificate self-signed --port 443 "
@@ -110,6 +119,75 @@ def restore(machine):
     )
 
 
+def unit_setting(machine, name):
+    """Return a value of the guide's unit, with the substitutions that systemd makes."""
+    (value,) = re.findall(rf"^{name}=-?(.*)$", machine.read(UNIT), re.MULTILINE)
+    return value.replace("%h", "/home/reader").replace("$$", "$")
+
+
+def test_guide_syncs_in_the_foreground_and_as_a_unit(server):
+    server.as_member().run("echo server | callfs put - /home/alice/there")
+    body = json.dumps({"label": "laptop", "path": "/home/alice", "url": URL})
+    device = json.loads(server.run(f"call -d '{body}' {URL}/v1/devices"))
+    server.run("export XDG_CONFIG_HOME=~/.config; mkdir -p .local/bin; ln -s $(which callfs) .local/bin/")
+    login, watch = block("devices", "callfs login").splitlines()
+    server.run(login, typed=device["key"])
+    server.run(f"{watch} &")
+    server.wait_for("grep -x server CallFS-alice/there")
+
+    server.run("ln -s there CallFS-alice/link")
+    assert server.attempt(block("devices", "--dry-run"))
+    assert "link: it is a symlink" in server.output
+    server.write(UNIT, block("devices", "[Service]"))
+    assert server.run("kill $!; wait $! || echo $?").strip() == unit_setting(server, "SuccessExitStatus")
+
+    server.run(f"XDG_RUNTIME_DIR=/run systemd-analyze --user verify --man=no --recursive-errors=no {UNIT}")
+    assert "callfs-two-way" not in server.output
+    server.run(f"echo laptop > CallFS-alice/here; {unit_setting(server, 'ExecStart')} &")
+    server.wait_for(f"call {URL}/v1/files/home/alice/here")
+    server.run(f"call -X DELETE {URL}/v1/keys/{device['id']}; echo late > CallFS-alice/here")
+    assert server.run("wait $! || echo $?") == "4\n"
+    assert unit_setting(server, "Restart") == "on-abnormal", "no exit status may cause a restart"
+
+    server.write("/usr/local/bin/notify-send", '#!/bin/sh\necho "$@"\n')
+    server.run("chmod +x /usr/local/bin/notify-send")
+    after_stop = unit_setting(server, "ExecStopPost")
+    assert "stopped" in server.run(f"SERVICE_RESULT=exit-code {after_stop}")
+    assert server.run(f"SERVICE_RESULT=success {after_stop}") == ""
+
+
+def test_released_script_syncs_and_is_migrated_without_transfers(machine, laptop):
+    """The script needs ``X-CallFS-Filter``, markers that bypass the trash, and an error for a revoked share."""
+    machine.run("callfs mkdir /family --share-with group:family")
+    laptop.connect("/family")
+    laptop.edit_on_server({"there": "other", "gifts/list": "secret"})
+    laptop.request("PATCH", "files/family/gifts", '{"mode": "0700"}')
+    laptop.edit(UNTOUCHED | {"both": "first"})
+    assert machine.attempt(MERGE)
+    assert "/gifts/list\nThese files are private" in machine.output
+    machine.run(f"echo '/gifts/**' > .sync-private; {MERGE}")
+    laptop.edit({"both": "alice"})
+    laptop.edit_on_server({"both": "bobby"})
+
+    *preparation, sync = block("upgrade", "sync-files").splitlines()
+    machine.run("export XDG_CONFIG_HOME=~/.laptop RCLONE_CONFIG=~/.config/rclone/rclone.conf")
+    machine.run("\n".join(preparation))
+    files = UNTOUCHED | {"there": "other", "both": "alice", "both.conflict1": "bobby"}
+    assert laptop.files() == files
+    assert ".sync-markers" not in machine.run("callfs trash list /family")
+    assert machine.run(f"{sync} --dry-run --json") == "", "no file is even read for a comparison"
+    assert machine.run(sync) == "0 files uploaded (0 B), 0 downloaded (0 B).\n"
+
+    machine.run(f"mv Files/there Files/renamed; {sync}")
+    assert laptop.request("GET", "files/family/renamed") == "other"
+    assert laptop.request("GET", "files/family/gifts/list") == "secret"
+
+    machine.run("unset XDG_CONFIG_HOME; callfs revoke /family group:family")
+    assert machine.attempt("rclone lsf callfs:"), "a revoked share must not look empty"
+    assert "directory not found" in machine.output
+
+
+@pytest.mark.full
 def test_edits_conflicts_and_revocations_lose_nothing(machine, laptop):
     machine.run("callfs mkdir /family --share-with group:family")
     laptop.connect("/family")
@@ -151,6 +229,7 @@ def test_edits_conflicts_and_revocations_lose_nothing(machine, laptop):
     laptop.assert_both_sides_have(files | {"here": "without a key"})
 
 
+@pytest.mark.full
 def test_restores_from_an_older_backup_lose_nothing(machine, laptop):
     laptop.connect()
     laptop.start({"edited": "draft 0"})
@@ -165,7 +244,7 @@ def test_restores_from_an_older_backup_lose_nothing(machine, laptop):
     restore(machine)
     for _ in range(2):
         laptop.assert_sync_stops("If the server was restored")
-    machine.run(blocks("devices", "sync-files merge")[-1])
+    machine.run(MERGE)
     laptop.assert_both_sides_have(files)
 
     # Most files are newer than the backup, and one edit has never reached the server.
@@ -175,7 +254,7 @@ def test_restores_from_an_older_backup_lose_nothing(machine, laptop):
     laptop.edit({"edited": "draft 3"})
     restore(machine)
     laptop.assert_sync_stops("If the server was restored")
-    machine.run(blocks("devices", "sync-files merge")[-1] + SYNC)
+    machine.run(f"{MERGE}; {SYNC}")
     laptop.assert_both_sides_have(files | {"edited": "draft 3"})
     assert laptop.replaced() == []
 
@@ -185,7 +264,7 @@ def test_backup_is_older_than_the_device(machine, laptop):
     """The first sync starts with two empty sides. The restore then loses the key and all files."""
     machine.run("systemctl start callfs-backup")
     laptop.connect()
-    machine.run(block("devices", "bisync()"))
+    machine.run(MERGE)
     laptop.edit({name: text for name, text in UNTOUCHED.items() if text})
     machine.run(SYNC)
     restore(machine)
@@ -193,7 +272,7 @@ def test_backup_is_older_than_the_device(machine, laptop):
     laptop.session = laptop.post("login", user="alice", password=PASSWORD)["key"]
     laptop.connect()
     laptop.assert_sync_stops("The folder is unavailable")
-    machine.run(blocks("devices", "sync-files merge")[-1] + SYNC)
+    machine.run(f"{MERGE}; {SYNC}")
     laptop.assert_both_sides_have({})
 
 
@@ -220,7 +299,7 @@ def test_plain_run_recovers_from_refused_uploads(machine, laptop):
 @pytest.mark.full
 def test_two_laptops_start_empty(machine, laptop):
     laptop.connect()
-    machine.run(block("devices", "bisync()"))
+    machine.run(MERGE)
     machine.run("mkdir second; cp -r .config second")
     second = f"env HOME=$PWD/second TZ=Asia/Tokyo {SYNC}"
     for arguments in ("merge --dry-run", ""):
@@ -233,6 +312,7 @@ def test_two_laptops_start_empty(machine, laptop):
     assert laptop.files("second/Files") == {"new": "text", "RCLONE_TEST": ""}
 
 
+@pytest.mark.full
 def test_private_entries_in_a_share_stop_the_sync(machine, laptop):
     """They became private after the last run, and are then renamed, edited and copied on the laptop."""
     machine.run("callfs mkdir /family --share-with group:family")
@@ -242,7 +322,7 @@ def test_private_entries_in_a_share_stop_the_sync(machine, laptop):
     machine.run(f"{as_alice} chmod o-r /family/{{diary,gifts}}; mv Files/diary{{,2}}; cp -r Files/gifts{{,2}}")
     laptop.edit({"diary2": "more secrets", "new": "shared"})
     laptop.assert_sync_stops("/diary\n/gifts/list\nThese files are private")
-    assert machine.attempt(f"{SYNC} merge")
+    assert machine.attempt(MERGE)
     assert "These files are private" in machine.output
 
     machine.run("mv Files/diary2 Files/gifts2 .")
@@ -277,6 +357,6 @@ def test_a_versioned_bucket_is_refused_from_the_start(machine, laptop):
     )
     laptop.connect("/family")
     laptop.edit({"new": "text"})
-    assert machine.attempt(block("devices", "bisync()"))
+    assert machine.attempt(MERGE)
     assert "is a bucket with S3 versioning" in machine.output
     assert machine.run("rclone lsf -R --files-only callfs:") == ""
