@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from functools import partial
 
 from callfs.cli.files.excludes import Excludes
-from callfs.cli.files.failures import Failures
+from callfs.cli.files.failures import Failures, UsageFailure
+from callfs.cli.files.home_hint import suggest_home_if_denied
 from callfs.cli.files.progress import ProgressMeter
 from callfs.cli.files.remote_paths import RemotePath, Servers
 from callfs.cli.files.undo import quoted
@@ -74,7 +75,8 @@ def run(request: Request, failures: Failures) -> None:
 
 def _sync(request: Request, output: Output) -> None:
     excludes = Excludes(request.excludes)
-    server = Server(Servers().client(request.remote), canonical(request.remote.path))
+    servers = Servers()
+    server = Server(servers.client(request.remote), canonical(request.remote.path))
     directory = SyncDirectory(
         request.local, starts_anew=request.resolution in (Resolution.MERGE, Resolution.SERVER)
     )
@@ -89,12 +91,20 @@ def _sync(request: Request, output: Output) -> None:
         seconds=time.time,
         sleep=time.sleep,
     )
+    lacks_root = directory.is_new and _lacks_root(server, request)
+    if lacks_root:
+        suggest_home_if_denied(output.failures, servers, request.remote)
     if request.dry_run:
+        server.may_be_missing = lacks_root
         _preview(request, directory, context_for(disk=Disk(request.local, uses_modes=uses_modes)), output)
         return
-    if directory.is_new:
-        _create_root(server, Disk(request.local, uses_modes=uses_modes))
-    with directory.opened(is_private=server.private_root is not None, uses_modes=uses_modes) as disk:
+    with directory.opened(uses_modes=uses_modes) as disk:
+        if lacks_root:
+            local = disk.status("")
+            server.mkdir("", LOCAL if local is not None and local.is_private else "", None)
+            _check_server(server)
+        if directory.is_new and uses_modes and server.private_root is not None:
+            directory.make_private()
         context = context_for(disk=disk)
         if request.watch:
             watch(context, output, partial(directory.state, disk, server.root))
@@ -106,21 +116,26 @@ def _sync(request: Request, output: Output) -> None:
     output.summarize()
 
 
-def _create_root(server: Server, disk: Disk) -> None:
-    """Create the remote directory of a new sync if it is missing, unless the local one is missing too."""
-    local = disk.status("")
+def _lacks_root(server: Server, request: Request) -> bool:
+    """Check the server of a new sync, and return whether its directory is missing. One of the two must exist."""
     try:
-        server.client.stat(server.locate(""))
+        entry = server.client.stat(server.locate(""))
     except FileNotFound:
-        if local is None:
+        if not os.path.exists(request.local):
             raise
-        server.mkdir("", LOCAL if local.is_private else "", None)
+        return True
+    if not entry.is_directory:
+        raise UsageFailure(f"{entry.path} is not a directory")
+    _check_server(server)
+    return False
+
+
+def _check_server(server: Server) -> None:
     server.check_root()
-    server.changes(None)  # an old server is refused before anything is created here
+    server.changes(None)  # an old server is refused before the state is created
 
 
 def _preview(request: Request, directory: SyncDirectory, context: Context, output: Output) -> None:
-    context.server.may_be_missing = directory.is_new and context.disk.status("") is not None
     with directory.state(context.disk, context.server.root, is_read_only=True) as state:
         sync = Pass(context, state, request.resolution)
         operations = sync.preview()

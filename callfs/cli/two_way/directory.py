@@ -45,21 +45,23 @@ class SyncDirectory:
             raise halts.state_missing(root)
 
     @contextmanager
-    def opened(self, *, is_private: bool, uses_modes: bool) -> Iterator[Disk]:
-        """
-        Create what is missing, and lock the directory.
-
-        :param is_private: whether to keep other local users out of a new sync's directory.
-        """
+    def opened(self, *, uses_modes: bool) -> Iterator[Disk]:
+        """Create what is missing, and lock the directory. A sync that cannot start leaves no state directory."""
         Path(self.root).mkdir(parents=True, exist_ok=True)
         for name in (STATE, INCOMING, STAGED):
             make_directories(Path(self.root, name))
         disk = Disk(self.root, uses_modes=uses_modes)
         with _locked(self.root):
-            disk.check_features()
-            if self.is_new and is_private and uses_modes:
-                os.chmod(self.root, os.stat(self.root).st_mode & 0o7700)
-            yield disk
+            try:
+                disk.check_features()
+                yield disk
+            finally:
+                if self.is_new and not os.path.exists(self._database):
+                    _remove_unused(self.root)
+
+    def make_private(self) -> None:
+        """Keep other local users out of the directory."""
+        os.chmod(self.root, os.stat(self.root).st_mode & 0o7700)
 
     @contextmanager
     def state(self, disk: Disk, remote_root: str, *, is_read_only: bool = False) -> Iterator[State]:
@@ -119,6 +121,13 @@ def forget(root: str) -> bool:
     return was_known
 
 
+def _remove_unused(root: str) -> None:
+    """Delete the state directory unless it has a trash, because a sync of the parent would skip this one."""
+    with suppress(OSError):
+        for name in (INCOMING, STAGED, STATE):
+            os.rmdir(os.path.join(root, name))
+
+
 def _note_of(root: str) -> Path:
     """Return the file, outside the directory, whose existence says that the directory has been synced."""
     return state_directory() / f"two-way-{hashlib.sha256(os.fsencode(os.path.realpath(root))).hexdigest()[:16]}"
@@ -126,9 +135,12 @@ def _note_of(root: str) -> Path:
 
 @contextmanager
 def _locked(root: str) -> Iterator[None]:
-    with Path(root, STATE, "lock").open("ab") as file:
+    descriptor = os.open(os.path.join(root, STATE), os.O_RDONLY | os.O_DIRECTORY)
+    try:
         try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise FileExistsError(f"another sync of {root} is running; stop it first, or use --dry-run") from None
         yield
+    finally:
+        os.close(descriptor)

@@ -69,6 +69,11 @@ def state_copied(directory: str) -> Halt:
     )
 
 
+def state_unreadable(database: str, reason: str) -> Halt:
+    """Return the halt for a state that is damaged, or that this version does not understand."""
+    return Halt(f"{database} {reason}", {"--forget": "start anew with the next sync, which deletes nothing"})
+
+
 def other_root(directory: str, root: str) -> Halt:
     """Return the halt for a local directory whose state describes another remote directory."""
     return Halt(f"{directory} is synced with {root}", {"--forget": "end that sync, so that another can start"})

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Protocol, TypeVar
 
+from callfs.cli.two_way import halts
 from callfs.cli.two_way.planning.values import (
     ABSENT,
     Action,
@@ -125,6 +126,7 @@ class Database:
 
     :param is_read_only: whether to discard all changes, and to read the tables as they are at this moment.
     :raises OSError: the database cannot be read or written. Any method can raise this.
+    :raises callfs.cli.two_way.halts.Halt: it is damaged or too new, so that trying again is pointless.
     """
 
     def __init__(self, path: str, *, is_read_only: bool = False) -> None:
@@ -134,7 +136,7 @@ class Database:
         with self._errors():
             self._connection = sqlite3.connect(path, isolation_level=None, timeout=30)
             if self._connection.execute("PRAGMA user_version").fetchone()[0] > _VERSION:
-                raise OSError(f"{path} was written by a newer version of callfs; upgrade this one")
+                raise halts.state_unreadable(path, "was written by a newer version of callfs; upgrade this one")
             if is_read_only:
                 self._connection.execute("BEGIN")
             else:
@@ -193,7 +195,7 @@ class Database:
         except sqlite3.OperationalError as error:
             raise OSError(f"{self._path}: {error}") from error
         except sqlite3.DatabaseError as error:
-            raise OSError(f"{self._path} is damaged ({error}); run this command once with --forget") from error
+            raise halts.state_unreadable(self._path, f"is damaged ({error})") from error
 
 
 def _columns(table: str) -> str:
