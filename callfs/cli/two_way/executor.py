@@ -99,6 +99,7 @@ class Executor:
         self._attempts: dict[Action, Counter[str]] = {action: Counter() for action in Action}
         self._blocked = Subtrees()
         """The paths of the operations that have failed in this call. The empty path ends the call."""
+        self._lacking_room: set[str] = set()
         self.errors: dict[str, Exception] = {}
         self.given_up = Subtrees()
         self.unmovable = Subtrees()
@@ -156,8 +157,12 @@ class Executor:
                 self.unmovable.add(operation.source)
             elif is_last or not (isinstance(outcome, _OUTDATED) or getattr(outcome, "errno", 0) == errno.ENOTEMPTY):
                 self._give_up(operation, outcome)
+                if operation.action is Action.UPLOAD and isinstance(outcome, InsufficientStorage) and not is_last:
+                    self._lacking_room.add(path)
             return False
         self._observer.performed(operation)
+        if operation.action is Action.DELETE_REMOTE:
+            self._retry_for_room()
         if isinstance(outcome, Moved):
             self._observer.moved(operation, outcome)
             return True
@@ -180,6 +185,13 @@ class Executor:
     def _give_up(self, operation: Operation, error: Exception) -> None:
         self.errors[operation.path] = error
         self.given_up.update(operation.paths)
+
+    def _retry_for_room(self) -> None:
+        """Let the next round try the uploads again for which the server had no room."""
+        while self._lacking_room:
+            path = self._lacking_room.pop()
+            del self.errors[path]
+            self.given_up.discard(path)
 
     def _change_remote(self, operation: Operation) -> Operation | Moved:
         server, action = self._server, operation.action
