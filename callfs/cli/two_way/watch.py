@@ -30,7 +30,8 @@ _MAX_RETRY_DELAY = 30.0
 def watch(context: Context, output: Output, load_state: Callable[[], AbstractContextManager[State]]) -> NoReturn:
     """Sync until a halt or a refused key. Outages and full disks are waited out."""
     feed = _FeedWaiter(context.server)
-    outage, delay, is_first = "", 1.0, True
+    outage: type[Exception] | None = None
+    delay, is_first = 1.0, True
     while True:
         try:
             with load_state() as state:
@@ -42,14 +43,14 @@ def watch(context: Context, output: Output, load_state: Callable[[], AbstractCon
                         output.note("syncing again")
                     output.update_errors(sync.errors)
                     output.summarize(even_if_idle=is_first)
-                    outage, delay, is_first = "", 1.0, False
+                    outage, delay, is_first = None, 1.0, False
                     _wait_for_change(context, state, feed)
         except (Halt, AuthenticationFailed, BrokenPipeError):
             raise
         except (CallFSError, OSError) as error:
-            if not outage:
-                outage = format_error(error)
-                output.note(f"{outage}; trying again until it works")
+            if type(error) is not outage:  # the text can differ each time
+                outage = type(error)
+                output.note(f"{format_error(error)}; trying again until it works")
             time.sleep(delay)
             delay = min(2 * delay, _MAX_RETRY_DELAY)
 
