@@ -46,6 +46,7 @@ SESSION = """
 0 cat /d/a | an application
 0 get /d/a got
 0 sync :/d copy | 2 files copied
+0 sync --two-way both :/d | 2 downloaded
 0 chmod 600 /d/a
 0 chown alice /d/a
 0 tag /d/a --set k=v
@@ -238,6 +239,10 @@ def test_login_with_a_key_for_one_directory(light, node, tmp_path):
         key = admin.create_key(level="write", path="/laptop/files").key
     line = f"callfs login {node.origin} && callfs cat :/laptop/files/a"
     assert light.shell(line, key, HOME=str(tmp_path)) == (0, "text")
+    (tmp_path / "files").mkdir()
+    (tmp_path / "files/b").write_text("more")
+    done = light.shell("callfs sync --two-way ~/files :/laptop/files", HOME=str(tmp_path))
+    assert done == (0, "1 file uploaded (4 B), 1 downloaded (4 B).\n")
 
 
 def test_the_status_of_a_server_that_gives_none(light, receiver):

@@ -1,0 +1,1 @@
+"""``callfs sync --two-way`` with a real node and real directories."""

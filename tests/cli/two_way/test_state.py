@@ -1,0 +1,136 @@
+"""The directory ``.callfs-sync``: its durability, its format and its trash."""
+
+import os
+import sqlite3
+import time
+from contextlib import closing
+
+import pytest
+
+from callfs.cli.two_way.disk import Disk
+from callfs.cli.two_way.planning.values import Action
+from callfs.cli.two_way.state import Database, State
+from tests.support.disk_calls import DiskCall, DiskCalls
+
+DAY = 24 * 3600
+
+
+@pytest.fixture
+def record(laptop, monkeypatch):
+    """Return a function that syncs, and returns the disk calls with the renames and the commits of the base."""
+
+    def sync():
+        rename, save, calls = Disk._rename_with, Database.save, DiskCalls(laptop.root)
+
+        def renamed(disk, flag, source, target):
+            rename(disk, flag, source, target)
+            calls.seen.append(DiskCall("rename", target))
+
+        def saved(database, tables):
+            calls.seen.extend(DiskCall("commit", path) for path in getattr(tables.get("base"), "changed", ()))
+            save(database, tables)
+
+        monkeypatch.setattr(Disk, "_rename_with", renamed)
+        monkeypatch.setattr(Database, "save", saved)
+        with calls:
+            laptop.sync()
+        return calls.seen
+
+    return sync
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+def test_a_download_is_flushed_before_it_gets_its_name(laptop, remote, record, is_new):
+    laptop.create("d/" if is_new else "d/file")
+    laptop.agree()
+    remote.write("d/file", "new")
+    seen = record()
+    before = seen[: seen.index(("rename", "d/file"))]
+    assert any(kind == "fsync" and path.startswith(".callfs-sync/incoming/") for kind, path in before)
+    assert ("fsync", "d") in seen[len(before) : seen.index(("commit", "d/file"))]
+
+
+def test_an_uploaded_file_is_flushed_before_the_base_has_it(laptop, record):
+    laptop.create("d/file")
+    seen = record()
+    assert {("fsync", "d/file"), ("fsync", "d")} <= set(seen[: seen.index(("commit", "d/file"))])
+
+
+def test_a_deletion_is_flushed_before_the_base_has_it(laptop, remote, record):
+    laptop.create("d/file")
+    laptop.agree()
+    remote.client.remove(remote / "d/file")
+    seen = record()
+    assert ("fsync", "d") in seen[: seen.index(("commit", "d/file"))]
+
+
+def test_a_new_state_is_flushed_before_its_absence_would_mean_a_halt(laptop):
+    with DiskCalls(laptop.home) as calls:
+        laptop.sync()
+    note = next(index for index, call in enumerate(calls.seen) if "two-way-" in call.path)
+    state = f"{laptop.root.name}/.callfs-sync"
+    assert {("fsync", state), ("fsync", f"{state}/state.db")} <= set(calls.seen[:note])
+
+
+def test_commits_are_synchronous(tmp_path):
+    with closing(Database(str(tmp_path / "state.db"))) as database:
+        assert database._connection.execute("PRAGMA synchronous").fetchone() == (2,)
+
+
+@pytest.mark.parametrize(
+    ("local_days", "server_days", "is_kept"), [(29, 29, True), (32, 0, True), (0, 32, True), (32, 32, False)]
+)
+def test_the_trash_expires_only_if_both_clocks_agree(laptop, remote, clock, local_days, server_days, is_kept):
+    laptop.create("file")
+    laptop.agree()
+    remote.client.remove(remote / "file")
+    laptop.agree()
+    clock.ahead = local_days * DAY
+    with closing(sqlite3.connect(laptop / ".callfs-sync/state.db")) as database, database:
+        query = "UPDATE settings SET value = ? WHERE key = 'server_time'"
+        assert database.execute(query, (time.time() + server_days * DAY,)).rowcount == 1
+    laptop.agree()
+    assert laptop.trash() == ["file"] * is_kept
+
+
+def test_the_trash_keeps_every_version_of_a_day(laptop, remote):
+    for text in "123":
+        remote.write("file", text)
+        laptop.agree()
+    assert laptop.trash() == ["1", "2"]
+    assert os.listdir(laptop / ".callfs-sync/staged") == []
+
+
+VERSION_1 = """
+PRAGMA user_version = 1;
+CREATE TABLE base (key TEXT PRIMARY KEY, digest, is_private, inode) WITHOUT ROWID;
+CREATE TABLE local (key TEXT PRIMARY KEY, digest, inode, is_private, size, mtime, ctime) WITHOUT ROWID;
+CREATE TABLE remote (key TEXT PRIMARY KEY, digest, etag, size, is_private, is_foreign) WITHOUT ROWID;
+CREATE TABLE pending (
+    key TEXT PRIMARY KEY, action, path, source, new, old, etag, readers, inode, size, result, is_done
+) WITHOUT ROWID;
+INSERT INTO base VALUES ('a', x'2f', 1, 7);
+INSERT INTO local VALUES ('a', x'2f', 7, 1, 2, 3, 4);
+INSERT INTO remote VALUES ('a', x'2f', 'tag', 2, 1, 0);
+INSERT INTO pending VALUES ('a', 'move-remote', 'a', 'b', x'2f', x'', 'tag', '', 0, 0, '', 1);
+"""
+"""A state as the first version wrote it. Never change it: a new format gets a new sample."""
+PLAIN_TABLES = ("settings", "stale", "measured", "shared", "withheld", "held", "refused", "destroyed")
+
+
+def test_the_first_format_stays_readable(tmp_path):
+    with closing(sqlite3.connect(tmp_path / "state.db")) as database:
+        database.executescript(VERSION_1)
+        for name in PLAIN_TABLES:
+            database.execute(f"CREATE TABLE {name} (key TEXT PRIMARY KEY, value) WITHOUT ROWID")
+            database.executescript(f"INSERT INTO {name} VALUES ('a', 1)")
+    with closing(Database(str(tmp_path / "state.db"))) as database:
+        state = State(database, lambda: None)
+    base, local, remote, pending = (getattr(state, name)["a"] for name in ("base", "local", "remote", "pending"))
+    assert (base.digest, base.is_private, base.inode) == (b"/", True, 7)
+    assert (local.inode, local.size, local.mtime, local.ctime) == (7, 2, 3, 4)
+    assert (remote.etag, remote.is_private, remote.is_foreign) == ("tag", True, False)
+    assert (pending.action, pending.source, pending.is_done) == (Action.MOVE_REMOTE, "b", True)
+    assert [getattr(state, name) for name in PLAIN_TABLES] == [{"a": 1}] * len(PLAIN_TABLES)
+    for kind in ("mkdir", "move", "conflict", "delete"):
+        assert {f"{kind}-local", f"{kind}-remote", "upload", "download", "compare"} <= set(Action)
