@@ -59,6 +59,11 @@ class RemotePath:
         return f"{self.path.rstrip('/')}/{relative}"
 
 
+def canonical(path: str) -> str:
+    """Return a server path without redundant parts and a trailing slash. The root becomes an empty string."""
+    return posixpath.normpath("/" + path.lstrip("/")).rstrip("/")
+
+
 def parse(text: str) -> RemotePath:
     """
     Parse ``[NAME:]PATH``. Text that starts with a slash has no server name. The default is ``--server``.

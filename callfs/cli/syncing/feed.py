@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import posixpath
 from contextlib import suppress
 
 from callfs.cli.files.excludes import Excludes
+from callfs.cli.files.remote_paths import canonical
 from callfs.cli.files.trees import is_relative
 from callfs.client import (
     ChangePage,
@@ -101,8 +101,3 @@ class Feed:
         paths = (entry.path for entry in self._client.find(self._path, is_directory=False))
         self._known_file = next((path for path in paths if not excludes.covers(self.relative(path), False)), None)
         return self._known_file is not None
-
-
-def canonical(path: str) -> str:
-    """Return a server path without redundant parts and a trailing slash. The root becomes an empty string."""
-    return posixpath.normpath("/" + path.lstrip("/")).rstrip("/")

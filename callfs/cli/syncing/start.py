@@ -7,10 +7,10 @@ from contextlib import suppress
 from dataclasses import replace
 
 from callfs.cli.files.failures import Failures, UsageFailure, hint
-from callfs.cli.files.remote_paths import RemotePath
+from callfs.cli.files.remote_paths import RemotePath, canonical
 from callfs.cli.files.selection import Selection
 from callfs.cli.files.transfer_pool import TransferPool
-from callfs.cli.syncing.feed import Feed, SourceReplaced, canonical
+from callfs.cli.syncing.feed import Feed, SourceReplaced
 from callfs.cli.syncing.follower import Follower
 from callfs.cli.syncing.state import Session, store_of
 from callfs.cli.syncing.task import Task

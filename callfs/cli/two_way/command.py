@@ -14,9 +14,8 @@ from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import Failures, UsageFailure
 from callfs.cli.files.home_hint import suggest_home_if_denied
 from callfs.cli.files.progress import ProgressMeter
-from callfs.cli.files.remote_paths import RemotePath, Servers
+from callfs.cli.files.remote_paths import RemotePath, Servers, canonical
 from callfs.cli.files.undo import quoted
-from callfs.cli.syncing.feed import canonical
 from callfs.cli.two_way.directory import SyncDirectory, forget, tidy
 from callfs.cli.two_way.disk import STATE, Disk
 from callfs.cli.two_way.engine import Context, Pass
