@@ -57,6 +57,14 @@ def test_sharing_a_directory_keeps_a_renamed_private_file_from_its_readers(team,
     assert home.tree() == {"d": None, "d/secret": "text"}
 
 
+def test_the_owner_of_a_directory_counts_as_a_reader(admin, team, new_laptop):
+    ann, ben = team.ann, team.ben
+    ann.write("d/secret", "text", private=True)
+    admin.set_grants(ann.root, {ben.subject: None})
+    admin.change(ann.root, owner="bob")
+    assert WITHHELD in new_laptop(ann).refusal(status=0)
+
+
 def test_a_private_directory_in_a_share_can_be_a_root(team, connect, new_laptop):
     team.ann.client.mkdir(team.ann / "mine", private=True)
     laptop = new_laptop(connect(team.ann.key, team.ann / "mine"))

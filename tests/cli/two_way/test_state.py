@@ -7,6 +7,7 @@ from contextlib import closing
 
 import pytest
 
+from callfs.cli.two_way.directory import SyncDirectory
 from callfs.cli.two_way.disk import Disk
 from callfs.cli.two_way.planning.values import Action
 from callfs.cli.two_way.state import Database, State
@@ -70,6 +71,13 @@ def test_a_new_state_is_flushed_before_its_absence_would_mean_a_halt(laptop):
     note = next(index for index, call in enumerate(calls.seen) if "two-way-" in call.path)
     state = f"{laptop.root.name}/.callfs-sync"
     assert {("fsync", state), ("fsync", f"{state}/state.db")} <= set(calls.seen[:note])
+    assert calls.seen[note].kind == "fsync"
+    assert [each for each in calls.lost_names() if each.path.startswith("STATE")] == []
+
+
+def test_the_staging_directories_are_flushed_before_they_are_used(laptop):
+    with DiskCalls(laptop.home) as calls, SyncDirectory(str(laptop.root)).opened(uses_modes=True):
+        assert [each for each in calls.lost_names() if each.kind == "mkdir"] == []
 
 
 def test_commits_are_synchronous(tmp_path):
