@@ -96,6 +96,7 @@ COMMANDS_THAT_BUILD_A_NODE = (
 
 KNOW_THE_UPGRADE_LEVEL = {
     "older nodes would take the result of valid commands for corruption": ("offline.salvage.fencing",),
+    "older nodes cannot store a record that only newer nodes need": ("cli.fsck.rewinds",),
     "older nodes would report a new object in the bucket as foreign": (
         "jobs.bucket.claim",
         "jobs.bucket.peer_probe",

@@ -5,15 +5,19 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from tests.support.daemon import Daemon
+from tests.support.feed import SHORT_FEED, changes_target, page
 from tests.support.postgres import shared_server
+from tests.support.waiting import eventually
 
 CONTENT = b"the only copy"
 
@@ -79,6 +83,40 @@ def test_closed_pipe(stopped: Daemon) -> None:
     os.close(writing)
     assert done.returncode == 1
     assert done.stderr == "callfs fsck: the output: Broken pipe\n"
+
+
+@pytest.mark.slow
+def test_offline_changes_do_not_hide_a_reverted_database(stopped: Daemon) -> None:
+    """The command makes the feed grow past a lost cursor before any node has started."""
+    (database,) = stopped.config_path.parent.rglob("*.sqlite3")
+    snapshot = database.with_name("snapshot")
+    epoch = page(stopped.start().client(), "/", rescan="true")["epoch"]
+    with closing(sqlite3.connect(database)) as source, closing(sqlite3.connect(snapshot)) as target:
+        source.backup(target)
+    stopped.client().stored("/lost", b"lost")
+    cursor = page(stopped.client(), "/", rescan="true")["cursor"]
+    assert cursor.endswith(epoch)
+    assert stopped.terminate() == 0
+    snapshot.replace(database)
+    stopped.blob_of(CONTENT).unlink()
+    assert stopped.fsck("--remove-lost").returncode == 0
+    client = stopped.start().client()
+    first = page(client, "/", rescan="true")["cursor"]
+    for name in ("/a", "/b"):
+        client.stored(name)
+    assert stopped.terminate() == 0
+    client = stopped.start(launcher=SHORT_FEED).client()
+    eventually(
+        lambda: page(client, "/", cursor=first, rescan="true")["changes"][0]["kind"] == "rescan",
+        what="the trimming",
+    )
+    assert client.request("GET", changes_target("/", cursor=cursor, rescan="true")).refused(410, "CURSOR_EXPIRED")
+
+
+def test_an_adoption_begins_an_epoch_and_a_check_does_not(stopped: Daemon) -> None:
+    for options in ([], ["--remove-lost"], ["--adopt-unclaimed"]):
+        assert stopped.fsck(*options).returncode == 0
+    assert page(stopped.start().client(), "/", rescan="true")["epoch"].startswith("3-")
 
 
 class TestAdoption:

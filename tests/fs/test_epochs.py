@@ -7,10 +7,13 @@ import secrets
 import sqlite3
 from contextlib import closing
 from dataclasses import replace
+from types import SimpleNamespace
 
+import msgspec
 import pytest
+from twisted.internet.defer import succeed
 
-from callfs.errors import BadRequest, CursorExpired, InsufficientStorage, MetadataUnavailable
+from callfs.errors import BadRequest, CursorExpired, InsufficientStorage, MetadataUnavailable, ServiceUnavailable
 from callfs.fs.changes import epochs
 from callfs.fs.changes.epochs import begin_epoch, check_epoch, current_epoch
 from callfs.fs.feed_entries import latest_cursor
@@ -18,6 +21,7 @@ from callfs.jobs.epoch_start import RETRY_SECONDS, EpochStart
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.feed import CHANGES, name_of
 from callfs.metadata.records import DropRecords
+from callfs.web.rest.changes import ChangeResource, FeedPage
 from tests.support.engine import ALICE, EngineCase, outcome, started
 from tests.tiers import sized
 
@@ -104,18 +108,20 @@ class TestEpochs(EngineCase):
         self.patch(epochs, "_MAX_INTERRUPTED", 0)
         assert [await self.is_accepted((epoch, each)) for each in (cursor, lost)] == [True, False]
 
-    async def test_after_a_rewind_only_the_feed_vouches_for_the_interrupted_epoch(self):
+    async def test_after_a_rewind_only_the_feed_vouches_for_earlier_epochs(self):
         await self.start()
         await self.write()
         earlier = await self.issue()
-        await self.start()
+        await self.start()  # this start may lie between the loss and its detection
         await self.write()
         interrupted = await self.issue()
         await self.start(is_rewind=True)
-        assert await self.is_accepted(interrupted)
+        later = await self.issue()
+        await self.start()
+        assert [await self.is_accepted(each) for each in (earlier, interrupted, later)] == [True, True, True]
         await self.write()
         await self.trim()
-        assert [await self.is_accepted(each) for each in (earlier, interrupted)] == [True, False]
+        assert [await self.is_accepted(each) for each in (earlier, interrupted, later)] == [False, False, True]
 
     async def test_a_malformed_id(self):
         for text in ("", "1", "0-" + "0" * 16, "9" * 17 + "-" + "0" * 16):
@@ -132,3 +138,46 @@ class TestEpochs(EngineCase):
             assert await service.is_recorded() == is_recorded
         assert self.store.steps.passed["applied WriteRecords"] == 1
         await service.stopService()
+
+    async def test_retries_share_a_record_and_distrust_a_feed_that_has_moved(self):
+        await self.start()
+        for has_moved, number in ((False, 2), (True, 4)):
+            await self.write()
+            issued = await self.issue()
+            service = EpochStart(self.filesystem.context, lambda _, handler: handler)
+            self.store.steps.fail("WriteRecords", None, InsufficientStorage("full"), InsufficientStorage("full"))
+            await service.record()
+            service.startService()
+            await self.advance(RETRY_SECONDS)
+            assert not await service.is_recorded()
+            if has_moved:
+                await self.write()
+            await self.advance(RETRY_SECONDS)
+            await service.stopService()
+            assert await service.is_recorded()
+            assert (await current_epoch(self.store)).startswith(f"{number}-")
+            await self.write()
+            await self.trim()
+            assert await self.is_accepted(issued) != has_moved
+
+    async def test_a_trimmed_cursor_waits_for_the_record_of_the_start(self):
+        await self.start()
+        is_recorded = True
+        resource = ChangeResource(self.make_filesystem(), lambda _: succeed(ALICE), lambda: succeed(is_recorded))
+
+        async def read(**parameters):
+            parameters["rescan"] = "true"
+            request = SimpleNamespace(
+                method="GET", headers={}, principal=ALICE, path="/", parameters=parameters, header=lambda _: None
+            )
+            return msgspec.json.decode((await resource.read(request)).body, type=FeedPage)
+
+        cursor = (await read()).cursor
+        await self.write()
+        await self.write()
+        await self.trim()
+        is_recorded = False
+        await self.refused(ServiceUnavailable, read(cursor=cursor))
+        assert (await read(cursor=cursor.rpartition(".")[0])).changes[0].kind == "rescan"
+        is_recorded = True
+        assert (await read(cursor=cursor)).changes[0].kind == "rescan"

@@ -23,7 +23,7 @@ from callfs.backends.localfs.labels import read_label
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
 from callfs.cli.connect import connect, run_or_exit
 from callfs.cli.fsck.adoption import adopt, adopt_at_first_start
-from callfs.cli.fsck.rewinds import notice_rewind
+from callfs.cli.fsck.rewinds import begin_offline_changes, notice_rewind
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import is_recording, json_report, record, record_error, record_item
 from callfs.cli.keys import command_keys, has_key_file_option, key_file_option
@@ -500,7 +500,8 @@ async def _repair(
         resolved += await _quarantine_orphans(repair, results, options.force)
         if any(f.backend == S3_BACKEND for f in results.of(FindingKind.UNNAMED_BLOB, FindingKind.SET_ASIDE_BLOB)):
             click.echo("Orphaned and quarantined blobs in S3 were skipped; the daemons handle them automatically.")
-    if options.remove_lost:
+    if options.remove_lost and results.of(*_LOST):
+        await begin_offline_changes(store)
         resolved += await _remove_lost(repair, check, results)
     return resolved
 

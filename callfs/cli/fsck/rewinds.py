@@ -1,4 +1,8 @@
-"""Notices a rewind since which no daemon has run. The blobs of the lost files would count as orphans otherwise."""
+"""
+Handles a rewind since which no daemon has run.
+
+The blobs of the lost files would count as orphans otherwise, and new changes would hide the rewind from cursors.
+"""
 
 from __future__ import annotations
 
@@ -12,13 +16,21 @@ from callfs.backends.localfs.root import DataDirectory
 from callfs.backends.s3.backend import S3Backend
 from callfs.daemon.process import wall_clock
 from callfs.errors import CallFSError, Conflict
+from callfs.fs.changes.epochs import begin_epoch
 from callfs.jobs.bucket.claim import check_second_database
 from callfs.jobs.rewinds.alarm import record_rewind, restore_keys
 from callfs.jobs.rewinds.witness import WitnessFile, WitnessPlace, load_witness, proves_rewind
+from callfs.metadata.commands import WriteRecords
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.server_store import ServerStore
 from callfs.offline.salvage.unclaimed import enabled_key_text
 from callfs.runtime.threads import SynchronousRunner
+
+
+async def begin_offline_changes(store: IMetadataStore) -> None:
+    """Begin an epoch, as a node's start does. A command calls this before it changes files in an existing store."""
+    if store.supports(WriteRecords.since):
+        await begin_epoch(store, wall_clock(), secrets.token_bytes)
 
 
 async def notice_rewind(

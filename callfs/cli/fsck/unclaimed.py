@@ -12,7 +12,7 @@ from twisted.internet.threads import blockingCallFromThread
 from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.fsck.rebuild import other_disks
-from callfs.cli.fsck.rewinds import notice_rewind
+from callfs.cli.fsck.rewinds import begin_offline_changes, notice_rewind
 from callfs.cli.json_report import record
 from callfs.cli.output import count_text
 from callfs.cli.store_job import job_environment, run_with_store
@@ -160,6 +160,7 @@ class _Adoption:
         await notice_rewind(
             store, self._config.backend.localfs_root_path, None if bucket is None else bucket.bucket
         )
+        await begin_offline_changes(store)
         timeline = await read_timeline(store)
         result = await adopt_unclaimed(
             store, self._environment, self._sources, self._call, None if bucket is None else bucket.blobs

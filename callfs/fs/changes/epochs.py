@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 
 import msgspec
 
@@ -37,10 +38,12 @@ class _Epoch(msgspec.Struct, frozen=True, array_like=True):
     :param id: the epoch's number and a random part.
     :param position: the position up to which this history contains the earlier epochs. It is ``None`` between the
         two steps, and stays so if the node fails there.
+    :param last_rewind: the number of the latest epoch that began with a rewind, or 0.
     """
 
     id: str
     position: int | None
+    last_rewind: int = 0
 
 
 _EPOCHS = RecordKind("job/epoch", _Epoch)
@@ -52,28 +55,44 @@ async def begin_epoch(
     """
     End the current epoch, and begin another.
 
-    :param is_rewind: whether the store has lost commits while it was in use. The feed may have grown again since,
-        so no position of the current epoch is known to have survived.
+    :param is_rewind: whether the store may have lost commits while it was in use. The feed may have grown again
+        since, and nodes may have started, so the recorded end of no earlier epoch is trusted any more.
     """
+    await complete_epoch(store, at, await create_epoch(store, at, token_bytes, is_rewind))
 
-    async def write(record: SetRecord) -> None:
-        await store.apply(WriteRecords(at=at, lock="epoch", writes=(record,)))
 
+async def create_epoch(
+    store: IMetadataStore, at: int, token_bytes: Callable[[int], bytes], is_rewind: bool = False
+) -> SetRecord:
+    """Take the first step of :func:`begin_epoch`, and return the write that it made."""
     for _ in range(_MAX_ATTEMPTS):
         last = await _EPOCHS.read_last(store)
         number = 1 if last is None else int(last.name) + 1
-        is_complete = is_rewind or last is None
-        epoch = _Epoch(f"{number}-{token_bytes(8).hex()}", 0 if is_complete else None)
+        epoch_id = f"{number}-{token_bytes(8).hex()}"
+        if is_rewind:
+            epoch = _Epoch(epoch_id, 0, number)
+        elif last is None:
+            epoch = _Epoch(epoch_id, 0)
+        else:
+            epoch = _Epoch(epoch_id, None, last.value.last_rewind)
         created = _EPOCHS.create(name_of(number), epoch)
-        try:
-            await write(created)
-        except Conflict:
-            continue
-        if not is_complete:
-            completed = _EPOCHS.create(name_of(number), _Epoch(epoch.id, (await latest_cursor(store)).position))
-            await write(SetRecord(created.key, created.new, completed.new))
-        return
+        with suppress(Conflict):
+            await store.apply(WriteRecords(at=at, lock="epoch", writes=(created,)))
+            return created
     raise Conflict("other nodes keep beginning epochs; try again")
+
+
+async def complete_epoch(store: IMetadataStore, at: int, created: SetRecord) -> None:
+    """
+    Take the second step of :func:`begin_epoch`.
+
+    :raises Conflict: the record is not as it was created.
+    """
+    assert created.new is not None
+    (stored,) = _EPOCHS.decode([(created.key, created.new)])
+    if stored.value.position is None:
+        completed = msgspec.structs.replace(stored.value, position=(await latest_cursor(store)).position)
+        await store.apply(WriteRecords(at=at, lock="epoch", writes=(stored.replace(completed),)))
 
 
 async def current_epoch(store: IMetadataStore) -> str | None:
@@ -93,10 +112,14 @@ async def check_epoch(store: IMetadataStore, epoch_id: str, cursor: Cursor) -> N
         raise BadRequest("invalid cursor: use the cursor of an earlier response or change")
     epochs = await _EPOCHS.read_page(store, after=name_of(int(match[1]) - 1), limit=_MAX_INTERRUPTED + 2)
     if epochs and epochs[0].value.id == epoch_id:
-        end = next((each.value.position for each in epochs[1:] if each.value.position is not None), None)
-        if end is None and len(epochs) <= _MAX_INTERRUPTED + 1:
-            return
-        if (end is not None and cursor.position <= end) or await _has_entry(store, cursor):
+        last = await _EPOCHS.read_last(store)
+        if last is not None and last.value.last_rewind <= int(match[1]):
+            end = next((each.value.position for each in epochs[1:] if each.value.position is not None), None)
+            if end is None and len(epochs) <= _MAX_INTERRUPTED + 1:
+                return
+            if end is not None and cursor.position <= end:
+                return
+        if await _has_entry(store, cursor):
             return
     raise CursorExpired(
         "the server went back in time, or the cursor belongs to another server, so changes may be undone; start "

@@ -126,7 +126,7 @@ class ChangeResource:
         is_recorded = await self._is_start_recorded()
         epoch = await self._feed.epoch()
         for _ in range(_EPOCH_ATTEMPTS):
-            page = await self._extended_page(request, epoch, seconds)
+            page = await self._extended_page(request, epoch, is_recorded, seconds)
             # A page belongs to an epoch only if that was current both before and after it was read.
             earlier, epoch = epoch, await self._feed.epoch()
             if epoch == earlier:
@@ -136,7 +136,9 @@ class ChangeResource:
             seconds = 0
         raise ServiceUnavailable("nodes keep starting while the changes are read; try again")
 
-    async def _extended_page(self, request: Request, epoch: str | None, seconds: float) -> FeedPage:
+    async def _extended_page(
+        self, request: Request, epoch: str | None, is_recorded: bool, seconds: float
+    ) -> FeedPage:
         """Return a page whose cursors also name the feed, the reader's view of it and any epoch."""
         feed, given = self._feed, _CURSOR.of(request)
         feed_id, view = await feed.identify(request.principal)
@@ -153,6 +155,11 @@ class ChangeResource:
         except CursorExpired:
             if not (is_same_feed and await feed.is_trimmed(cursor)):
                 raise
+            if parts[2:] and epoch is not None and not is_recorded:
+                raise ServiceUnavailable(
+                    "the cursor cannot be checked until this node has recorded its start; try again when the "
+                    "metadata store accepts writes"
+                ) from None
             return await self._rescan(request, suffix)
         return page if is_same_view else await self._rescan(request, suffix)
 
