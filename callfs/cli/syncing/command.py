@@ -36,7 +36,7 @@ from callfs.runtime.disk_check import forget_disk, require_disk
 )
 @click.option(
     "--resolve",
-    type=click.Choice(["merge", "server", "apply", "share"]),
+    type=click.Choice(["merge", "server", "apply", "share", "delete"]),
     help="With --two-way: go on as the message of a stopped sync suggests.",
 )
 @click.option("--delete", is_flag=True, help="Delete entries in TARGET that are not in SOURCE.")

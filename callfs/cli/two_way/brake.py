@@ -25,16 +25,16 @@ def check(state: State, operations: Iterable[Operation], now: float) -> None:
     """Raise a halt if the operations would exceed the limit on either side."""
     state.destroyed.replace({key: at for key, at in state.destroyed.items() if abs(now - at) < _DAY})
     planned = {key for key in map(_key, operations) if key is not None} - state.destroyed.keys()
-    for side in ("remote:", "local:"):
-        if not any(key.startswith(side) for key in planned):
-            continue
-        paths = {key.removeprefix(side) for key in (*planned, *state.destroyed) if key.startswith(side)}
-        if len(paths) > ALWAYS_ALLOWED:
-            total = len(paths) + sum(
-                is_file(each.digest) and path not in paths for path, each in state.base.items()
-            )
-            if len(paths) > NEVER_ALLOWED or len(paths) > total / 4:
-                raise halts.mass_change(len(paths), total, on_server=side == "remote:")
+    excess = {}
+    for side in ("remote", "local"):
+        prefix = f"{side}:"
+        paths = {key.removeprefix(prefix) for key in (*planned, *state.destroyed) if key.startswith(prefix)}
+        if len(paths) > ALWAYS_ALLOWED and any(key.startswith(prefix) for key in planned):
+            spared = sum(is_file(each.digest) and path not in paths for path, each in state.base.items())
+            if len(paths) > NEVER_ALLOWED or len(paths) > (len(paths) + spared) / 4:
+                excess[side] = (len(paths), len(paths) + spared)
+    if excess:
+        raise halts.mass_change(excess.get("remote"), excess.get("local"))
 
 
 def count(state: State, operation: Operation, now: float) -> None:

@@ -108,6 +108,7 @@ def _sync(request: Request, output: Output) -> None:
         if request.watch:
             watch(context, output, partial(directory.state, disk, server.root))
         with directory.state(disk, server.root) as state, ProgressMeter() as output.meter:
+            tidy(disk, state, is_complete=False)  # a full disk may need that
             sync = Pass(context, state, request.resolution)
             sync.run()
             tidy(disk, state, is_complete=not sync.errors)

@@ -16,7 +16,6 @@ from contextlib import contextmanager, suppress
 
 from callfs.cli.files.failures import Skipped, UsageFailure
 from callfs.cli.files.local_tree import LocalTree
-from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.files.trees import join
 from callfs.cli.two_way import halts
 from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, LocalEntry
@@ -50,8 +49,7 @@ class Disk:
         self.root = root
         self.uses_modes = uses_modes
         self.ignores_case = os.path.exists(os.path.join(root, STATE.upper()))
-        self._writes = LocalWrites()
-        self._tree = LocalTree(root, writes=self._writes)
+        self._tree = LocalTree(root)
         self._rename = getattr(ctypes.CDLL(None, use_errno=True), _RENAME, None)
         self._identity = self._identify()
         self._mount_points: set[str] = set()
@@ -121,7 +119,7 @@ class Disk:
                     if join(path, name) in self._mount_points or (
                         stat.S_ISDIR(status.st_mode) and status.st_dev != own.st_dev
                     ):
-                        raise Skipped("another file system is mounted there")
+                        raise Skipped("not synced, because another file system is mounted there")
                     entries[name] = self._entry(status)
                 except (OSError, Skipped) as error:
                     entries[name] = error.with_traceback(None)
@@ -138,7 +136,8 @@ class Disk:
     def _entry(self, status: os.stat_result) -> LocalEntry:
         mode = status.st_mode
         if not (stat.S_ISREG(mode) or stat.S_ISDIR(mode)):
-            raise UnsupportedType("it is a symlink" if stat.S_ISLNK(mode) else "it is a pipe, socket or device")
+            kind = "a symlink" if stat.S_ISLNK(mode) else "a pipe, socket or device"
+            raise UnsupportedType(f"not synced, because it is {kind}")
         return LocalEntry(
             DIRECTORY if stat.S_ISDIR(mode) else UNMEASURED,
             status.st_ino % _MAX_INTEGER,
@@ -176,13 +175,13 @@ class Disk:
                 return error.errno == errno.EAGAIN
         return False
 
-    def seal(self, path: str, replaced: str | None) -> None:
+    def seal(self, path: str, replaced: str | None, *, is_private: bool) -> None:
         """Make a download durable. It takes the mode of the file that it replaces, unless it is private."""
         with self._open(path) as descriptor:
             if replaced is not None:
                 with self._tree.open_parent(replaced) as (directory, name):
                     mode = os.stat(name, dir_fd=directory, follow_symlinks=False).st_mode & 0o777
-                os.fchmod(descriptor, mode if os.fstat(descriptor).st_mode & stat.S_IROTH else mode & 0o700)
+                os.fchmod(descriptor, mode & 0o700 if is_private else mode)
             os.fsync(descriptor)
 
     def move(self, source: str, target: str) -> None:
@@ -222,4 +221,9 @@ class Disk:
 
     def flush(self) -> None:
         """Make the noted entries durable."""
-        self._writes.flush()
+        try:
+            self._tree.flush()
+        except OSError:
+            # The tree would fail forever. The state is discarded too, and the next pass notes its entries again.
+            self._tree = LocalTree(self.root)
+            raise

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
@@ -41,7 +41,8 @@ _COLLISION = "its name differs from another only in case or Unicode form, which 
 _PROBLEMS: dict[Problem, Callable[[], Exception]] = {
     Problem.HELD: halts.held,
     Problem.PRIVATE: partial(
-        PermissionError, "not uploaded, because that path is private on the server; move it out of this directory"
+        PermissionError,
+        "not uploaded, because that path is private on the server; share it there, or move this away",
     ),
     Problem.NO_PARENT: partial(NotADirectoryError, "not synced, because its directory is not"),
 }
@@ -73,6 +74,7 @@ class Pass:
         self._state = state
         self._resolution = resolution
         self._is_approved = resolution in (Resolution.APPLY, Resolution.SERVER)
+        self._deletes_anyway = resolution is Resolution.DELETE
         self._journal = Journal(state, context.disk, self._report_conflict)
         self._listing = Listing(state, context.server, self._journal.observe, context.jobs)
         self._executor = Executor(
@@ -95,8 +97,7 @@ class Pass:
         :raises callfs.cli.two_way.halts.Halt: the user must decide how to go on.
         """
         state, context = self._state, self._context
-        self._settle_local()
-        context.server.check_root()
+        self._settle_local(list(state.pending))
         seen: set[Operation] = set()
         idle_rounds = 0
         for _ in range(_MAX_ROUNDS):
@@ -113,16 +114,19 @@ class Pass:
             self.check_brake(operations)
             ready = [each for each in operations if each in seen or not needs_second_look(each)]
             seen = set(filter(needs_second_look, operations))
-            self._perform([each for each in ready if each.action not in DELETIONS])
-            self._perform(self._without_waiting([each for each in ready if each.action in DELETIONS]))
+            if self._perform([each for each in ready if each.action not in DELETIONS]):
+                self._perform(self._without_waiting([each for each in ready if each.action in DELETIONS]))
             if not operations or len(ready) < len(operations):
                 context.sleep(min(_SAVE_SECONDS, max(0, self._scanned_at + _SAVE_SECONDS - context.seconds())))
         self._unsynced[""] = ContentChanged("files kept changing, so some are not synced yet")
 
     def preview(self) -> list[Operation]:
         """Return the operations that a pass would perform first on each path."""
-        self._context.server.check_root()
-        found = preview(self._state.trees, self._look(), self._context.label())
+        state, reported = self._state, set(self._state.withheld)
+        limits = self._look()
+        for path in sorted(limits.withheld & reported):
+            self._context.observer.withheld(path, not state.remote[path].is_foreign)
+        found = preview(state.trees, limits, self._context.label())
         self._add_problems(found)
         return self._without_waiting(found.operations)
 
@@ -131,24 +135,24 @@ class Pass:
         if not self._is_approved:
             brake.check(self._state, operations, self._context.seconds())
 
-    def _perform(self, operations: Sequence[Operation]) -> None:
+    def _perform(self, operations: Sequence[Operation]) -> bool:
         def count(operation: Operation) -> None:
             if not self._is_approved:
                 brake.count(self._state, operation, self._context.seconds())
 
-        self._executor.perform(operations, count)
+        return self._executor.perform(operations, count)
 
     def _without_waiting(self, operations: list[Operation]) -> list[Operation]:
-        if self._is_approved:
+        if self._deletes_anyway:
             return operations
         operations, reasons = without_waiting(self._state, operations, self.errors)
         self._unsynced |= reasons
         return operations
 
-    def _settle_local(self) -> None:
+    def _settle_local(self, paths: Iterable[str]) -> None:
         # The later of two clocks, so that one wrong clock cannot make the trash expire early.
         now = max(self._context.seconds(), self._state.settings.get("server_time", 0))
-        self._journal.settle_local(self._context.label(), now)
+        self._journal.settle_local(paths, self._context.label(), now)
 
     def _report_conflict(self, path: str, copy: str) -> None:
         self._context.observer.performed(Operation(Action.CONFLICT_LOCAL, copy, path))
@@ -174,19 +178,19 @@ class Pass:
         # Scanning comes first, so that whatever is uploaded is older than the latest news about private entries.
         scanned = scan(context.disk, state.local, context.excludes)
         self._scanned_at = context.seconds()
+        self._journal.settle_scan()
+        state.commit()  # if the server is unreachable, the next pass need not read the files again
         self._resolve()
         self._listing.refresh()
-        self._journal.settle_remote()
         excluded = Subtrees((*scanned.excluded, *_excluded_on_server(state, context.excludes)))
         self._unsynced = dict(scanned.errors)
         if context.disk.ignores_case:
             self._unsynced |= dict.fromkeys(_collisions(state, excluded), Skipped(_COLLISION))
 
-        def is_complete() -> bool:
-            return not state.stale and scanned.is_complete
-
         withheld = find_withheld(state, context.server, excluded, context.jobs)
+        self._journal.settle_remote(withheld)
         unscanned = Subtrees((*scanned.errors, *scanned.excluded))
+        is_complete = not (withheld or state.held) or (not state.stale and scanned.is_complete())
         self._are_holds_final = hold_copies(state, withheld, unscanned, is_complete, context.observer.withheld)
         unknown = Subtrees((*self._unsynced, *self._executor.given_up, *state.stale))
         unknown.update(path for operation in state.pending.values() for path in operation.paths)
@@ -196,7 +200,7 @@ class Pass:
             withheld=withheld,
             held=Subtrees(state.held),
             unmovable=self._executor.unmovable,
-            is_complete=not withheld or is_complete(),
+            is_complete=is_complete,
         )
 
     def _resolve(self) -> None:
@@ -213,7 +217,7 @@ class Pass:
                 state.base.put(path, BaseEntry(entry.digest, state.base.get(path, NO_BASE).is_private))
         if resolution is Resolution.SHARE:
             state.held.replace({})
-        elif resolution is not None:
+        if resolution in (Resolution.MERGE, Resolution.SERVER, Resolution.APPLY):
             state.destroyed.replace({})
 
 

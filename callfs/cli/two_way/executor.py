@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import threading
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from typing import Protocol
 
@@ -80,14 +80,20 @@ class Executor:
     """
     The operations of one pass.
 
-    :param settle: settles the local operations of a batch, and commits.
+    :param settle: settles the local operations at some paths, and commits.
     :ivar errors: the reason why each operation that is given up for this pass has failed, by its path.
     :ivar given_up: those paths, and the sources of those operations.
     :ivar unmovable: the sources of the moves that the server does not support.
     """
 
     def __init__(
-        self, state: State, disk: Disk, server: Server, observer: Observer, settle: Callable[[], object], jobs: int
+        self,
+        state: State,
+        disk: Disk,
+        server: Server,
+        observer: Observer,
+        settle: Callable[[Iterable[str]], object],
+        jobs: int,
     ) -> None:
         self._state = state
         self._disk = disk
@@ -104,8 +110,12 @@ class Executor:
         self.given_up = Subtrees()
         self.unmovable = Subtrees()
 
-    def perform(self, operations: Sequence[Operation], on_success: Callable[[Operation], object]) -> None:
-        """Perform operations. An error costs only its entries, but a lost connection ends the call."""
+    def perform(self, operations: Sequence[Operation], on_success: Callable[[Operation], object]) -> bool:
+        """
+        Perform operations. An error costs only its entries, but a lost connection ends the call.
+
+        :return: whether no operation is left for another attempt.
+        """
         state, self._blocked = self._state, Subtrees()
         for size in filter(None, (each.size for each in operations)):
             self._observer.meter.add_file(size)
@@ -121,9 +131,10 @@ class Executor:
                     if self._record(operation, outcome):
                         on_success(operation)
             finally:
-                self._settle()
+                self._settle([each.path for each in batch])
             if "" in self._blocked:
-                return
+                return False
+        return all(map(self.given_up.covers, self._blocked))
 
     def _attempt(self, operation: Operation) -> tuple[Operation, Operation | Moved | Exception | None]:
         if any(map(self._blocked.covers, operation.paths)):
@@ -239,13 +250,15 @@ class Executor:
         incoming, staged = f"{INCOMING}/{staging_name(path)}", f"{STAGED}/{staging_name(path)}"
         if operation.old:
             self._check_replaceable(path)
+        elif disk.status(path) is not None:  # this also fails for a name that the disk refuses
+            raise ContentChanged(KEEPS_CHANGING)
         is_private = operation.readers == PRIVATE and disk.uses_modes
         self._server.download(
             operation, disk.locate(incoming), self._observer.meter.add_bytes, is_private=is_private
         )
         if operation.new == UNMEASURED:
             operation = operation._replace(new=disk.digest(incoming))
-        disk.seal(incoming, path if operation.old else None)
+        disk.seal(incoming, path if operation.old else None, is_private=is_private)
         if operation.old:
             self._check_replaceable(path)
             disk.move(incoming, staged)  # whatever has that name is complete

@@ -14,6 +14,7 @@ class Resolution(StrEnum):
     SERVER = "server"
     APPLY = "apply"
     SHARE = "share"
+    DELETE = "delete"
 
 
 class Halt(ContentChanged):
@@ -53,6 +54,14 @@ def root_unavailable(root: str) -> Halt:
     )
 
 
+def other_login(user: str, url: str) -> Halt:
+    """Return the halt for another server or user than before."""
+    return Halt(
+        f"this directory is synced as {user} with {url}, and this login is another one",
+        {"": "continue after logging in there", "--forget": "end that sync, so that another can start"},
+    )
+
+
 def state_missing(directory: str) -> Halt:
     """Return the halt for a known local directory without its state."""
     return Halt(
@@ -79,16 +88,16 @@ def other_root(directory: str, root: str) -> Halt:
     return Halt(f"{directory} is synced with {root}", {"--forget": "end that sync, so that another can start"})
 
 
-def mass_change(count: int, total: int, *, on_server: bool) -> Halt:
-    """Return the halt for more deletions and overwrites than a day's work explains."""
-    if on_server:
-        side, other_choice = "on the server", {"--resolve server": _SERVER}
-    else:
-        side, other_choice = "in this directory", {"--resolve merge": _MERGE}
-    return Halt(
-        f"{count} of {total} files would be deleted or overwritten {side} within a day",
-        {"--dry-run": "list them", "--resolve apply": "accept that", **other_choice},
-    )
+def mass_change(remote: tuple[int, int] | None, local: tuple[int, int] | None) -> Halt:
+    """Return the halt for too many deletions and overwrites, given the affected and total files of each side."""
+    amounts, choices = [], {"--dry-run": "list them", "--resolve apply": "accept that"}
+    if remote is not None:
+        amounts.append(f"{remote[0]} of {remote[1]} files would be deleted or overwritten on the server")
+        choices["--resolve server"] = _SERVER
+    if local is not None:
+        amounts.append(f"{local[0]} of {local[1]} files would be deleted or overwritten in this directory")
+        choices["--resolve merge"] = _MERGE
+    return Halt(f"{', and '.join(amounts)} within a day", choices)
 
 
 def held() -> Halt:
@@ -104,5 +113,5 @@ def deletions_wait(count: int, failed: str) -> Halt:
     others = "" if count == 1 else f", nor {count - 1} more,"
     return Halt(
         f"not deleted on the server{others} because {failed} could not be uploaded and may be a new name",
-        {"--resolve apply": "delete anyway"},
+        {"--resolve delete": "delete anyway"},
     )

@@ -9,7 +9,7 @@ outcome is unclear, the agreement on the path is voided, which at worst causes a
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from callfs.cli.files.failures import Skipped
 from callfs.cli.two_way.disk import STAGED, Disk
@@ -78,7 +78,7 @@ class Journal:
         if is_done:
             self._state.pending.put(path, operation._replace(is_done=True))
 
-    def settle_remote(self) -> None:
+    def settle_remote(self, withheld: Subtrees) -> None:
         """Settle the operations on the server, after a refresh."""
         state, stale = self._state, Subtrees(self._state.stale)
         removed, moved_directories = set(), {}
@@ -89,14 +89,23 @@ class Journal:
             if operation.new == DIRECTORY:
                 moved_directories[operation.source] = operation
                 continue
-            if is_content(operation.old):
-                removed.add(operation.old)
-            self._settle_remote_entry(operation)
+            removed.add(operation.old)
+            self._settle_remote_entry(operation, withheld)
         if moved_directories:
             self._settle_directory_moves(moved_directories)
-        self._keep_last_copies(removed, stale)
+        self._keep_last_copies(
+            removed, (each.digest for path, each in state.remote.items() if not stale.covers(path))
+        )
 
-    def _settle_remote_entry(self, operation: Operation) -> None:
+    def settle_scan(self) -> None:
+        """Check, after a scan, what the local operations before it have left."""
+        state = self._state
+        self._keep_last_copies(
+            set(map(bytes.fromhex, state.displaced)), (each.digest for each in state.local.values())
+        )
+        state.displaced.replace({})
+
+    def _settle_remote_entry(self, operation: Operation, withheld: Subtrees) -> None:
         state, entry = self._state, self._state.remote.get(operation.path, NO_REMOTE)
         if operation.action is not Action.UPLOAD:
             origin = operation.source or operation.path
@@ -105,7 +114,7 @@ class Journal:
                 state.void(origin)
         if not operation.new or not _has_happened(operation, entry.digest):
             return
-        if operation.readers == LOCAL and entry.is_private and operation.action is Action.UPLOAD:
+        if operation.action is Action.UPLOAD and operation.readers == LOCAL and operation.path in withheld:
             return  # with a base entry, the user's new file would be removed as one that has become private
         self._agree(operation.path, operation.new, entry.is_private or operation.readers == PRIVATE)
 
@@ -120,32 +129,38 @@ class Journal:
                 state.base.put(target, entry)
                 self._disk.note(target)
 
-    def _keep_last_copies(self, removed: set[bytes], stale: Subtrees) -> None:
+    def _keep_last_copies(self, removed: set[bytes], remaining: Iterable[bytes]) -> None:
         """
-        Treat local files as new if the sync has removed the server's last copy of their content.
+        Treat the other side's files as new if the sync has removed one side's last copy of their content.
 
-        Another device may have removed its copy at the same time, each relying on the other's.
+        The removal may have relied on another copy, which a user or another device has just replaced or removed.
+
+        :param remaining: the digests that this side still has.
         """
-        state = self._state
-        if removed:
-            removed -= {entry.digest for path, entry in state.remote.items() if not stale.covers(path)}
-        for path in [path for path, entry in state.base.items() if entry.digest in removed] if removed else ():
-            state.void(path)
+        if removed := set(filter(is_content, removed)):
+            removed.difference_update(remaining)
+        for path in (
+            [path for path, entry in self._state.base.items() if entry.digest in removed] if removed else ()
+        ):
+            self._state.void(path)
 
     def _agree(self, path: str, digest: bytes, is_private: bool) -> None:
         self._state.base.put(path, BaseEntry(digest, is_private))
         self._disk.note(path)
 
-    def settle_local(self, label: str, now: float) -> None:
+    def settle_local(self, paths: Iterable[str], label: str, now: float) -> None:
         """
-        Settle the local operations, and commit.
+        Settle the local operations at some paths, and commit.
 
         :param label: the machine and time that conflict names contain.
         """
         state = self._state
-        for operation in [each for each in state.pending.values() if not each.action.is_remote]:
+        for operation in map(state.pending.get, paths):
+            if operation is None or operation.action.is_remote:
+                continue
             self._settle_local_entry(operation)
             if is_file(operation.old):
+                state.displaced.put(operation.old.hex(), True)
                 self._settle_displaced(operation, label, now)
             state.pending.put(operation.path, None)
         state.commit()
@@ -165,7 +180,7 @@ class Journal:
         staged = f"{STAGED}/{staging_name(path)}"
         if (digest := self._digest(staged)) == ABSENT:
             return
-        if digest == operation.new or self._is_unchanged(staged, digest, operation):
+        if digest == operation.new or (digest == operation.old and not disk.is_being_written(staged)):
             move_to_trash(disk, staged, path, now)
             return
         # The user has changed the file since it was checked.
@@ -187,12 +202,6 @@ class Journal:
             target = next(names)
         if target != path:
             self._on_conflict(path, target)
-
-    def _is_unchanged(self, staged: str, digest: bytes, operation: Operation) -> bool:
-        # Another inode with the same content can be a file that the user has just moved here.
-        if digest != operation.old or (entry := self._disk.status(staged)) is None:
-            return False
-        return entry.inode == operation.inode and not self._disk.is_being_written(staged)
 
     def _digest(self, path: str) -> bytes:
         try:

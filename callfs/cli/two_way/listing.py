@@ -43,7 +43,8 @@ class Listing:
 
     def reset(self) -> None:
         """Forget the position in the feed, so that the next refresh lists everything."""
-        self._state.settings.put("cursor", None)
+        for name in ("cursor", "user"):
+            self._state.settings.put(name, None)
 
     def refresh(self) -> None:
         """Fetch what has changed. Paths that keep changing remain in :attr:`State.stale`."""
@@ -51,7 +52,7 @@ class Listing:
         self._read_feed()
         for _ in range(_MAX_FETCHES):
             if not state.stale:
-                return
+                break
             fetched, epoch = dict(state.stale), state.settings["epoch"]
             self._fetch(fetched)
             state.stale.replace({})
@@ -59,6 +60,11 @@ class Listing:
             if _has_restarted(epoch, state.settings["epoch"]):
                 for path, with_descendants in fetched.items():
                     self._mark(path, with_descendants)
+        self._server.check_root()  # the feed is silent about a directory that is no longer readable
+        if (user := state.settings.get("user", self._server.user)) != self._server.user:
+            raise halts.other_login(user, state.settings["url"])
+        state.settings.put("user", user)
+        state.settings.put("url", self._server.client.url)
 
     def _read_feed(self) -> None:
         settings = self._state.settings
@@ -69,6 +75,8 @@ class Listing:
                     raise halts.went_back(self._server.client.url)
                 page = self._server.changes(cursor)
             except CursorExpired as error:
+                if "user" in settings and settings["url"] != self._server.client.url:
+                    raise halts.other_login(settings["user"], settings["url"]) from error
                 settings.put("cursor", _REFUSED)
                 self._state.commit()
                 raise halts.went_back(self._server.client.url) from error
@@ -99,15 +107,17 @@ class Listing:
 
     def _fetch(self, stale: Mapping[str, bool]) -> None:
         state = self._state
+        if not self._server.user:
+            self._server.check_root()
         trees = Subtrees(path for path, with_descendants in stale.items() if with_descendants)
         if "" in trees or len(stale) > max(_MAX_LOOKUPS, len(state.remote) // _ENTRIES_PER_LOOKUP):
-            self._server.check_root()
             trees, paths = Subtrees([""]), [""]
         else:
             paths = [path for path in stale if not trees.covers(path.rpartition("/")[0])]
         missing = {path for path in state.remote if trees.covers(path)} if trees else set()
         missing.update(paths)
-        found = run_all(lambda path: self._look_up(path, path in trees), paths, jobs=self._jobs)
+        listings: dict[str, dict[str, RemoteEntry]] = {}
+        found = run_all(lambda path: self._look_up(path, path in trees, listings), paths, jobs=self._jobs)
         for path, entry in chain.from_iterable(found):
             missing.discard(path)
             self._store(path, entry)
@@ -119,10 +129,12 @@ class Listing:
             etags = {entry.etag for entry in state.remote.values()}
             state.measured.replace({etag: digest for etag, digest in state.measured.items() if etag in etags})
 
-    def _look_up(self, path: str, with_descendants: bool) -> Iterable[tuple[str, RemoteEntry]]:
+    def _look_up(
+        self, path: str, with_descendants: bool, listings: dict[str, dict[str, RemoteEntry]]
+    ) -> Iterable[tuple[str, RemoteEntry]]:
         if not path:
             return self._server.list("", recursive=True)
-        if (entry := self._server.entry(path)) is None:
+        if (entry := self._server.entry(path, listings)) is None:
             return []
         if with_descendants and entry.digest == DIRECTORY and not entry.is_foreign:
             return [(path, entry), *self._server.list(path, recursive=True)]

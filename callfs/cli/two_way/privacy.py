@@ -8,11 +8,11 @@ withheld if it is private in a directory that other people can read.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 
 from callfs.cli.files.trees import lineage, parent
-from callfs.cli.two_way.planning.holds import updated_holds
-from callfs.cli.two_way.planning.values import Subtrees
+from callfs.cli.two_way.planning.holds import replaced_on_server, updated_holds
+from callfs.cli.two_way.planning.values import RemoteEntry, Subtrees, is_file
 from callfs.cli.two_way.server import Server
 from callfs.cli.two_way.state import State
 from callfs.client.parallel import run_all
@@ -45,24 +45,26 @@ def hold_copies(
     state: State,
     withheld: Subtrees,
     unknown: Subtrees,
-    is_complete: Callable[[], bool],
+    is_complete: bool,
     report: Callable[[str, bool], object],
 ) -> bool:
     """
     Update the held entries, and report the entries that are newly withheld. Return false if another round is due.
 
     :param unknown: the local paths that were not scanned.
-    :param is_complete: returns whether no entry can have been overlooked. Until then, no reason to hold is dropped.
+    :param is_complete: whether no entry can have been overlooked. Until then, no reason to hold is dropped.
     """
-    checksums = _checksums(state.remote if withheld else (), withheld)
+    checksums = _checksums(state.remote if withheld else {}, withheld)
     has_changed = any(state.withheld.get(path) != checksum for path, checksum in checksums.items())
     held = updated_holds(state.trees, state.held, withheld, unknown, has_changed)
     for path in sorted(withheld - state.withheld.keys()):
         report(path, not state.remote[path].is_foreign)
         state.withheld.put(path, -1)
+    if has_changed and _awaits_replacement(state):  # the user can still change such a file
+        checksums = {path: state.withheld[path] for path in checksums}
     if held == state.held and checksums == state.withheld:
         return True
-    if not is_complete():
+    if not is_complete:
         state.held.replace(held | state.held)
         return False
     state.held.replace(held)
@@ -70,9 +72,14 @@ def hold_copies(
     return True
 
 
-def _checksums(paths: Iterable[str], withheld: Subtrees) -> dict[str, int]:
+def _awaits_replacement(state: State) -> bool:
+    """Return whether a local file, whose original may have moved to a private name, has yet to be replaced."""
+    return any(is_file(state.base[path].digest) for path in replaced_on_server(state.trees))
+
+
+def _checksums(entries: Mapping[str, RemoteEntry], withheld: Subtrees) -> dict[str, int]:
     checksums = dict.fromkeys(withheld, 0)
-    for path in paths:
+    for path, entry in entries.items():
         if (root := withheld.root_of(path)) is not None:
-            checksums[root] += zlib.crc32(path.encode())
+            checksums[root] += zlib.crc32(f"{path}{entry.etag}".encode())
     return checksums

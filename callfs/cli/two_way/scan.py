@@ -49,9 +49,8 @@ class Scan:
     directories: dict[str, int | None] = field(default_factory=dict)
     has_changes: bool = False
 
-    @cached_property
     def is_complete(self) -> bool:
-        """Whether no directory has changed since it was read. A move during a scan can hide an entry from it."""
+        """Return whether no directory has changed since it was read. A move can hide an entry from a scan."""
         try:
             return all(
                 (entry := self.disk.status(path)) is not None and entry.ctime == ctime
@@ -86,7 +85,7 @@ class _Scanner:
                 if not directory:
                     raise
                 self._seen.remove(directory)
-                self._result.errors[directory] = error
+                self._fail(directory, error)
         self._disk.check()
         for path in [path for path in self._entries if path not in self._seen]:
             self._entries.put(path, None)
@@ -97,7 +96,7 @@ class _Scanner:
         """Record the entries of a directory, and return its subdirectories."""
         ctime, children = self._disk.list(directory)
         if directory and STATE in children:
-            raise Skipped("it has a two-way sync of its own")
+            raise Skipped("not synced, because it has a two-way sync of its own")
         result, subdirectories = self._result, []
         result.directories[directory] = ctime if self._is_stable(ctime) else None
         for name, found in children.items():
@@ -106,9 +105,9 @@ class _Scanner:
             if is_excluded(self._excludes, path, is_directory):
                 result.excluded.add(path)
             elif isinstance(found, Exception):
-                result.errors[path] = found
+                self._fail(path, found)
             elif not name.isascii() and name.encode(errors="replace").decode() != name:
-                result.errors[path] = Skipped("its name is not valid UTF-8")
+                result.errors[path] = Skipped("not synced, because its name is not valid UTF-8")
             elif is_directory:
                 self._record(path, LocalEntry(DIRECTORY, found.inode, found.is_private))
                 subdirectories.append(path)
@@ -125,9 +124,13 @@ class _Scanner:
         try:
             digest = known.digest if known is not None and known[1:] == found[1:] else self._disk.digest(path)
         except OSError as error:
-            self._result.errors[path] = error.with_traceback(None)
+            self._fail(path, error)
             return
         self._record(path, found._replace(digest=digest, ctime=found.ctime if self._is_stable(found.ctime) else 0))
+
+    def _fail(self, path: str, error: Exception) -> None:
+        if not isinstance(error, FileNotFoundError | NotADirectoryError):  # otherwise it has just been removed
+            self._result.errors[path] = error.with_traceback(None)
 
     @cached_property
     def _by_inode(self) -> dict[int, LocalEntry]:

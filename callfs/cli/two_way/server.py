@@ -19,6 +19,7 @@ from callfs.client import (
     Moved,
     NotADirectory,
     PermissionDenied,
+    ServiceUnavailable,
 )
 from callfs.client.bodies import Progress
 from callfs.client.readers import EXPLICIT, LOCAL, PRIVATE
@@ -26,9 +27,10 @@ from callfs.client.readers import EXPLICIT, LOCAL, PRIVATE
 
 class Server:
     """
-    A directory on a server. Call :meth:`check_root` first.
+    A directory on a server.
 
     :param root: its canonical path, without a trailing slash.
+    :ivar user: the caller. Like the next, it is known after :meth:`check_root`.
     :ivar private_root: the absolute path of the nearest private directory at or above the root.
     :ivar may_be_missing: whether a missing root counts as empty, as in the dry run of a new sync.
     """
@@ -38,7 +40,7 @@ class Server:
         self.root = root
         self.private_root: str | None = None
         self.may_be_missing = False
-        self._user = ""
+        self.user = ""
 
     def locate(self, path: str) -> str:
         """Return the absolute form of a path."""
@@ -63,12 +65,17 @@ class Server:
             raise halts.root_unavailable(self.locate("")) from error
         if access.type != "directory" or access.level == "none":
             raise halts.root_unavailable(self.locate(""))
-        self._user = access.user
+        self.user = access.user
         self.private_root = max((each.path for each in access.private), key=len, default=None)
 
     def changes(self, cursor: str | None, wait_seconds: float = 0) -> ChangePage:
         """Return the next page of the feed."""
         page = self.client.changes(self.locate(""), cursor, wait_seconds=wait_seconds, rescan=True)
+        if page.epoch is None and cursor is not None:
+            raise ServiceUnavailable(
+                f"{self.client.url} cannot tell at the moment whether it was restored; see 'callfs status' there",
+                code=ServiceUnavailable.code,
+            )
         if page.epoch is None:
             raise UsageFailure(
                 f"{self.client.url} cannot tell whether it was restored; two-way sync needs version 0.6.0 or later "
@@ -76,14 +83,21 @@ class Server:
             )
         return page
 
-    def entry(self, path: str) -> RemoteEntry | None:
-        """Return an entry, or ``None`` if it is missing or hidden."""
+    def entry(self, path: str, listings: dict[str, dict[str, RemoteEntry]]) -> RemoteEntry | None:
+        """
+        Return an entry, or ``None`` if it is missing or hidden.
+
+        :param listings: a cache of private entries by directory, for one series of calls.
+        """
         try:
             return self._convert(self.client.stat(self.locate(path)))
         except (FileNotFound, NotADirectory):
             return None
         except PermissionDenied:  # its directory shows the name and mode of another user's private entry
-            return next((entry for name, entry in self.list(parent(path), recursive=False) if name == path), None)
+            if (directory := parent(path)) not in listings:
+                entries = self.list(directory, recursive=False)
+                listings[directory] = {name: entry for name, entry in entries if entry.is_private}
+            return listings[directory].get(path)
 
     def list(self, path: str, *, recursive: bool) -> Iterator[tuple[str, RemoteEntry]]:
         """Yield the entries of a directory. If it has just gone or become private, the feed will say so."""
@@ -94,10 +108,11 @@ class Server:
             self.check_root()
 
     def _convert(self, entry: Entry) -> RemoteEntry:
-        is_foreign = entry.is_private and entry.owner != self._user
+        is_foreign = entry.is_private and entry.owner != self.user
         if entry.is_directory:
             return RemoteEntry(DIRECTORY, "", 0, entry.is_private, is_foreign)
-        return RemoteEntry(entry.sha256 or UNMEASURED, entry.etag or "", entry.size, entry.is_private, is_foreign)
+        digest = entry.sha256 or UNMEASURED
+        return RemoteEntry(digest, entry.etag or "", entry.size, entry.is_private, is_foreign, entry.is_lost)
 
     def is_shared(self, directory: str) -> bool | None:
         """Return whether anyone but the user and administrators can read a directory, or ``None`` if it is gone."""

@@ -70,15 +70,16 @@ class State:
     The tables of one sync. Unless stated otherwise, their keys are paths.
 
     :param flush: makes the local changes durable that the base is about to describe.
-    :ivar settings: by name: ``root``, ``identity``, ``cursor``, ``epoch`` and ``server_time``.
+    :ivar settings: by name: ``root``, ``identity``, ``url``, ``user``, ``cursor``, ``epoch`` and ``server_time``.
     :ivar local: the result of the last scan, which saves hashing.
     :ivar remote: the server's tree as of the cursor, except at ``stale`` paths.
     :ivar stale: the paths that the feed has named since they were fetched, and whether that includes descendants.
     :ivar measured: the digests of files for which the server has none, by entity tag.
     :ivar shared: whether other people can read a directory, for those that contain a private entry.
-    :ivar withheld: the private entries that were reported, each with a checksum of the paths below it.
+    :ivar withheld: the private entries that were reported, each with a checksum of what it contains.
     :ivar held: see :mod:`callfs.cli.two_way.planning.holds`.
     :ivar pending: the operations whose outcome is not in the base yet.
+    :ivar displaced: the hexadecimal digests of the local files that the sync has removed since the last scan.
     :ivar refused: the local entries that could not be uploaded even before the current deletions were made.
     :ivar destroyed: when a file was last deleted or overwritten, by side and path.
     """
@@ -97,6 +98,7 @@ class State:
         self.withheld: Table[int] = self._load("withheld")
         self.held: Table[bytes] = self._load("held")
         self.pending: Table[Operation] = self._load("pending")
+        self.displaced: Table[bool] = self._load("displaced")
         self.refused: Table[bool] = self._load("refused")
         self.destroyed: Table[float] = self._load("destroyed")
         self.trees = Trees(self.base, self.local, self.remote)

@@ -24,7 +24,7 @@ _IDLE_PER_SCAN = 30
 """The ratio of the time between scans to the CPU time of one."""
 _MIN_PASS_INTERVAL = 60.0
 """The time after which a pass runs without a known change. It retries errors, and notices a revoked share."""
-_MAX_RETRY_DELAY = 30.0
+_MAX_DELAY = 30.0
 
 
 def watch(context: Context, output: Output, load_state: Callable[[], AbstractContextManager[State]]) -> NoReturn:
@@ -36,7 +36,8 @@ def watch(context: Context, output: Output, load_state: Callable[[], AbstractCon
         try:
             with load_state() as state:
                 while True:
-                    sync = Pass(context, state)
+                    tidy(context.disk, state, is_complete=False)  # a full disk may need that
+                    cpu_before, sync = time.process_time(), Pass(context, state)
                     sync.run()
                     tidy(context.disk, state, is_complete=not sync.errors)
                     if outage:
@@ -44,6 +45,8 @@ def watch(context: Context, output: Output, load_state: Callable[[], AbstractCon
                     output.update_errors(sync.errors)
                     output.summarize(even_if_idle=is_first)
                     outage, delay, is_first = None, 1.0, False
+                    # Each pass scans the whole tree, so a stream of changes must not keep a core busy.
+                    time.sleep(min(time.process_time() - cpu_before, _MAX_DELAY))
                     _wait_for_change(context, state, feed)
         except (Halt, AuthenticationFailed, BrokenPipeError):
             raise
@@ -52,7 +55,7 @@ def watch(context: Context, output: Output, load_state: Callable[[], AbstractCon
                 outage = type(error)
                 output.note(f"{format_error(error)}; trying again until it works")
             time.sleep(delay)
-            delay = min(2 * delay, _MAX_RETRY_DELAY)
+            delay = min(2 * delay, _MAX_DELAY)
 
 
 def _wait_for_change(context: Context, state: State, feed: _FeedWaiter) -> None:

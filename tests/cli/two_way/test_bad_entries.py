@@ -52,12 +52,12 @@ def test_a_path_that_is_too_long_for_the_disk(laptop, remote, only_error):
 
 def test_a_pipe(laptop, only_error):
     os.mkfifo(laptop / "pipe")
-    assert "pipe: it is a pipe" in only_error()
+    assert "pipe: not synced, because it is a pipe" in only_error()
 
 
 def test_a_symlink_to_a_file(laptop, remote, only_error):
     (laptop / "link").symlink_to("d/file")
-    assert "link: it is a symlink" in only_error()
+    assert "link: not synced, because it is a symlink" in only_error()
     assert "link" not in remote.names()
 
 
@@ -65,7 +65,7 @@ def test_nothing_is_written_through_a_symlink_that_replaces_a_directory(laptop, 
     outside = (laptop / "d").rename(laptop.home / "outside")
     (laptop / "d").symlink_to(outside)
     remote.create("d/new")
-    assert "d: it is a symlink" in only_error()
+    assert "d: not synced, because it is a symlink" in only_error()
     assert os.listdir(outside) == ["file"]
 
 
@@ -82,12 +82,12 @@ def test_an_unreadable_entry(laptop, only_error, stack, path):
 def test_a_nested_mount(laptop, only_error):
     with closing(SmallDisk(laptop / "d", 2**20)) as disk:
         laptop.wrapper = disk.wrapper
-        assert "d: another file system is mounted there" in only_error()
+        assert "d: not synced, because another file system is mounted there" in only_error()
 
 
 def test_a_nested_sync(laptop, only_error):
     laptop.create("d/.callfs-sync/state.db")
-    assert "d: it has a two-way sync of its own" in only_error()
+    assert "d: not synced, because it has a two-way sync of its own" in only_error()
 
 
 def test_a_file_that_is_open_for_writing_is_replaced_later(laptop, remote, only_error):
@@ -138,7 +138,7 @@ def test_deleting_a_file_makes_room_in_a_full_quota(admin, laptop, remote, is_at
         (laptop / "old").unlink()
         message = laptop.sync(status=1).stderr.splitlines()[-1]
         assert remote.names() == {"old", "small"}
-        laptop.follow(message, "apply")
+        laptop.follow(message, "delete")
     else:
         assert "quota" in laptop.refusal(status=1)
         assert remote.names() == {"old", "small"}

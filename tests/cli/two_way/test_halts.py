@@ -265,8 +265,27 @@ def test_another_server(laptop, synced, start_daemon, connect):
     laptop.remote.create("theirs")
     laptop.environment |= {"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys["alice"]}
     message = laptop.refusal()
-    assert "was restored or replaced" in message
+    assert "this login is another one" in message
     assert laptop.sync("--dry-run", "--resolve", "server").stdout.count("delete-local") == 3
     assert laptop.refusal() == message
-    laptop.follow(message, "merge")
+    laptop.follow(message, "--forget")
+    laptop.sync()
     assert laptop.agree() == synced | {"theirs": "theirs"}
+
+
+def test_another_user(daemon, laptop, synced):
+    laptop.environment["CALLFS_CLIENT_KEY"] = daemon.keys["bob"]
+    message = laptop.refusal()
+    assert "synced as alice" in message
+    laptop.environment["CALLFS_CLIENT_KEY"] = daemon.keys["alice"]
+    laptop.follow(message, "")
+    assert laptop.agree() == synced
+
+
+def test_a_mass_change_on_both_sides_names_both(laptop, remote):
+    laptop.create(*numbered(11, "a/"), *numbered(11, "b/"))
+    laptop.agree()
+    shutil.rmtree(laptop / "a")
+    for path in numbered(11, "b/"):
+        remote.write(path, "garbage")
+    assert laptop.refusal().count("11 of 22 files would be deleted or overwritten") == 2

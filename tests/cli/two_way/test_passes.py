@@ -2,16 +2,19 @@
 
 import json
 import os
+import secrets
 import shutil
 from dataclasses import replace
 from urllib.request import urlopen
 
 import pytest
 
+from callfs.cli.two_way.disk import Disk
 from callfs.cli.two_way.server import Server
-from callfs.client import resumed_uploads
+from callfs.client import ConnectionFailed, ContentLost, resumed_uploads
 from tests.cli.two_way.laptops import IDLE, numbered
 from tests.support.s3_api import s3_client, s3_settings
+from tests.support.waiting import eventually
 
 
 def actions(done):
@@ -277,3 +280,45 @@ def test_a_directory_that_cannot_be_created_names_the_home(team, connect, new_la
     laptop = new_laptop(connect(team.ann.key, "/elsewhere"))
     assert team.home.root in laptop.sync(status=4).stderr
     assert os.listdir(laptop.root) == []
+
+
+def test_a_lost_file_is_uploaded_again(start_daemon, connect, new_laptop):
+    node = start_daemon()
+    remote, content = connect(node.keys["alice"], "/files", node), secrets.token_hex(50_000)
+    remote.write("file", content)
+    node.blob_of(content.encode()).unlink()
+    with pytest.raises(ContentLost):
+        remote.read("file")
+    eventually(lambda: remote.client.stat(remote / "file").is_lost)
+    laptop = new_laptop(remote)
+    (laptop / "file").write_text(content)
+    assert laptop.agree() == {"file": content}
+
+
+def test_a_deletion_waits_for_an_upload_that_keeps_being_cut(laptop, remote, monkeypatch):
+    def cut(*arguments):
+        raise ConnectionFailed("the connection was lost", sent=True)
+
+    laptop.create("old")
+    laptop.agree()
+    (laptop / "old").rename(laptop / "new").write_text("edited")
+    monkeypatch.setattr(Server, "upload", cut)
+    assert "--resolve delete" in laptop.sync(status=1).stderr
+    assert remote.names() == {"old"}
+
+
+def test_a_file_that_vanishes_during_a_scan_is_no_error(laptop, monkeypatch):
+    digest = Disk.digest
+    monkeypatch.setattr(Disk, "digest", lambda disk, path: (laptop / path).unlink() or digest(disk, path))
+    laptop.create("temporary")
+    assert laptop.agree() == {}
+
+
+def test_a_replaced_file_keeps_its_group_access_under_a_strict_umask(laptop, remote):
+    laptop.create("file")
+    laptop.agree()
+    (laptop / "file").chmod(0o660)
+    remote.write("file", "new")
+    os.umask(0o027)
+    laptop.agree()
+    assert (laptop / "file").stat().st_mode & 0o777 == 0o660

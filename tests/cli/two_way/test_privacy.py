@@ -6,6 +6,7 @@ import stat
 
 import pytest
 
+from callfs.cli.two_way.server import Server
 from callfs.client.readers import EXPLICIT
 
 WITHHELD = "is not synced, because it is private in a directory that others can read"
@@ -167,3 +168,35 @@ def test_a_move_names_the_new_readers(team, new_laptop):
 def test_other_local_users_cannot_read_the_state_or_the_trash(laptop):
     laptop.agree()
     assert mode(laptop / ".callfs-sync") == 0o700
+
+
+def test_a_new_private_file_in_a_home_does_not_conflict_with_its_own_upload(team, new_laptop, monkeypatch):
+    def upload_and_edit(server, *arguments):
+        monkeypatch.setattr(Server, "upload", upload)
+        etag = upload(server, *arguments)
+        (laptop / "file").write_text("edited")
+        return etag
+
+    laptop, upload = new_laptop(team.home), Server.upload
+    laptop.create("file")
+    (laptop / "file").chmod(0o600)
+    monkeypatch.setattr(Server, "upload", upload_and_edit)
+    assert laptop.agree() == {"file": "edited"}
+    assert team.home.is_private("file")
+
+
+def test_the_conflict_copy_of_a_private_file_is_private(team, new_laptop):
+    team.home.write("file", "old", private=True)
+    laptop = new_laptop(team.home)
+    laptop.agree()
+    team.home.write("file", "theirs")
+    (laptop / "file").write_text("mine")
+    (laptop / "file").chmod(0o644)
+    laptop.sync()
+    assert [team.home.is_private(name) for name in laptop.agree()] == [True, True]
+
+
+def test_a_dry_run_names_private_entries_again(team, new_laptop):
+    team.ann.write("file", "text", private=True)
+    laptop = new_laptop(team.ann)
+    assert laptop.sync().stderr == laptop.sync("--dry-run").stderr != ""

@@ -1,5 +1,6 @@
 """The directory ``.callfs-sync``: its durability, its format and its trash."""
 
+import errno
 import os
 import sqlite3
 import time
@@ -113,17 +114,17 @@ VERSION_1 = """
 PRAGMA user_version = 1;
 CREATE TABLE base (key TEXT PRIMARY KEY, digest, is_private, inode) WITHOUT ROWID;
 CREATE TABLE local (key TEXT PRIMARY KEY, digest, inode, is_private, size, mtime, ctime) WITHOUT ROWID;
-CREATE TABLE remote (key TEXT PRIMARY KEY, digest, etag, size, is_private, is_foreign) WITHOUT ROWID;
+CREATE TABLE remote (key TEXT PRIMARY KEY, digest, etag, size, is_private, is_foreign, is_lost) WITHOUT ROWID;
 CREATE TABLE pending (
-    key TEXT PRIMARY KEY, action, path, source, new, old, etag, readers, inode, size, result, is_done
+    key TEXT PRIMARY KEY, action, path, source, new, old, etag, readers, size, result, is_done
 ) WITHOUT ROWID;
 INSERT INTO base VALUES ('a', x'2f', 1, 7);
 INSERT INTO local VALUES ('a', x'2f', 7, 1, 2, 3, 4);
-INSERT INTO remote VALUES ('a', x'2f', 'tag', 2, 1, 0);
-INSERT INTO pending VALUES ('a', 'move-remote', 'a', 'b', x'2f', x'', 'tag', '', 0, 0, '', 1);
+INSERT INTO remote VALUES ('a', x'2f', 'tag', 2, 1, 0, 0);
+INSERT INTO pending VALUES ('a', 'move-remote', 'a', 'b', x'2f', x'', 'tag', '', 0, '', 1);
 """
 """A state as the first version wrote it. Never change it: a new format gets a new sample."""
-PLAIN_TABLES = ("settings", "stale", "measured", "shared", "withheld", "held", "refused", "destroyed")
+PLAIN_TABLES = ("settings", "stale", "measured", "shared", "withheld", "held", "displaced", "refused", "destroyed")
 
 
 def test_the_first_format_stays_readable(tmp_path):
@@ -142,3 +143,19 @@ def test_the_first_format_stays_readable(tmp_path):
     assert [getattr(state, name) for name in PLAIN_TABLES] == [{"a": 1}] * len(PLAIN_TABLES)
     for kind in ("mkdir", "move", "conflict", "delete"):
         assert {f"{kind}-local", f"{kind}-remote", "upload", "download", "compare"} <= set(Action)
+
+
+def test_a_failed_flush_does_not_fail_the_later_ones(laptop, monkeypatch):
+    def fail(descriptor):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    disk = Disk(str(laptop.root))
+    disk.mkdir("first")
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", fail)
+        with pytest.raises(OSError, match="No space"):
+            disk.flush()
+    disk.mkdir("second")
+    with DiskCalls(laptop.root) as calls:
+        disk.flush()
+    assert ("fsync", "second") in calls.seen

@@ -7,7 +7,7 @@ therefore held while a local copy of a private entry is being removed, and whene
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from callfs.cli.two_way.planning.values import NO_LOCAL, Subtrees, Trees, is_file
 
@@ -21,7 +21,7 @@ def updated_holds(
     :param held: the previous result.
     :param withheld: the private entries that are not synced.
     :param unknown: the local paths that were not scanned.
-    :param has_withheld_changed: whether paths have appeared at or below ``withheld``.
+    :param has_withheld_changed: whether anything has changed at or below ``withheld``.
     """
     result = {path: digest for path, digest in held.items() if unknown.covers(path)}
     holds_all = (
@@ -48,13 +48,19 @@ def _has_withdrawn_entry(trees: Trees, withheld: Subtrees, unknown: Subtrees) ->
     return bool(withheld) and any(withheld.covers(path) and not unknown.covers(path) for path in trees.base)
 
 
+def replaced_on_server(trees: Trees) -> Iterator[str]:
+    """Yield the synced paths whose entries are no longer on the server. They may have moved to private names."""
+    for path, entry in trees.base.items():
+        remote = trees.remote.get(path)
+        if remote is None or remote.digest != entry.digest:
+            yield path
+
+
 def _may_have_moved(trees: Trees, unknown: Subtrees) -> bool:
     """Return whether an entry that has changed here may have become private under another name."""
+    paths = (path for path in replaced_on_server(trees) if not unknown.covers(path))
     return any(
-        path not in trees.remote
-        and trees.local.get(path, NO_LOCAL).digest != entry.digest
-        and not unknown.covers(path)
-        for path, entry in trees.base.items()
+        local not in (base, remote) or (base and not local) for base, local, remote in map(trees.digests, paths)
     )
 
 

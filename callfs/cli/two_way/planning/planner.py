@@ -4,7 +4,7 @@ Decides the operation for each path that differs.
 ===========================================  ==============================================================
 Case                                         Decision
 ===========================================  ==============================================================
-Both sides are equal                         Record that in the base
+Both sides are equal                         Record that in the base, and upload a file that is lost
 One side has changed                         Repeat the change on the other side
 One side has changed, the other has deleted  The change wins
 Both have changed                            The local file takes a conflict name
@@ -143,11 +143,8 @@ class _Planner:
         self._last_copies = last_copies(trees, paths, limits)
         moving = self._move_directories(paths)
         for path in limits.excluded | limits.unknown | moving:
-            is_unknown = path not in limits.excluded
-            if is_unknown or path not in trees.remote:
-                _add_ancestors(self._occupied_locally, path)
-            if is_unknown or path in trees.remote:
-                _add_ancestors(self._occupied_remotely, path)
+            _add_ancestors(self._occupied_locally, path)
+            _add_ancestors(self._occupied_remotely, path)
         for path in paths:
             if limits.excluded.covers(path):
                 self._forget(path)
@@ -175,6 +172,8 @@ class _Planner:
         base, local, remote = trees.digests(path)
         if local == remote:
             self._plan.base[path] = agreement(trees.local[path], trees.remote[path]) if local else None
+            if local and trees.remote[path].is_lost:
+                self._add(Action.UPLOAD, path)
             return
         if base not in (local, remote) or path in self._last_copies:
             base = self._void(path)
@@ -225,7 +224,7 @@ class _Planner:
         if not local:
             self._forget_withdrawn(path)
         elif path not in trees.base:  # it has never been synced, so it is not the sync's to remove
-            self._leave(path, None if local == remote else Problem.PRIVATE)
+            self._leave(path, None if local in (remote, DIRECTORY) else Problem.PRIVATE)
         elif local == DIRECTORY:
             if path in self._occupied_locally:
                 self._forget_withdrawn(path)
@@ -297,11 +296,11 @@ class _Planner:
         elif action.is_remote:
             readers = "" if remote.digest else PRIVATE if was_private else LOCAL if local.is_private else ""
             new, size = (ABSENT, 0) if action in DELETIONS else (local.digest, local.size)
-            operation = Operation(action, path, "", new, remote.digest, remote.etag, readers, size=size)
+            operation = Operation(action, path, "", new, remote.digest, remote.etag, readers, size)
         else:
             readers = PRIVATE if remote.is_private else ""
             new, size = (ABSENT, 0) if action in DELETIONS else (remote.digest, remote.size)
-            operation = Operation(action, path, "", new, local.digest, remote.etag, readers, local.inode, size)
+            operation = Operation(action, path, "", new, local.digest, remote.etag, readers, size)
         self._plan.operations.append(operation)
 
     def _has_directory(self, path: str, *, on_server: bool) -> bool:

@@ -64,6 +64,7 @@ class RemoteEntry(NamedTuple):
     A file or directory on the server.
 
     :ivar is_foreign: whether it is private and belongs to another user.
+    :ivar is_lost: whether the server has no intact copy of the content.
     """
 
     digest: bytes
@@ -71,6 +72,7 @@ class RemoteEntry(NamedTuple):
     size: int = 0
     is_private: bool = False
     is_foreign: bool = False
+    is_lost: bool = False
 
 
 NO_BASE = BaseEntry(ABSENT)
@@ -98,7 +100,7 @@ class Trees(NamedTuple):
         base, local, remote = self
         for path, entry in local.items():
             other = remote.get(path, NO_REMOTE)
-            if entry.digest != other.digest or base.get(path) != agreement(entry, other):
+            if entry.digest != other.digest or other.is_lost or base.get(path) != agreement(entry, other):
                 yield path
         yield from (path for path in remote if path not in local)
         yield from (path for path in base if path not in local and path not in remote)
@@ -157,7 +159,6 @@ class Operation(NamedTuple):
     :ivar old: the digest of what is replaced or deleted there.
     :ivar etag: the entity tag that the server's file must still have.
     :ivar readers: the intent for a new entry; see :meth:`callfs.client.Client.write`.
-    :ivar inode: the inode of the local file that is replaced or deleted.
     :ivar size: the number of bytes to transfer.
     :ivar result: the entity tag that an upload has produced, once the server has responded.
     :ivar is_done: whether the operation is known to have happened. For the server, only the feed proves that.
@@ -170,7 +171,6 @@ class Operation(NamedTuple):
     old: bytes = ABSENT
     etag: str = ""
     readers: str = ""
-    inode: int = 0
     size: int = 0
     result: str = ""
     is_done: bool = False
