@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from callfs.cli.files.trees import lineage
 from callfs.cli.two_way import halts
 from callfs.cli.two_way.planning.values import UNMEASURED, Action, Operation, is_content, is_file
 from callfs.cli.two_way.state import State
@@ -14,8 +15,10 @@ NEVER_ALLOWED = 500
 _DAY = 24 * 3600
 
 
-def _key(operation: Operation) -> str | None:
+def _key(state: State, operation: Operation) -> str | None:
     """Return the side and path of the data that an operation destroys, if any."""
+    if operation.action is Action.DELETE_LOCAL and any(each in state.withheld for each in lineage(operation.path)):
+        return None  # it has only become private
     if operation.action is Action.MEASURE or not (is_content(operation.old) or operation.old == UNMEASURED):
         return None
     return f"{'remote' if operation.action.is_remote else 'local'}:{operation.path}"
@@ -24,7 +27,9 @@ def _key(operation: Operation) -> str | None:
 def check(state: State, operations: Iterable[Operation], now: float) -> None:
     """Raise a halt if the operations would exceed the limit on either side."""
     state.destroyed.replace({key: at for key, at in state.destroyed.items() if abs(now - at) < _DAY})
-    planned = {key for key in map(_key, operations) if key is not None} - state.destroyed.keys()
+    planned = {
+        key for key in (_key(state, each) for each in operations) if key is not None
+    } - state.destroyed.keys()
     excess = {}
     for side in ("remote", "local"):
         prefix = f"{side}:"
@@ -39,5 +44,5 @@ def check(state: State, operations: Iterable[Operation], now: float) -> None:
 
 def count(state: State, operation: Operation, now: float) -> None:
     """Count a successful operation."""
-    if (key := _key(operation)) is not None:
+    if (key := _key(state, operation)) is not None:
         state.destroyed.put(key, now)

@@ -35,6 +35,8 @@ from callfs.client import ContentChanged
 
 _MAX_ROUNDS = 40
 _MAX_IDLE_ROUNDS = 4
+_MIN_ROUND_LIMIT = 50_000
+"""A round performs this many operations, or more in a very large tree. Its uploads stay in memory until the next."""
 _SAVE_SECONDS = 1.0
 """The time for which an editor may leave a file missing or empty while it saves."""
 _COLLISION = "its name differs from another only in case or Unicode form, which this disk ignores; rename one"
@@ -74,7 +76,7 @@ class Pass:
         self._state = state
         self._resolution = resolution
         self._is_approved = resolution in (Resolution.APPLY, Resolution.SERVER)
-        self._deletes_anyway = resolution is Resolution.DELETE
+        self._deletes_anyway = resolution in (Resolution.APPLY, Resolution.DELETE)
         self._journal = Journal(state, context.disk, self._report_conflict)
         self._listing = Listing(state, context.server, self._journal.observe, context.jobs)
         self._executor = Executor(
@@ -84,6 +86,11 @@ class Pass:
         self._unsynced: dict[str, Exception] = {}
         """The paths that the current round leaves out, apart from those that the executor has given up."""
         self._are_holds_final = True
+        self._released: dict[str, bytes] = {}
+        self._idle_rounds = 0
+        self._has_braked = False
+        self._seen: set[Operation] = set()
+        """The operations of the previous round that needed a second look."""
 
     @property
     def errors(self) -> dict[str, Exception]:
@@ -96,29 +103,38 @@ class Pass:
 
         :raises callfs.cli.two_way.halts.Halt: the user must decide how to go on.
         """
+        self._settle_local(list(self._state.pending))
+        if not any(self._run_round() for _ in range(_MAX_ROUNDS)):
+            self._unsynced[""] = ContentChanged("files kept changing, so some are not synced yet")
+
+    def _run_round(self) -> bool:
+        """Plan, and perform what is ready. Return whether the pass is over."""
         state, context = self._state, self._context
-        self._settle_local(list(state.pending))
-        seen: set[Operation] = set()
-        idle_rounds = 0
-        for _ in range(_MAX_ROUNDS):
-            found = self._plan()
-            planned = self._executor.without_repeated(found.operations)
-            operations = self._without_waiting(planned)
-            idle_rounds = 0 if operations else idle_rounds + 1
-            is_unsure = bool(state.stale) or found.needs_complete_view or not self._are_holds_final
-            if not operations and (not is_unsure or idle_rounds == _MAX_IDLE_ROUNDS):
-                self._unsynced |= dict.fromkeys(state.stale, ContentChanged(KEEPS_CHANGING))
-                remember_refused(state, self.errors, are_deletions_waiting=bool(planned))
-                state.commit()
-                return
+        found = self._plan()
+        planned = self._executor.without_repeated(found.operations)
+        operations = self._without_waiting(planned)
+        self._idle_rounds = 0 if operations else self._idle_rounds + 1
+        is_unsure = bool(state.stale) or found.needs_complete_view or not self._are_holds_final
+        if not operations and (not is_unsure or self._idle_rounds == _MAX_IDLE_ROUNDS):
+            self._unsynced |= dict.fromkeys(state.stale, ContentChanged(KEEPS_CHANGING))
+            remember_refused(state, self.errors, are_deletions_waiting=bool(planned))
+            state.commit()
+            return True
+        ready = [each for each in operations if each in self._seen or not needs_second_look(each)]
+        self._seen = set(filter(needs_second_look, operations))
+        try:
             self.check_brake(operations)
-            ready = [each for each in operations if each in seen or not needs_second_look(each)]
-            seen = set(filter(needs_second_look, operations))
-            if self._perform([each for each in ready if each.action not in DELETIONS]):
-                self._perform(self._without_waiting([each for each in ready if each.action in DELETIONS]))
-            if not operations or len(ready) < len(operations):
-                context.sleep(min(_SAVE_SECONDS, max(0, self._scanned_at + _SAVE_SECONDS - context.seconds())))
-        self._unsynced[""] = ContentChanged("files kept changing, so some are not synced yet")
+        except halts.Halt:
+            if len(ready) == len(operations) or self._has_braked:
+                raise
+            self._has_braked, ready = True, []  # a directory that was renamed during the scan looks deleted
+        others = [each for each in ready if each.action not in DELETIONS]
+        limit = max(_MIN_ROUND_LIMIT, len(state.local) // 4)
+        if self._perform(others[:limit]) and len(others) <= limit:
+            self._perform(self._without_waiting([each for each in ready if each.action in DELETIONS]))
+        if not operations or len(ready) < len(operations):
+            context.sleep(min(_SAVE_SECONDS, max(0, self._scanned_at + _SAVE_SECONDS - context.seconds())))
+        return False
 
     def preview(self) -> list[Operation]:
         """Return the operations that a pass would perform first on each path."""
@@ -189,16 +205,15 @@ class Pass:
 
         withheld = find_withheld(state, context.server, excluded, context.jobs)
         self._journal.settle_remote(withheld)
-        unscanned = Subtrees((*scanned.errors, *scanned.excluded))
         is_complete = not (withheld or state.held) or (not state.stale and scanned.is_complete())
-        self._are_holds_final = hold_copies(state, withheld, unscanned, is_complete, context.observer.withheld)
+        self._are_holds_final = hold_copies(state, withheld, scanned, is_complete, context.observer.withheld)
         unknown = Subtrees((*self._unsynced, *self._executor.given_up, *state.stale))
         unknown.update(path for operation in state.pending.values() for path in operation.paths)
         return Limits(
             excluded=excluded,
             unknown=unknown,
             withheld=withheld,
-            held=Subtrees(state.held),
+            held=Subtrees(path for path, digest in state.held.items() if self._released.get(path) != digest),
             unmovable=self._executor.unmovable,
             is_complete=is_complete,
         )
@@ -216,6 +231,7 @@ class Pass:
             for path, entry in state.local.items():
                 state.base.put(path, BaseEntry(entry.digest, state.base.get(path, NO_BASE).is_private))
         if resolution is Resolution.SHARE:
+            self._released = dict(state.held)
             state.held.replace({})
         if resolution in (Resolution.MERGE, Resolution.SERVER, Resolution.APPLY):
             state.destroyed.replace({})

@@ -162,6 +162,10 @@ class Journal:
             if is_file(operation.old):
                 state.displaced.put(operation.old.hex(), True)
                 self._settle_displaced(operation, label, now)
+            # A void entry without a local one stands for a file that the user may have renamed.
+            vacated = operation.source or (operation.path if operation.action is Action.DELETE_LOCAL else "")
+            if operation.is_done and vacated and self._digest(vacated) == ABSENT:
+                state.base.put(vacated, None)
             state.pending.put(operation.path, None)
         state.commit()
 
@@ -170,6 +174,8 @@ class Journal:
         found = operation.new if operation.is_done else self._digest(path)
         if found == operation.new and is_file(found) and found != UNMEASURED:
             self._agree(path, found, operation.readers == PRIVATE)
+        elif path not in state.base and operation.new:  # it may have arrived, and the user may have changed it
+            state.base.put(path, BaseEntry(ABSENT, operation.readers == PRIVATE))
         elif found != operation.old:
             state.void(path)
         if operation.source and (operation.is_done or self._digest(operation.source) != operation.new):

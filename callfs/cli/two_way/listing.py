@@ -43,8 +43,14 @@ class Listing:
 
     def reset(self) -> None:
         """Forget the position in the feed, so that the next refresh lists everything."""
-        for name in ("cursor", "user"):
-            self._state.settings.put(name, None)
+        self._check_url()
+        self._state.settings.put("cursor", None)
+
+    def _check_url(self) -> None:
+        """Raise a halt if the address has changed. Only an accepted cursor proves that it is the same server."""
+        settings = self._state.settings
+        if settings.get("url", self._server.client.url) != self._server.client.url:
+            raise halts.other_login(settings["user"], settings["url"])
 
     def refresh(self) -> None:
         """Fetch what has changed. Paths that keep changing remain in :attr:`State.stale`."""
@@ -75,8 +81,7 @@ class Listing:
                     raise halts.went_back(self._server.client.url)
                 page = self._server.changes(cursor)
             except CursorExpired as error:
-                if "user" in settings and settings["url"] != self._server.client.url:
-                    raise halts.other_login(settings["user"], settings["url"]) from error
+                self._check_url()
                 settings.put("cursor", _REFUSED)
                 self._state.commit()
                 raise halts.went_back(self._server.client.url) from error

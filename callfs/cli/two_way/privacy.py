@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from callfs.cli.files.trees import lineage, parent
 from callfs.cli.two_way.planning.holds import replaced_on_server, updated_holds
 from callfs.cli.two_way.planning.values import RemoteEntry, Subtrees, is_file
+from callfs.cli.two_way.scan import Scan
 from callfs.cli.two_way.server import Server
 from callfs.cli.two_way.state import State
 from callfs.client.parallel import run_all
@@ -44,19 +45,20 @@ def find_withheld(state: State, server: Server, excluded: Subtrees, jobs: int) -
 def hold_copies(
     state: State,
     withheld: Subtrees,
-    unknown: Subtrees,
+    scanned: Scan,
     is_complete: bool,
     report: Callable[[str, bool], object],
 ) -> bool:
     """
     Update the held entries, and report the entries that are newly withheld. Return false if another round is due.
 
-    :param unknown: the local paths that were not scanned.
     :param is_complete: whether no entry can have been overlooked. Until then, no reason to hold is dropped.
     """
     checksums = _checksums(state.remote if withheld else {}, withheld)
     has_changed = any(state.withheld.get(path) != checksum for path, checksum in checksums.items())
-    held = updated_holds(state.trees, state.held, withheld, unknown, has_changed)
+    unknown = Subtrees((*scanned.errors, *scanned.excluded))
+    unreadable = [path for path, error in scanned.errors.items() if isinstance(error, OSError)]
+    held = updated_holds(state.trees, state.held, withheld, unknown, unreadable, has_changed)
     for path in sorted(withheld - state.withheld.keys()):
         report(path, not state.remote[path].is_foreign)
         state.withheld.put(path, -1)

@@ -104,10 +104,10 @@ class _Scanner:
             is_directory = not isinstance(found, Exception) and found.digest == DIRECTORY
             if is_excluded(self._excludes, path, is_directory):
                 result.excluded.add(path)
-            elif isinstance(found, Exception):
-                self._fail(path, found)
             elif not name.isascii() and name.encode(errors="replace").decode() != name:
                 result.errors[path] = Skipped("not synced, because its name is not valid UTF-8")
+            elif isinstance(found, Exception):
+                self._fail(path, found)
             elif is_directory:
                 self._record(path, LocalEntry(DIRECTORY, found.inode, found.is_private))
                 subdirectories.append(path)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from callfs.cli.two_way.disk import Disk
 from tests.cli.files.conftest import exfat
 from tests.cli.files.test_second_site import SHORT_FEED
 from tests.cli.two_way.laptops import numbered
@@ -266,8 +267,7 @@ def test_another_server(laptop, synced, start_daemon, connect):
     laptop.environment |= {"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys["alice"]}
     message = laptop.refusal()
     assert "this login is another one" in message
-    assert laptop.sync("--dry-run", "--resolve", "server").stdout.count("delete-local") == 3
-    assert laptop.refusal() == message
+    assert laptop.refusal("--resolve", "merge") == message
     laptop.follow(message, "--forget")
     laptop.sync()
     assert laptop.agree() == synced | {"theirs": "theirs"}
@@ -289,3 +289,33 @@ def test_a_mass_change_on_both_sides_names_both(laptop, remote):
     for path in numbered(11, "b/"):
         remote.write(path, "garbage")
     assert laptop.refusal().count("11 of 22 files would be deleted or overwritten") == 2
+
+
+def test_accepting_a_mass_deletion_does_not_wait_for_a_refused_file(laptop, remote):
+    laptop.create(*numbered(11, "d/"))
+    laptop.agree()
+    shutil.rmtree(laptop / "d")
+    laptop.create("back\\slash")
+    laptop.follow(laptop.refusal(), "apply", status=1)
+    assert remote.names() == set()
+
+
+def test_a_directory_that_is_renamed_during_a_scan_is_no_mass_change(laptop, monkeypatch):
+    def rename_first(disk, path):
+        if path == "old":
+            (laptop / "old").rename(laptop / "new")
+        return read(disk, path)
+
+    laptop.create(*numbered(11, "old/"))
+    laptop.agree()
+    read = Disk.list
+    monkeypatch.setattr(Disk, "list", rename_first)
+    assert "1 moved" in laptop.sync().stdout
+
+
+def test_making_a_directory_private_is_no_mass_change(laptop, remote):
+    laptop.create(*numbered(11, "d/"))
+    laptop.agree()
+    remote.client.change(remote / "d", mode=0o700)
+    laptop.sync()
+    assert laptop.tree() == {}

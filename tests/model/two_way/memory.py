@@ -67,6 +67,7 @@ class _Desktop:
         self.name = laptop.name
         self._world = laptop.world
         self._disk = laptop.disk
+        self._synced = laptop.synced
 
     def entries(self):
         return self._disk.entries()
@@ -96,8 +97,10 @@ class _Desktop:
 
     def rename(self, source, target):
         disk = self._disk
+        origin = disk.files[source].origin
+        replaces = target in disk.files or self._synced.get(target, origin) != origin
         # The user has chosen the readers, or has taken the entry out of the sync's sight.
-        if parent(source) != parent(target) or target in disk.files or target.endswith(EXCLUDED_NAME):
+        if parent(source) != parent(target) or replaces or target.endswith(EXCLUDED_NAME):
             for path, file in disk.files.items():
                 if is_within(path, source):
                     self._world.secrets.pop(file.content, None)
@@ -117,6 +120,8 @@ class MemoryLaptop(Laptop):
         super().__init__(world, name)
         self.user = user
         self.disk = _WatchedDisk(self)
+        self.synced = {}
+        """The ID of the server's file for each path in the base."""
         self.place = _Desktop(self)
         self.server = Server(MemoryClient(world.server, self, user), ROOT)
         self.store = MemoryStore(self._before_save)
@@ -124,8 +129,8 @@ class MemoryLaptop(Laptop):
         self.is_scan_current = False
         self._resolution = None
         self._given_up = set()
-        self._synced = {}
-        """The ID of the server's file for each path in the base."""
+        self._hidden = set()
+        """The IDs of the files that were not readable to others when this laptop last read the feed."""
 
     @contextmanager
     def load_state(self, resolution):
@@ -136,6 +141,9 @@ class MemoryLaptop(Laptop):
 
     def has_read_feed(self):
         self.is_behind = False
+        self._hidden = {
+            node.id for path, node in self.world.server.nodes.items() if not self.world.server.is_public(path)
+        }
 
     def performed(self, operation):
         super().performed(operation)
@@ -175,7 +183,7 @@ class MemoryLaptop(Laptop):
         if not digests <= self.disk.has_had & self.world.server.has_had:
             self.world.fail(f"{self.name} has changed its base to content that one side has never had")
         for path in base.changed - base.keys():
-            self._end_descent(self._synced.pop(path, None))
+            self._end_descent(self.synced.pop(path, None))
         for path in base.changed & base.keys() & self.disk.files.keys() & self.world.server.nodes.keys():
             file, node = self.disk.files[path], self.world.server.nodes[path]
             if (
@@ -184,13 +192,14 @@ class MemoryLaptop(Laptop):
                 and node.content == file.content
             ):
                 self.disk.set_origin(path, file, node.id)
-                self._synced[path] = node.id
+                self.synced[path] = node.id
 
     def _end_descent(self, origin):
         """Make local files independent of an original that was still shared when the sync stopped following it."""
-        if origin is not None and not self.world.is_hidden(origin):
+        if origin is not None and origin not in self._hidden:
             for path, file in list(self.disk.files.items()):
                 if file.origin == origin:
+                    self.world.secrets.pop(file.content, None)
                     self.disk.set_origin(path, file, None)
 
 
@@ -348,7 +357,8 @@ class MemoryWorld(World):
             self.server.set_revoked(False)
         for laptop in self.laptops:
             laptop.disk.is_full = False
-            laptop.disk.files = {path: file._replace(is_readable=True) for path, file in laptop.disk.files.items()}
+            for files in (laptop.disk.files, laptop.disk.state_files):
+                files.update({path: file._replace(is_readable=True) for path, file in files.items()})
         super()._converge()
 
     def clear_errors(self, laptop):
@@ -371,10 +381,10 @@ class MemoryWorld(World):
 
     def classify(self, content, origin):
         """Record that content is being written to the file with an ID, or to a copy of it."""
-        if content and self.is_hidden(origin):
+        if content and self._is_hidden(origin):
             self.secrets[content] = origin
 
-    def is_hidden(self, node_id):
+    def _is_hidden(self, node_id):
         return any(
             node.id == node_id and not self.server.is_public(path) for path, node in self.server.nodes.items()
         )

@@ -7,13 +7,18 @@ therefore held while a local copy of a private entry is being removed, and whene
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
-from callfs.cli.two_way.planning.values import NO_LOCAL, Subtrees, Trees, is_file
+from callfs.cli.two_way.planning.values import NO_LOCAL, UNMEASURED, Subtrees, Trees, is_file
 
 
 def updated_holds(
-    trees: Trees, held: Mapping[str, bytes], withheld: Subtrees, unknown: Subtrees, has_withheld_changed: bool
+    trees: Trees,
+    held: Mapping[str, bytes],
+    withheld: Subtrees,
+    unknown: Subtrees,
+    unreadable: Iterable[str],
+    has_withheld_changed: bool,
 ) -> dict[str, bytes]:
     """
     Return the digest of each local entry that is held from now on. All local files at private paths are included.
@@ -21,6 +26,7 @@ def updated_holds(
     :param held: the previous result.
     :param withheld: the private entries that are not synced.
     :param unknown: the local paths that were not scanned.
+    :param unreadable: those of them that may become readable.
     :param has_withheld_changed: whether anything has changed at or below ``withheld``.
     """
     result = {path: digest for path, digest in held.items() if unknown.covers(path)}
@@ -29,6 +35,8 @@ def updated_holds(
         or (has_withheld_changed and _may_have_moved(trees, unknown))
         or _has_held_changed(trees, held, unknown)
     )
+    if holds_all:
+        result |= dict.fromkeys(unreadable, UNMEASURED)
     for path, entry in trees.local.items() if holds_all or held or withheld else ():
         if withheld.covers(path):
             if is_file(entry.digest):
@@ -59,9 +67,7 @@ def replaced_on_server(trees: Trees) -> Iterator[str]:
 def _may_have_moved(trees: Trees, unknown: Subtrees) -> bool:
     """Return whether an entry that has changed here may have become private under another name."""
     paths = (path for path in replaced_on_server(trees) if not unknown.covers(path))
-    return any(
-        local not in (base, remote) or (base and not local) for base, local, remote in map(trees.digests, paths)
-    )
+    return any(not local or local not in (base, remote) for base, local, remote in map(trees.digests, paths))
 
 
 def _has_held_changed(trees: Trees, held: Mapping[str, bytes], unknown: Subtrees) -> bool:

@@ -280,12 +280,9 @@ class _Planner:
         local, remote = trees.local.get(path, NO_LOCAL), trees.remote.get(path, NO_REMOTE)
         was_private = (self._plan.base.get(path) or trees.base.get(path, NO_BASE)).is_private
         if action in (Action.CONFLICT_LOCAL, Action.CONFLICT_REMOTE):
+            taken = (*trees, self._plan.base, self._limits.unknown)
             target = next(
-                name
-                for name in conflict_names(path, self._label)
-                if not (
-                    name in trees.local or name in trees.remote or name in trees.base or name in self._plan.base
-                )
+                name for name in conflict_names(path, self._label) if all(name not in each for each in taken)
             )
             if action is Action.CONFLICT_LOCAL and (
                 was_private or remote.is_private or self._limits.withheld.covers(path)
