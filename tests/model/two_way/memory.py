@@ -137,6 +137,8 @@ class MemoryLaptop(Laptop):
         self._resolution = resolution
         if resolution is Resolution.SHARE:
             self.world.secrets.clear()
+            for path, file in list(self.disk.files.items()):
+                self.disk.set_origin(path, file, None)
         yield State(self.store, self.disk.flush)
 
     def has_read_feed(self):
@@ -158,6 +160,12 @@ class MemoryLaptop(Laptop):
     def respond(self, path):
         self.world.check_secrets()
         super().respond(path)
+
+    def has_uploaded(self, path, file, node):
+        """Tie a local file to its upload. An edit during the request continues a file that is shared by then."""
+        self.disk.set_origin(path, file, node.id)
+        if file.origin != node.id:
+            self._end_descent(file.origin)
 
     def check_may_remove(self, path, is_seen_required=True):
         world = self.world
@@ -198,7 +206,7 @@ class MemoryLaptop(Laptop):
         """Make local files independent of an original that was still shared when the sync stopped following it."""
         if origin is not None and origin not in self._hidden:
             for path, file in list(self.disk.files.items()):
-                if file.origin == origin:
+                if file.origin == origin and self.synced.get(path) != origin:
                     self.world.secrets.pop(file.content, None)
                     self.disk.set_origin(path, file, None)
 
@@ -399,7 +407,7 @@ class MemoryWorld(World):
                     laptop.disk.set_origin(name, file, None)
 
     def moved_on_server(self, source, target):
-        if parent(source) != parent(target):
+        if parent(source) != parent(target) or target.endswith(EXCLUDED_NAME):
             self.leaves_server(target)
             for path, node in self.server.nodes.items():
                 if is_within(path, target):

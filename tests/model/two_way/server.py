@@ -338,7 +338,7 @@ class MemoryClient:
             fail(api.QuotaExceeded)
         server.make_parents(path, self._user)
         node = server.write(path, file.content, self._user, is_private=readers is not None)
-        self._laptop.disk.set_origin(path, file, node.id)
+        self._laptop.has_uploaded(path, file, node)
         self._laptop.respond(path)
         return node
 

@@ -323,7 +323,7 @@ class _Planner:
             # Writes into a directory that may be private wait for a listing, so that they can depend on that.
             if each.action is Action.MKDIR_LOCAL or (each.action is Action.MKDIR_REMOTE and not each.readers):
                 created.add(each.path)
-        ready = with_file_moves(ready, self._limits.unmovable)
+        ready = with_file_moves(ready, Subtrees(self._limits.unmovable | self._limits.withheld))
         if any(self._makes_room(each, bool(put_off)) for each in ready):  # the next round may recognize more moves
             ready = [each for each in ready if each.action not in DELETIONS or self._makes_room(each, True)]
         self._plan.operations = [
