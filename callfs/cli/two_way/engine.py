@@ -36,7 +36,7 @@ from callfs.client import ContentChanged
 _MAX_ROUNDS = 40
 _MAX_IDLE_ROUNDS = 4
 _MIN_ROUND_LIMIT = 50_000
-"""A round performs this many operations, or more in a very large tree. Its uploads stay in memory until the next."""
+"""The most operations of a round, except in a very large tree. Its uploads stay in memory until the next."""
 _SAVE_SECONDS = 1.0
 """The time for which an editor may leave a file missing or empty while it saves."""
 _COLLISION = "its name differs from another only in case or Unicode form, which this disk ignores; rename one"

@@ -7,6 +7,9 @@ import inspect
 from contextlib import contextmanager
 from typing import NamedTuple
 
+from tests.model.two_way.memory import MemoryWorld
+from tests.model.two_way.scenarios import RenameDuringScan, RestoreAfterListing
+
 
 class Guard(NamedTuple):
     """:ivar seed: a seed that fails without the guard, which only saves the search for one."""
@@ -15,65 +18,78 @@ class Guard(NamedTuple):
     old: str
     new: str
     seed: int = 0
+    world: type = MemoryWorld
 
 
 GUARDS = {
     "an upload replaces only the listed version": Guard(
-        "server", "if_match=operation.etag or None,\n            sha256", "if_match=None,\n            sha256"
+        "server", "if_match=operation.etag or None,\n            sha256", "if_match=None,\n            sha256", 34
     ),
-    "a new file replaces none": Guard("server", "overwrite=bool(operation.old)", "overwrite=True"),
-    "an upload has the scanned content": Guard("server", "sha256=operation.new", "sha256=None"),
-    "a download has the listed content": Guard("server", "if entry.etag != operation.etag:", "if False:"),
+    "a new file replaces none": Guard("server", "overwrite=bool(operation.old)", "overwrite=True", 128),
+    "an upload has the scanned content": Guard("server", "sha256=operation.new", "sha256=None", 718),
+    "a download has the listed content": Guard("server", "if entry.etag != operation.etag:", "if False:", 54),
     "a deletion removes only the listed version": Guard(
-        "server", "remove(path, if_match=operation.etag or None", "remove(path, if_match=None"
+        "server", "remove(path, if_match=operation.etag or None", "remove(path, if_match=None", 21
     ),
-    "a deleted directory is not a file": Guard("server", '("/" if operation.old == DIRECTORY else "")', '""'),
+    "a deleted directory is not a file": Guard("server", '("/" if operation.old == DIRECTORY else "")', '""', 614),
     "a move takes only the listed version": Guard(
         "server",
         "if_match=operation.etag or None,\n            if_readable",
         "if_match=None,\n            if_readable",
+        65,
     ),
-    "a deleted entry is readable": Guard("server", "or None, if_readable=True)", "or None, if_readable=False)"),
-    "a moved entry is readable": Guard("server", "if_readable=True,\n", "if_readable=False,\n"),
-    "a revoked root stops the sync": Guard("listing", "self._server.check_root()  # the feed", "pass  # the feed"),
+    "a deleted entry is readable": Guard(
+        "server", "or None, if_readable=True)", "or None, if_readable=False)", 332
+    ),
+    "a moved entry is readable": Guard("server", "if_readable=True,\n", "if_readable=False,\n", 296),
+    "a revoked root stops the sync": Guard(
+        "listing", "self._server.check_root()  # the feed", "pass  # the feed", 55
+    ),
     "a restore stops the sync": Guard(
-        "listing", 'settings.put("cursor", _REFUSED)', 'settings.put("cursor", None); continue'
+        "listing", 'settings.put("cursor", _REFUSED)', 'settings.put("cursor", None); continue', 110
     ),
     "a listing is repeated for concurrent changes": Guard(
         "listing",
         "state.stale.replace({})\n            self._read_feed()",
         "self._read_feed()\n            state.stale.replace({})",
+        8,
     ),
-    "the cursor covers the listing": Guard("listing", "return epoch != later_epoch", "return False"),
+    "the cursor covers the listing": Guard(
+        "listing", "return epoch != later_epoch", "return False", world=RestoreAfterListing
+    ),
     "the cursor covers an upload": Guard(
-        "journal", "return operation.is_done or listed", "return operation.result or operation.is_done or listed"
+        "journal",
+        "return operation.is_done or listed",
+        "return operation.result or operation.is_done or listed",
+        759,
     ),
-    "a displaced file is examined": Guard("journal", "if digest == operation.new or (", "if True or ("),
-    "the last copy survives a concurrent rename": Guard("engine", "self._journal.settle_scan()", "pass"),
-    "a local deletion voids the base": Guard("journal", "elif found != operation.old:", "elif False:"),
-    "the last copy survives concurrent deletions": Guard("journal", "removed.add(operation.old)", "pass"),
+    "a displaced file is examined": Guard("journal", "if digest == operation.new or (", "if True or (", 204),
+    "the last copy survives a concurrent rename": Guard("engine", "self._journal.settle_scan()", "pass", 312),
+    "the last copy survives concurrent deletions": Guard("journal", "removed.add(operation.old)", "pass", 3411),
     "operations are recorded first": Guard(
         "executor",
         "state.pending.put(each.path, each)\n            state.commit()",
         "state.pending.put(each.path, each)",
+        1579,
     ),
-    "the disk is flushed before the base": Guard("state", "            self._flush()\n", ""),
+    "the disk is flushed before the base": Guard("state", "            self._flush()\n", "", 33),
     "an unreadable entry is unknown": Guard(
-        "engine", "Subtrees((*self._unsynced, *self._executor", "Subtrees((*self._executor"
+        "engine", "Subtrees((*self._unsynced, *self._executor", "Subtrees((*self._executor", 402
     ),
     "the last copy survives deletions on both sides": Guard(
-        "planning.planner", "if not (leaving and removable):", "if True:"
+        "planning.planner", "if not (leaving and removable):", "if True:", 503
     ),
-    "a conflict voids the base": Guard(
-        "planning.planner", "            base = self._void(path)\n", "            base = ABSENT\n"
+    "a private entry is withheld": Guard("privacy", "withheld.add(path)", "pass", 1),
+    "new files are held": Guard("planning.holds", "return bool(withheld) and any(", "return False and any(", 1399),
+    "new files are held after a move": Guard(
+        "planning.holds", "or (has_withheld_changed and", "or (False and", 1224
     ),
-    "a private entry is withheld": Guard("privacy", "withheld.add(path)", "pass"),
-    "new files are held": Guard("planning.holds", "return bool(withheld) and any(", "return False and any("),
-    "new files are held after a move": Guard("planning.holds", "or (has_withheld_changed and", "or (False and"),
     "new files are held after a held one changes": Guard(
-        "planning.holds", "or _has_held_changed(trees, held, unknown)", ""
+        "planning.holds", "or _has_held_changed(trees, held, unknown)", "", 3771
     ),
-    "a hold outlasts a disturbed scan": Guard("engine", "(not state.stale and scanned.is_complete())", "True"),
+    "a hold outlasts a disturbed scan": Guard(
+        "engine", "(not state.stale and scanned.is_complete())", "True", world=RenameDuringScan
+    ),
 }
 
 

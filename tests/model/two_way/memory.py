@@ -339,6 +339,8 @@ class MemoryWorld(World):
         self.may_be_trashed |= staged & before
         for laptop in self.laptops:
             laptop.is_behind = True
+            for path, file in list(laptop.disk.files.items()):
+                laptop.disk.set_origin(path, file, None)
             laptop.disk.sync_all()  # otherwise a power failure could take what only this laptop has received
 
     def act(self, place, near=""):

@@ -16,7 +16,7 @@ __all__ = ["alice", "daemon", "daemon_share", "home", "secure_share", "transport
 
 _SEEDS = chosen_seeds(range(300))
 _SEEDS_PER_TEST = 300
-_MAX_SEARCH = 100_000
+_MAX_SEARCH = 5000
 
 
 @pytest.mark.parametrize("first", range(0, len(_SEEDS), _SEEDS_PER_TEST))
@@ -32,6 +32,7 @@ def test_a_crash_at_each_step(seed):
         MemoryWorld(seed, crash_at=step).run(ticks=8)
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", GUARDS)
 def test_a_rule_breaks_without_each_guard(name):
     """A change to the sync or the model shifts the seeds. The test then searches, and prints the new one."""
@@ -39,10 +40,10 @@ def test_a_rule_breaks_without_each_guard(name):
     for seed in chain([guard.seed], range(_MAX_SEARCH)):
         try:
             with without(guard):
-                MemoryWorld(seed).run()
+                guard.world(seed).run()
         except Violation:
             print(f"{name}: seed {seed}")
-            MemoryWorld(seed).run()
+            guard.world(seed).run()
             return
     pytest.fail("the model does not need this guard")
 
