@@ -13,13 +13,11 @@ from pathlib import Path
 
 from callfs.cli.files.failures import UsageFailure
 from callfs.cli.two_way import halts
-from callfs.cli.two_way.disk import INCOMING, STAGED, STATE, Disk
+from callfs.cli.two_way.disk import DATABASE, INCOMING, STAGED, STATE, Disk
 from callfs.cli.two_way.state import Database, State
 from callfs.cli.two_way.trash import empty_trash, move_to_trash
 from callfs.runtime.disk_check import forget_disk, require_disk, state_directory
 from callfs.runtime.durable_files import make_directories, replace_durably
-
-_DATABASE = f"{STATE}/state.db"
 
 
 class SyncDirectory:
@@ -38,7 +36,7 @@ class SyncDirectory:
             raise UsageFailure(f"{root} is not a directory")
         self.root = root
         self._starts_anew = starts_anew
-        self._database = os.path.join(root, _DATABASE)
+        self._database = os.path.join(root, DATABASE)
         self.is_new = not os.path.exists(self._database)
         require_disk(root)
         if self.is_new and not starts_anew and _note_of(root).exists():
@@ -85,7 +83,7 @@ class SyncDirectory:
             if not is_read_only:
                 if is_first:
                     state.commit()
-                    disk.note(_DATABASE)
+                    disk.note(DATABASE)
                     disk.flush()
                 self._leave_note()
             yield state
@@ -106,7 +104,7 @@ def tidy(disk: Disk, state: State, *, is_complete: bool) -> None:
 
 def forget(root: str) -> bool:
     """Delete the state of a directory, but keep its trash. Return whether there was any."""
-    note, database = _note_of(root), os.path.join(root, _DATABASE)
+    note, database = _note_of(root), os.path.join(root, DATABASE)
     was_known = note.exists() or os.path.exists(database)
     with ExitStack() as stack:
         if os.path.isdir(os.path.join(root, STAGED)):

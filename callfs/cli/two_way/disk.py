@@ -22,6 +22,7 @@ from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, LocalEntry
 from callfs.runtime.mounts import read_mounts
 
 STATE = ".callfs-sync"
+DATABASE = f"{STATE}/state.db"
 INCOMING = f"{STATE}/incoming"
 """The directory for downloads in progress."""
 STAGED = f"{STATE}/staged"

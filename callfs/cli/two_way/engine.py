@@ -225,6 +225,7 @@ class Pass:
         if resolution in (Resolution.MERGE, Resolution.SERVER):
             self._listing.reset()
             state.pending.replace({})
+            state.born_private.replace({})
             for path in list(state.base):
                 state.void(path)
         if resolution is Resolution.SERVER:  # a local entry that equals the base gives way to the server

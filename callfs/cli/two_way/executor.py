@@ -194,6 +194,8 @@ class Executor:
         return [each for each in operations if not any(map(repeated.covers, each.paths))]
 
     def _give_up(self, operation: Operation, error: Exception) -> None:
+        if isinstance(error, ChecksumMismatch):
+            error.add_note("a program is probably writing the file")
         self.errors[operation.path] = error
         self.given_up.update(operation.paths)
 

@@ -91,6 +91,11 @@ class Journal:
                 continue
             removed.add(operation.old)
             self._settle_remote_entry(operation, withheld)
+        for path in [each for each in state.born_private if not (withheld.covers(each) or stale.covers(each))]:
+            _, local, remote = state.trees.digests(path)
+            if path not in state.base and is_file(local) and remote == state.born_private[path]:
+                self._agree(path, remote, state.remote[path].is_private)
+            state.born_private.put(path, None)
         if moved_directories:
             self._settle_directory_moves(moved_directories)
         self._keep_last_copies(
@@ -115,7 +120,9 @@ class Journal:
         if not operation.new or not _has_happened(operation, entry.digest):
             return
         if operation.action is Action.UPLOAD and operation.readers == LOCAL and operation.path in withheld:
-            return  # with a base entry, the user's new file would be removed as one that has become private
+            # With a base entry, the user's new file would be removed as one that has become private.
+            state.born_private.put(operation.path, operation.new)
+            return
         self._agree(operation.path, operation.new, entry.is_private or operation.readers == PRIVATE)
 
     def _settle_directory_moves(self, moves: dict[str, Operation]) -> None:

@@ -78,8 +78,8 @@ class Output:
         if is_own:
             word = quoted(RemotePath(self._remote.server, self._remote.join(path)))
             self.note(
-                f"{path} is not synced, because it is private in a directory that others can read; "
-                f"'callfs chmod o+r {word}' shares it"
+                f"{path} is not synced, because it is private in a directory that others can read. "
+                f"To share it, run: callfs chmod o+r {word}"
             )
         else:
             self.note(f"{path} is not synced, because it is another user's private entry")

@@ -9,7 +9,7 @@ from functools import cached_property
 
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import Skipped
-from callfs.cli.two_way.disk import STATE, Disk
+from callfs.cli.two_way.disk import DATABASE, STATE, Disk
 from callfs.cli.two_way.planning.values import DIRECTORY, LocalEntry, Subtrees
 from callfs.cli.two_way.state import Table
 
@@ -95,7 +95,7 @@ class _Scanner:
     def _read(self, directory: str) -> list[str]:
         """Record the entries of a directory, and return its subdirectories."""
         ctime, children = self._disk.list(directory)
-        if directory and STATE in children:
+        if directory and STATE in children and self._disk.status(f"{directory}/{DATABASE}"):
             raise Skipped("not synced, because it has a two-way sync of its own")
         result, subdirectories = self._result, []
         result.directories[directory] = ctime if self._is_stable(ctime) else None

@@ -78,6 +78,8 @@ class State:
     :ivar shared: whether other people can read a directory, for those that contain a private entry.
     :ivar withheld: the private entries that were reported, each with a checksum of what it contains.
     :ivar held: see :mod:`callfs.cli.two_way.planning.holds`.
+    :ivar born_private: the digests of new files that were withheld from their upload on. They enter the base once
+        they are shared.
     :ivar pending: the operations whose outcome is not in the base yet.
     :ivar displaced: the hexadecimal digests of the local files that the sync has removed since the last scan.
     :ivar refused: the local entries that could not be uploaded even before the current deletions were made.
@@ -97,6 +99,7 @@ class State:
         self.shared: Table[bool] = self._load("shared")
         self.withheld: Table[int] = self._load("withheld")
         self.held: Table[bytes] = self._load("held")
+        self.born_private: Table[bytes] = self._load("born_private")
         self.pending: Table[Operation] = self._load("pending")
         self.displaced: Table[bool] = self._load("displaced")
         self.refused: Table[bool] = self._load("refused")

@@ -206,3 +206,8 @@ def test_a_directory_that_cannot_be_written(laptop, remote, only_error, stack):
     (laptop / "d").chmod(0o555)
     stack.callback((laptop / "d").chmod, 0o755)
     assert "d/new: Permission denied" in only_error(status=4)
+
+
+def test_a_forgotten_nested_sync_is_an_ordinary_directory(laptop):
+    laptop.create("d/.callfs-sync/trash/old", "d/file")
+    assert laptop.agree() == {"d": None, "d/file": "d/file"}

@@ -26,7 +26,7 @@ def test_a_private_entry_in_a_share_is_named_once(team, new_laptop, path):
     assert "secret is not synced, because it is another user's private entry" in ben.refusal(status=0)
     for laptop in (ann, ben):
         assert (laptop.sync().stderr, laptop.tree()) == ("", {"open": "open"})
-    ann.run(*shlex.split(message.partition("'callfs ")[2].rpartition("' shares it")[0]))
+    ann.run(*shlex.split(message.partition("run: callfs ")[2]))
     assert ann.agree() == ben.agree()
     assert path in ben.tree()
 
@@ -200,3 +200,13 @@ def test_a_dry_run_names_private_entries_again(team, new_laptop):
     team.ann.write("file", "text", private=True)
     laptop = new_laptop(team.ann)
     assert laptop.sync().stderr == laptop.sync("--dry-run").stderr != ""
+
+
+def test_sharing_a_new_private_file_syncs_its_later_edit(laptop, remote):
+    laptop.create("file")
+    (laptop / "file").chmod(0o600)
+    laptop.sync()
+    (laptop / "file").write_text("edited")
+    laptop.sync(status=4)
+    remote.client.change(remote / "file", mode=0o644)
+    assert laptop.agree() == {"file": "edited"}

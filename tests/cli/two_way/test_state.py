@@ -124,7 +124,18 @@ INSERT INTO remote VALUES ('a', x'2f', 'tag', 2, 1, 0, 0);
 INSERT INTO pending VALUES ('a', 'move-remote', 'a', 'b', x'2f', x'', 'tag', '', 0, '', 1);
 """
 """A state as the first version wrote it. Never change it: a new format gets a new sample."""
-PLAIN_TABLES = ("settings", "stale", "measured", "shared", "withheld", "held", "displaced", "refused", "destroyed")
+PLAIN_TABLES = (
+    "settings",
+    "stale",
+    "measured",
+    "shared",
+    "withheld",
+    "held",
+    "born_private",
+    "displaced",
+    "refused",
+    "destroyed",
+)
 
 
 def test_the_first_format_stays_readable(tmp_path):

@@ -279,6 +279,10 @@ class MemoryWorld(World):
         if node.content is None and not server.is_shared and not node.has_grant and chance < 0.7:
             self.log("web shares", path)
             server.change(path, has_grant=True)
+            for laptop in self.laptops:  # that includes what is about to arrive there
+                for name, file in list(laptop.disk.files.items()):
+                    if is_within(name, path) and name not in server.nodes:
+                        laptop.disk.set_origin(name, file, None)
         elif not node.is_private or chance < 0.4:
             self.log("web makes", path, "readable" if node.is_private else "private")
             server.change(path, is_private=not node.is_private)

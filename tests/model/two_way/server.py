@@ -169,10 +169,10 @@ class MemoryServer:
         self.epochs[next(self._numbers)] = len(self.feed)
 
     def snapshot(self):
-        return dict(self.nodes), list(self.feed), dict(self.epochs), self.trimmed
+        return dict(self.nodes), list(self.feed), dict(self.epochs), self.trimmed, self.is_revoked
 
     def restore(self, snapshot):
-        nodes, feed, epochs, self.trimmed = snapshot
+        nodes, feed, epochs, self.trimmed, self.is_revoked = snapshot
         self.nodes, self.feed, self.epochs = dict(nodes), list(feed), dict(epochs)
         self.restart()
 

@@ -170,9 +170,13 @@ class _Planner:
     def _decide(self, path: str) -> None:
         trees = self._trees
         base, local, remote = trees.digests(path)
+        if not (local or remote):
+            self._void(path)
+            self._forget_if_complete(path)
+            return
         if local == remote:
-            self._plan.base[path] = agreement(trees.local[path], trees.remote[path]) if local else None
-            if local and trees.remote[path].is_lost:
+            self._plan.base[path] = agreement(trees.local[path], trees.remote[path])
+            if trees.remote[path].is_lost:
                 self._add(Action.UPLOAD, path)
             return
         if base not in (local, remote) or path in self._last_copies:
@@ -222,12 +226,12 @@ class _Planner:
         if remote:
             _add_ancestors(self._occupied_remotely, path)
         if not local:
-            self._forget_withdrawn(path)
+            self._forget_if_complete(path)
         elif path not in trees.base:  # it has never been synced, so it is not the sync's to remove
             self._leave(path, None if local in (remote, DIRECTORY) else Problem.PRIVATE)
         elif local == DIRECTORY:
             if path in self._occupied_locally:
-                self._forget_withdrawn(path)
+                self._forget_if_complete(path)
             elif path not in self._needed:
                 self._add(Action.DELETE_LOCAL, path)
         elif local in (base, remote) and path not in self._last_copies:
@@ -243,7 +247,7 @@ class _Planner:
             directory, on_server=True
         ):
             self._leave(path, Problem.PRIVATE)
-            self._forget_withdrawn(path)
+            self._forget_if_complete(path)
             return
         if not remote:
             self._plan.base[path] = BaseEntry(ABSENT, is_private=True)
@@ -251,8 +255,8 @@ class _Planner:
         self._add(Action.UPLOAD if is_edit or not remote else Action.CONFLICT_LOCAL, path)
         _add_ancestors(self._needed, path)
 
-    def _forget_withdrawn(self, path: str) -> None:
-        # The base entry keeps new files held. A scan that a move has disturbed may have missed the renamed copy.
+    def _forget_if_complete(self, path: str) -> None:
+        # The base entry can keep new files held. A disturbed scan may have missed the renamed copy.
         if self._limits.is_complete:
             self._forget(path)
         elif path in self._trees.base:
