@@ -105,6 +105,8 @@ class _Desktop:
                 if is_within(path, source):
                     self._world.secrets.pop(file.content, None)
                     disk.files[path] = file._replace(origin=None)
+        elif (node := self._world.server.nodes.get(target)) and node.id != origin:  # it may just have arrived
+            self._world.secrets.pop(disk.files[source].content, None)
         disk.rename(source, target)
         disk.sync_all()
 
