@@ -40,6 +40,8 @@ class Listing:
         self._server = server
         self._observe = observe
         self._jobs = jobs
+        self._epoch: str | None = None
+        """The epoch of the previous page in the current refresh."""
 
     def reset(self) -> None:
         """Forget the position in the feed, so that the next refresh lists everything."""
@@ -54,18 +56,14 @@ class Listing:
 
     def refresh(self) -> None:
         """Fetch what has changed. Paths that keep changing remain in :attr:`State.stale`."""
-        state = self._state
+        state, self._epoch = self._state, None
         self._read_feed()
         for _ in range(_MAX_FETCHES):
             if not state.stale:
                 break
-            fetched, epoch = dict(state.stale), state.settings["epoch"]
-            self._fetch(fetched)
+            self._fetch(dict(state.stale))
             state.stale.replace({})
             self._read_feed()
-            if _has_restarted(epoch, state.settings["epoch"]):
-                for path, with_descendants in fetched.items():
-                    self._mark(path, with_descendants)
         self._server.check_root()  # the feed is silent about a directory that is no longer readable
         if (user := state.settings.get("user", self._server.user)) != self._server.user:
             raise halts.other_login(user, state.settings["url"])
@@ -88,12 +86,13 @@ class Listing:
             except PermissionDenied:
                 self._server.check_root()
                 raise
-            if cursor is None:
+            # After a restart during a refresh, earlier responses may describe a state that the server has undone.
+            if cursor is None or self._epoch not in (None, page.epoch):
                 self._mark("", True)
+            self._epoch = page.epoch
             for change in page.changes:
                 self._note(change)
             settings.put("cursor", page.cursor)
-            settings.put("epoch", page.epoch)
             if not page.more:
                 return
 
@@ -152,8 +151,3 @@ class Listing:
         elif path in state.local and state.local[path].digest == entry.digest:
             entry = entry._replace(digest=state.local[path].digest)  # one object instead of two
         state.remote.put(path, entry)
-
-
-def _has_restarted(epoch: str, later_epoch: str) -> bool:
-    """Return whether the server may have gone back to a state between two cursors, which it would both accept."""
-    return epoch != later_epoch

@@ -70,7 +70,7 @@ class State:
     The tables of one sync. Unless stated otherwise, their keys are paths.
 
     :param flush: makes the local changes durable that the base is about to describe.
-    :ivar settings: by name: ``root``, ``identity``, ``url``, ``user``, ``cursor``, ``epoch`` and ``server_time``.
+    :ivar settings: by name: ``root``, ``identity``, ``url``, ``user``, ``cursor`` and ``server_time``.
     :ivar local: the result of the last scan, which saves hashing.
     :ivar remote: the server's tree as of the cursor, except at ``stale`` paths.
     :ivar stale: the paths that the feed has named since they were fetched, and whether that includes descendants.

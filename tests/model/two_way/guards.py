@@ -55,7 +55,7 @@ GUARDS = {
         8,
     ),
     "the cursor covers the listing": Guard(
-        "listing", "return epoch != later_epoch", "return False", world=RestoreAfterListing
+        "listing", " or self._epoch not in (None, page.epoch)", "", world=RestoreAfterListing
     ),
     "the cursor covers an upload": Guard(
         "journal",
