@@ -185,7 +185,8 @@ def survivor(survivor_share: DaemonShare, request: pytest.FixtureRequest) -> Dae
 
 def start_failing(daemon: Daemon, step: str) -> None:
     """Start it so that it kills itself the next time it reaches the step after having become ready."""
-    for count in range(1, 20):
+    # Background jobs commit just after the start, so a count could pick one of their commits.
+    for count in ["file"] if step.startswith("metadata.") else range(1, 20):
         launcher = (sys.executable, "-m", "tests.support.failing_daemon", step, str(count))
         daemon.launch(launcher=launcher)
         if daemon.wait_ready():

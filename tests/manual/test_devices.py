@@ -137,7 +137,7 @@ def test_guide_syncs_in_the_foreground_and_as_a_unit(server):
 
     server.run("ln -s there CallFS-alice/link")
     assert server.attempt(block("devices", "--dry-run"))
-    assert "link: it is a symlink" in server.output
+    assert "link: not synced, because it is a symlink" in server.output
     server.write(UNIT, block("devices", "[Service]"))
     assert server.run("kill $!; wait $! || echo $?").strip() == unit_setting(server, "SuccessExitStatus")
 

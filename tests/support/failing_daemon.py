@@ -2,11 +2,13 @@
 A daemon that kills itself: ``python -m tests.support.failing_daemon STEP N -c CONFIG``.
 
 It is the ordinary server with one collaborator more: when the step is reached for the N-th time (counted from 1,
-over all threads) the process ends by SIGKILL, as when it is killed from outside.
+over all threads) the process ends by SIGKILL, as when it is killed from outside. With ``file``
+as N, it ends at the first SQLite commit of a file, whatever the start and the background jobs have committed.
 """
 
 from __future__ import annotations
 
+import inspect
 import os
 import signal
 import sys
@@ -15,6 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from callfs.cli.server import run_server
+from callfs.metadata.commands import PutFile
 
 
 def killer(step: str, occurrence: int) -> Callable[[str], None]:
@@ -34,12 +37,26 @@ def killer(step: str, occurrence: int) -> Callable[[str], None]:
     return reached
 
 
+def commit_killer(step: str) -> Callable[[str], None]:
+    """A failpoint that ends the process at a step of the transaction that stores a file."""
+
+    def reached(current: str) -> None:
+        if current == step:
+            frames = (each.frame.f_locals for each in inspect.stack(0))
+            commands = next(each["commands"] for each in frames if "commands" in each)
+            if any(isinstance(each, PutFile) for each in commands):
+                os.kill(os.getpid(), signal.SIGKILL)
+
+    return reached
+
+
 def main() -> None:
     """Parse the three arguments and run."""
     step, occurrence, flag, config = sys.argv[1:]
     if flag != "-c":
         raise SystemExit("usage: failing_daemon STEP N -c CONFIG")
-    sys.exit(run_server(Path(config), failpoint=killer(step, int(occurrence))))
+    failpoint = commit_killer(step) if occurrence == "file" else killer(step, int(occurrence))
+    sys.exit(run_server(Path(config), failpoint=failpoint))
 
 
 if __name__ == "__main__":
