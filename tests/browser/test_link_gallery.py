@@ -107,7 +107,7 @@ def test_viewer(blank, url):
     expect_loaded(viewer.locator("img"), 600)
     assert downloaded(blank, tile(viewer, "Download")).read_bytes() == photo(2, (600, 800))
     blank.keyboard.press("ArrowRight")
-    expect(viewer.get_by_role("alert")).to_contain_text("can't be shown")
+    expect(viewer.get_by_role("alert")).to_contain_text("cannot be shown")
     blank.keyboard.press("ArrowRight")
     expect_playing(blank, viewer.locator("video"))
     button(viewer, "Previous").click()

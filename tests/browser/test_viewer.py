@@ -32,7 +32,7 @@ def test_kinds(page, alice, home):
     page.keyboard.press("ArrowRight")
     page.wait_for_selector("#viewer pre:has-text('<script>')")
     button(page, "Next").click()
-    page.wait_for_selector("#viewer iframe[src^=blob]")
+    shows(page, "c.pdf")
     button(page, "Next").click()
     expect(page.locator("#viewer img")).to_have_js_property("naturalWidth", 5)
     button(page, "Next").click()

@@ -31,11 +31,13 @@ _EXTENSIONS = {
 _IMAGE_TYPES = re.compile(r"image/(jpeg|png|gif|webp|avif|bmp|hei[cf]|tiff|svg\+xml)")
 _PDF = re.compile(r"(\.|\Aapplication/)pdf\Z", re.IGNORECASE)
 _SAFARI_ONLY = re.compile(r"[./](hei[cf]|hif|tiff?)\Z", re.IGNORECASE)
+_MAY_HAVE_PAGES = re.compile(r"[./]tiff?\Z", re.IGNORECASE)
 _MAY_BE_ANIMATED = re.compile(r"[./](gif|webp|avif)\Z", re.IGNORECASE)
 _SYSTEM_FILE = re.compile(r"\._.*|\.DS_Store|Thumbs\.db|desktop\.ini", re.IGNORECASE | re.DOTALL)
 _MAX_ORIGINAL_BYTES = 8 << 20
 """The largest original that stands in for a missing thumbnail in a tile."""
 _ORIGINAL = "?embedded=true"
+_NO_PREVIEW = "No preview is available for this file."
 _ICONS = {
     IMAGE: "M4 5h16v14H4zM4 16l5-5 4 4 2-2 5 5M15.5 9h.01",
     VIDEO: "M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18zM10 8.5v7l5.5-3.5z",
@@ -147,23 +149,25 @@ def is_system_file(inode: Inode) -> bool:
 def file_page(options: Presentation, inode: Inode, trail: Trail | None) -> bytes:
     """Render the page of a file. ``trail`` is ``None`` unless the file is in a shared directory."""
     name, kind = paths.name(inode.path), media_kind(inode)
-    media = ""
+    media = notice = ""
     if options.shows_media and kind == IMAGE:
         source, *others = _view_queries(options, inode)
-        fallback = f' data-original="{_ORIGINAL}"' * (_ORIGINAL in others)
-        media = f'<img class="media" src="{source}"{fallback} alt="{escape(name)}">'
-        media += script_tags(options.root, PREVIEWS_SCRIPT) * bool(fallback)
+        fallback = f' data-fallback="{others[0]}"' if others else ""
+        media = f'<img class="media" src="{source}"{fallback}{_format_attribute(inode)} alt="{escape(name)}">'
     elif options.shows_media and kind is not None:
         preload = "none" if options.note else "metadata"
         media = f'<{kind} class="media" src="?embedded=true" controls playsinline preload="{preload}"></{kind}>'
     elif options.shows_media and _has_thumbnail(options, inode):
         media = f'<img class="media document" src="?thumbnail={LARGE}" alt="The first page">'
-        media += script_tags(options.root, PREVIEWS_SCRIPT)
+        notice = "This is only the first page. Download the file to read all of it."
+    elif options.shows_media:
+        notice = _NO_PREVIEW
     offer = '<a class="other" href="?preview=true">Show preview</a>' * options.offers_previews
     content = f"""{_navigation(options, trail)}
 <h1><bdi>{escape(name)}</bdi></h1>
 <p>{size_text(inode.size)}</p>
-{media}
+{media}{script_tags(options.root, PREVIEWS_SCRIPT) if media else ""}
+<p id="notice" role="status" data-otherwise="{_NO_PREVIEW}">{notice}</p>
 <p class="actions"><a class="main" href="?download=true">Download</a> {offer}</p>
 <p class="quiet">{escape(options.note)}</p>"""
     return render_page(options.root, name, content, layout="wide" if media and kind != AUDIO else "")
@@ -274,7 +278,15 @@ def _tile(options: Presentation, directory_url: str, entry: Inode) -> str:
 def _viewer_link(options: Presentation, url: str, entry: Inode) -> str:
     """Return the attributes of a link to a file's page, with the data that the viewer needs."""
     queries = " ".join(_view_queries(options, entry))
-    return f'href="{url}{_query(options, "preview=true")}" data-kind="{media_kind(entry)}" data-view="{queries}"'
+    data = f'data-kind="{media_kind(entry)}" data-view="{queries}"{_format_attribute(entry)}'
+    return f'href="{url}{_query(options, "preview=true")}" {data}'
+
+
+def _format_attribute(inode: Inode) -> str:
+    """Return the attribute with the format of a picture, if ``files/preview-gaps.js`` needs to know it."""
+    if _is_vector(inode):
+        return ' data-format="vector"'
+    return ' data-format="paged"' if _has_format(_MAY_HAVE_PAGES, inode) else ""
 
 
 def _viewer(options: Presentation) -> str:
@@ -283,6 +295,7 @@ def _viewer(options: Presentation) -> str:
 <a class="tool" id="viewer-download" aria-label="Download">{_icon("download")}</a>
 <button class="tool" id="viewer-close" aria-label="Close" autofocus>{_icon("close")}</button></header>
 <div id="stage"></div>
+<div id="viewer-notice" role="alert" hidden><p></p><a class="other" id="viewer-instead">Download the file</a></div>
 <button class="tool" id="viewer-previous" aria-label="Previous">{_icon("previous")}</button>
 <button class="tool" id="viewer-next" aria-label="Next">{_icon("next")}</button>
 </dialog>

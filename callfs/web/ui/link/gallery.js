@@ -1,6 +1,7 @@
 // The viewer of a shared directory. The URL's fragment names the open file, so that Back closes the viewer.
 
 import { screenRendition } from "./files/pictures.js";
+import { watchMedia } from "./files/preview-gaps.js";
 
 const viewer = document.getElementById("viewer");
 const stage = document.getElementById("stage");
@@ -36,15 +37,21 @@ function render() {
   const name = link.querySelector("bdi").textContent;
   part("name").firstChild.textContent = name;
   part("position").textContent = `${position + 1} of ${links.length}`;
-  part("download").href = `${link.pathname}?download=true`;
+  part("download").href = part("instead").href = `${link.pathname}?download=true`;
   part("previous").ariaDisabled = position === 0;
   part("next").ariaDisabled = position === links.length - 1;
-  const hadFocus = stage.contains(document.activeElement);
+  const hadFocus = [stage, part("notice")].some((each) => each.contains(document.activeElement));
+  showGap("");
   stage.replaceChildren(mediaOf(link, name));
   if (!viewer.open) viewer.showModal();
   if (hadFocus) part("close").focus();
   const next = links[position + 1];
   if (!isCounted && next?.dataset.view.startsWith("?thumbnail")) new Image().src = sourcesOf(next)[0];
+}
+
+function showGap(text) {
+  part("notice").hidden = !text;
+  part("notice").querySelector("p").textContent = text;
 }
 
 function mediaOf(link, name) {
@@ -53,13 +60,7 @@ function mediaOf(link, name) {
   const properties = isImage ? { alt: name, draggable: false } : { controls: true, autoplay: true, playsInline: true };
   const sources = sourcesOf(link);
   Object.assign(media, properties, { src: sources.shift() });
-  media.addEventListener("error", () => {
-    if (sources.length && media.isConnected) return void (media.src = sources.shift());
-    const message = document.createElement("p");
-    message.role = "alert";
-    message.textContent = "This file can't be shown here. Try downloading it.";
-    media.replaceWith(message);
-  });
+  watchMedia(media, { fallbacks: sources, format: link.dataset.format }, showGap);
   return media;
 }
 

@@ -1,6 +1,8 @@
-// Completes the pictures of a link's page: the posters of videos, and the images that have failed to load.
+// Completes the pictures of a link's page: the posters of videos, the images that have failed to load, and the notice
+// of a file that is not shown whole.
 
 import { loadPoster, loadTile } from "./files/pictures.js";
+import { watchMedia } from "./files/preview-gaps.js";
 
 const NEAR = "400px";
 
@@ -20,11 +22,18 @@ for (const image of document.querySelectorAll(".grid img")) {
   });
 }
 
-for (const image of document.querySelectorAll("img.media[data-original]")) {
-  onFailure(image, () => (image.src = image.dataset.original));
+const notice = document.getElementById("notice");
+for (const media of document.querySelectorAll(".media:not(.document)")) {
+  const { fallback, format } = media.dataset;
+  watchMedia(media, { fallbacks: fallback ? [fallback] : [], format }, (text) => (notice.textContent = text));
 }
 
-for (const image of document.querySelectorAll("img.document")) onFailure(image, () => image.remove());
+for (const image of document.querySelectorAll("img.document")) {
+  onFailure(image, () => {
+    image.remove();
+    notice.textContent = notice.dataset.otherwise;
+  });
+}
 
 const loading = new Map();
 async function onApproach({ target: picture, isIntersecting }) {

@@ -35,6 +35,7 @@ const hasFormat = (pattern) => (entry) => pattern.test(typeOf(entry).replace(/^i
 /** Return whether every browser can show a picture. */
 export const isWebImage = hasFormat(/\.(jpe?g|a?png|gif|webp|avif|bmp|svg\+xml|x-icon|vnd\.microsoft\.icon)$/i);
 export const isSafariOnly = hasFormat(/\.(hei[cf]|hif|tiff?)$/i);
+export const mayHavePages = hasFormat(/\.tiff?$/i);
 export const mayBeAnimated = hasFormat(/\.(gif|webp|apng|avif)$/i);
 export const isVector = (entry) => typeOf(entry) === "image/svg+xml";
 

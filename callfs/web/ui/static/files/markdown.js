@@ -14,6 +14,8 @@ const RULES = {
   ALLOW_DATA_ATTR: false,
   RETURN_DOM_FRAGMENT: true,
 };
+// The elements whose content is lost when they are removed. Others, such as div, leave their text.
+const EMBEDDED = /^(audio|embed|iframe|math|object|svg|video)$/i;
 const TREE = "callfs://tree";
 const FRONT_MATTER = /^(---|\+\+\+)[ \t]*\n(?=\S)(.*?)\n(?:\1|\.\.\.)[ \t]*(?:\n|$)/s;
 
@@ -51,11 +53,12 @@ export function showHeading(article, anchor = "") {
   heading.scrollIntoView();
 }
 
-/** Return the DOM fragment for the Markdown file at a path. */
+/** Return the DOM `fragment` for the Markdown file at a path, and whether it `isComplete`. */
 export function renderMarkdown(text, documentPath) {
   const [frontMatter = "", , fields] = FRONT_MATTER.exec(text) ?? [];
   // The fragment belongs to an inert document, so its images are not requested yet.
   const fragment = DOMPurify.sanitize(marked.parse(text.slice(frontMatter.length)), RULES);
+  const isComplete = !DOMPurify.removed.some(({ element }) => EMBEDDED.test(element?.nodeName));
   if (fields) fragment.prepend(Object.assign(document.createElement("pre"), { textContent: fields }));
   for (const link of fragment.querySelectorAll("a[href]")) {
     const path = resolve(link.getAttribute("href"), documentPath);
@@ -75,5 +78,5 @@ export function renderMarkdown(text, documentPath) {
     else Object.assign(image, { src: urlOf(path), alt: image.alt });
   }
   for (const block of fragment.querySelectorAll("pre, table")) block.tabIndex = 0;
-  return fragment;
+  return { fragment, isComplete };
 }

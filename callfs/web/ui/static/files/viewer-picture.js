@@ -2,8 +2,10 @@
 
 import { urlOf } from "../common/api.js";
 import { html, useState } from "../common/preact.js";
-import { isSafariOnly, isVector, isWebImage, kindOf, mayBeAnimated } from "./kinds.js";
+import { isSafariOnly, isVector, isWebImage, kindOf, mayBeAnimated, mayHavePages } from "./kinds.js";
 import { LARGEST_RENDITION, screenRendition } from "./pictures.js";
+import { CANNOT_SHOW, pictureGap } from "./preview-gaps.js";
+import { Notice } from "./viewer-notice.js";
 
 // A rendition of a smaller file would save little.
 const MAX_SMALL_BYTES = 300_000;
@@ -29,19 +31,23 @@ export function preload(entry) {
   if (isCheap && preloaded?.src !== src) preloaded = Object.assign(new Image(), { src });
 }
 
-/** Show a picture, or `fallback` if the browser can show neither a rendition nor the original. */
-export function Picture({ entry, isFullSize, onLoaded, fallback }) {
+/** Show a picture, and say so if the browser cannot show all of it. */
+export function Picture({ entry, isFullSize, onLoaded }) {
   const [failed, setFailed] = useState([]);
   const [loaded, setLoaded] = useState();
+  const [gap, setGap] = useState();
   const src = [...sourcesOf(entry, isFullSize), loaded].find((each) => each && !failed.includes(each));
-  if (!src) return fallback;
-  function onLoad({ target: image }) {
+  if (!src) return html`<${Notice} entry=${entry} text=${CANNOT_SHOW} />`;
+  async function onLoad({ target: image }) {
     setLoaded(src);
     onLoaded();
     if (isFullSize) image.scrollIntoView({ block: "center", inline: "center" });
+    const format = isVector(entry) ? "vector" : mayHavePages(entry) ? "paged" : undefined;
+    setGap({ src, text: await pictureGap(image, { format, isFallback: failed.length > 0 }) });
   }
   return html`
     <img src=${src} alt=${entry.name} draggable=${false} onLoad=${onLoad} onError=${() => setFailed([...failed, src])} />
     ${src !== loaded && html`<span class="spinner" role="progressbar" aria-label="Loading" />`}
+    <${Notice} entry=${entry} text=${gap?.src === src && gap.text} />
   `;
 }

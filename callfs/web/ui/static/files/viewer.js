@@ -1,6 +1,6 @@
 // The viewer. The file is part of the URL, so Back closes it.
 
-import { request, urlOf } from "../common/api.js";
+import { urlOf } from "../common/api.js";
 import { Modal } from "../common/dialogs.js";
 import { numberText, sizeText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
@@ -14,11 +14,13 @@ import { share } from "../sharing/share.js";
 import { edit } from "./editor.js";
 import { isFolder, isMarkdown, kindOf, may } from "./kinds.js";
 import { remove } from "./operations.js";
+import { watchPlayer } from "./preview-gaps.js";
 import { stat } from "./stat.js";
 import { MAX_TEXT_BYTES, readText } from "./text.js";
+import { Notice } from "./viewer-notice.js";
+import { Pdf } from "./viewer-pdf.js";
 import { Picture, preload } from "./viewer-picture.js";
 
-const MAX_PDF_BYTES = 64 * 1024 * 1024;
 // Parsing blocks the page, so a larger document is shown as plain text.
 const MAX_MARKDOWN_BYTES = 300_000;
 const MIN_SWIPE_PIXELS = 50;
@@ -28,40 +30,36 @@ const MAX_COUNTED = 5000;
 
 const isViewable = (entry) => !isFolder(entry) && may("read", entry);
 
-const NoPreview = ({ entry }) => html`<p>No preview is available for this file (${sizeText(entry.size)}).</p>`;
-
 function Player({ entry }) {
-  const [hasFailed, setFailed] = useState(false);
-  if (hasFailed) return html`<p>This browser cannot play the file. Download it instead.</p>`;
-  return html`<${kindOf(entry)} src=${urlOf(entry.path).href} controls autoplay playsinline onError=${() => setFailed(true)} />`;
+  const player = useRef();
+  const [gap, setGap] = useState();
+  useLayoutEffect(() => watchPlayer(player.current, setGap), []);
+  const showsNothing = Boolean(player.current?.error) && !player.current.played.length;
+  return html`
+    <${kindOf(entry)} ref=${player} src=${urlOf(entry.path).href} hidden=${showsNothing} controls autoplay playsinline />
+    <${Notice} entry=${entry} text=${gap} />
+  `;
 }
 
 /** Return `{content, isText}` for a text file or a file of an unknown kind. */
 async function loadText(entry, heading, signal) {
   const isUnknown = kindOf(entry) !== "text";
-  const file = isUnknown && entry.size > MAX_TEXT_BYTES ? undefined : await readText(entry.path, signal);
-  if (isUnknown && (!file || file.looksBinary)) return { content: html`<${NoPreview} entry=${entry} />` };
-  if (!isMarkdown(entry) || entry.size > MAX_MARKDOWN_BYTES) return { content: html`<pre tabindex="0">${file.text}</pre>`, isText: true };
+  const notice = (text, canOpen) => html`<${Notice} ...${{ entry, text, canOpen }} />`;
+  const file = entry.size > MAX_TEXT_BYTES ? undefined : await readText(entry.path, signal);
+  if (isUnknown && (!file || file.looksBinary)) return { content: notice(`No preview is available for this file (${sizeText(entry.size)}).`) };
+  if (!file) return { content: notice(`Text of more than ${sizeText(MAX_TEXT_BYTES)} cannot be shown here.`, entry.content_type?.startsWith("text/plain")) };
+  if (!isMarkdown(entry) || entry.size > MAX_MARKDOWN_BYTES) {
+    const gap = file.looksBinary && "This file contains data that is not text, and that cannot be shown.";
+    return { content: html`<pre tabindex="0">${file.text}</pre>${notice(gap)}`, isText: true };
+  }
   const { renderMarkdown, showHeading } = await import("./markdown.js");
-  const fragment = renderMarkdown(file.text, entry.path);
+  const { fragment, isComplete } = renderMarkdown(file.text, entry.path);
   function fill(article) {
     article?.append(fragment);
     if (article && heading) showHeading(article, heading);
   }
-  return { content: html`<article class="markdown" tabindex="0" ref=${fill} />`, isText: true };
-}
-
-function Pdf({ entry }) {
-  // Stored content cannot be framed, but a local copy can.
-  const result = useLoad(async (signal) => {
-    if (entry.size > MAX_PDF_BYTES) return html`<p><a href=${urlOf(entry.path).href} target="_blank">Open in a new tab</a></p>`;
-    const bytes = await (await request("GET", urlOf(entry.path), { signal })).arrayBuffer();
-    signal.throwIfAborted();
-    const url = URL.createObjectURL(new Blob([bytes], { type: "application/pdf" }));
-    signal.addEventListener("abort", () => URL.revokeObjectURL(url));
-    return html`<iframe src=${url} title=${entry.name} />`;
-  });
-  return html`<${Loaded} result=${result}>${(content) => content}<//>`;
+  const gap = !isComplete && "This document has embedded content that is not shown.";
+  return { content: html`<article class="markdown" tabindex="0" ref=${fill} />${notice(gap)}`, isText: true };
 }
 
 const PLAYERS = { video: Player, audio: Player, pdf: Pdf };
@@ -186,8 +184,7 @@ export function Viewer({ listing, query }) {
   function content() {
     if (PLAYERS[kind]) return html`<${PLAYERS[kind]} key=${key} entry=${entry} />`;
     if (kind !== "image") return html`<${Loaded} key=${key} result=${text}>${(data) => data.content}<//>`;
-    const fallback = html`<${NoPreview} entry=${entry} />`;
-    return html`<${Picture} key=${key} ...${{ entry, isFullSize, fallback }} onLoaded=${() => setLoaded(key)} />`;
+    return html`<${Picture} key=${key} ...${{ entry, isFullSize }} onLoaded=${() => setLoaded(key)} />`;
   }
   const classes = ["image", "video"].includes(kind) ? "full media" : "full";
   return html`
