@@ -140,6 +140,79 @@ def test_sharing_one_file(page, office, team):
     assert readers(office, "/home/dana/plan (shared)/plan.txt") == ["dana", "fred"]
 
 
+def share_again(page, office, path, user):
+    """Open the Share dialog of a file, and share it. Return the paths in its folder."""
+    folder, _, name = path.rpartition("/")
+    page.goto(f"{office.daemon.origin}/#{folder}")
+    share(page, name)
+    grant(page, user)
+    page.get_by_text(f"shared that folder with {user}").or_(button(page, f"Remove {user}")).wait_for()
+    return tree(office, folder)
+
+
+@pytest.mark.parametrize("in_home", [False, True])
+def test_sharing_a_file_with_a_second_person(page, office, team, in_home):
+    top = f"/home/dana{team}" if in_home else team
+    office.dana.write(f"{top}/x.pdf", b"")
+    office.dana.write(f"{top}/other", b"")
+    share_again(page, office, f"{top}/x.pdf", "erin")
+    path = f"{top}/x (shared)/x.pdf"
+    office.dana.write(path, b"a second version")
+    assert share_again(page, office, path, "fred") == ["/x.pdf"]
+    assert readers(office, path) == ["dana", "erin", "fred"]
+    button(page, "Remove erin").click()
+    button(page, "Remove").click()
+    expect(button(page, "Remove erin")).to_have_count(0)
+    assert readers(office, path) == ["dana", "fred"]
+
+
+@pytest.fixture
+def enclosed(office, team):
+    """A folder in dana's home as the web UI leaves it after sharing ``x.pdf`` with erin."""
+    folder = f"/home/dana{team}/x (shared)"
+    office.dana.write(f"{folder}/x.pdf", b"")
+    office.dana.set_grants(folder, {"user:erin": "read"})
+    return folder
+
+
+@pytest.mark.parametrize("change", ["added", "deleted", "private"])
+def test_the_second_person_gets_only_the_file(page, office, enclosed, change):
+    if change == "private":
+        office.dana.change(f"{enclosed}/x.pdf", mode=0o600)
+    else:
+        office.dana.write(f"{enclosed}/notes", b"")
+    if change == "deleted":
+        office.dana.remove(f"{enclosed}/notes")
+    share_again(page, office, f"{enclosed}/x.pdf", "fred")
+    expected = ["dana", "fred"] if change == "private" else ["dana", "erin", "fred"]
+    assert readers(office, f"{enclosed}/x (shared 2)/x.pdf") == expected
+    assert readers(office, enclosed) == ["dana", "erin"]
+
+
+def test_a_file_that_arrives_during_the_dialog_is_not_shared(page, office, enclosed):
+    page.goto(f"{office.daemon.origin}/#{enclosed}")
+    share(page, "x.pdf")
+    page.wait_for_selector("text=holds only this file")
+    office.dana.write(f"{enclosed}/notes", b"")
+    grant(page, "fred")
+    expect(dialog(page).get_by_role("alert")).to_contain_text("nothing was shared")
+    assert readers(office, f"{enclosed}/notes") == ["dana", "erin"]
+
+
+def test_a_folder_with_another_name_is_shared_only_by_choice(page, office, team):
+    folder = f"/home/dana{team}"
+    office.dana.write(f"{folder}/x.pdf", b"")
+    office.dana.set_grants(folder, {"user:erin": "read"})
+    page.goto(f"{office.daemon.origin}/#{folder}")
+    share(page, "x.pdf")
+    button(page, "Move and share").wait_for()
+    page.get_by_label("instead of moving the file").check()
+    page.wait_for_selector("text=holds only this file")
+    grant(page, "fred")
+    button(page, "Remove fred").wait_for()
+    assert (tree(office, folder), readers(office, folder)) == (["/x.pdf"], ["dana", "erin", "fred"])
+
+
 def test_hiding_a_file_and_sharing_its_folder(page, office, team):
     office.dana.write(f"{team}/gifts.txt", b"")
     hidden = f"{team}/gifts (private)/gifts.txt"

@@ -77,7 +77,9 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
     access = existing_entry(facts, command.path, command.principal)
     directory, ancestors = access.inode, access.chain[:-1]
     if not directory.is_directory:
-        raise NotADirectory(f"{command.path} is a file; grants belong to a directory")
+        raise NotADirectory(
+            f"{command.path} is a file; grants belong to a directory, so move it into one, or create a link"
+        )
     changes_only_grants = command.others_may_create is None and not (
         command.inherit_others_may_create or command.ends_publication
     )

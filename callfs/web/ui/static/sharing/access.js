@@ -23,8 +23,11 @@ export function subjectText(subject) {
 
 export const setGrant = (path, subject, level) => call("PATCH", urlOf(path, {}, "grants"), { grants: { [subject]: level } });
 
-/** List every way in: owners, grants, links and other users. A manager can remove a folder's own grants, and a writer a file's ACL. */
-export function AccessList({ access, mayManage, mayShare, mayWrite, onChanged }) {
+/**
+ * List every way in: owners, grants, links and other users. A manager can remove a folder's own grants, and a writer a file's ACL.
+ * The grants of `ownFolder`, which holds only the file, count as the file's own.
+ */
+export function AccessList({ access, mayManage, mayShare, mayWrite, ownFolder, onChanged }) {
   displayNames.use();
   const line = (who, level, note, button, index) => html`
     <li key=${`${who} ${note} ${index}`}><span><bdi>${who}</bdi><small>${LEVELS[level] ?? `Can ${level}`}${note && ` · ${note}`}</small></span>${button}</li>
@@ -39,8 +42,9 @@ export function AccessList({ access, mayManage, mayShare, mayWrite, onChanged })
       return confirm("End public access?", text, "End public access", revoke);
     }
     const remove = async () => (await ask()) && onChanged();
-    const mayRevoke = mayManage || (mayShare && level !== "manage" && subject !== "anyone");
-    const mayRemove = isOwn && (access.type === "directory" ? mayRevoke : mayWrite);
+    const isSharersGrant = level !== "manage" && subject !== "anyone";
+    const mayRemoveOwn = isOwn && (access.type === "directory" ? mayManage || (mayShare && isSharersGrant) : mayWrite);
+    const mayRemove = mayRemoveOwn || (directory === ownFolder?.path && isSharersGrant);
     const button = mayRemove && html`<${Action} aria-label="Remove ${subjectText(subject)}" run=${remove}>Remove<//>`;
     if (blocked) return line(subjectText(subject), "none", `the grant on ${directory} is blocked, because ${blocked.path} is private`, button);
     if (isSuspended && description) return line(subjectText(subject), "none", `suspended by the bucket's settings: ${description}`, button);

@@ -2,6 +2,7 @@
 
 import { call, urlOf } from "../common/api.js";
 import { showDialog, showForm } from "../common/dialogs.js";
+import { useLoad } from "../common/hooks.js";
 import { html } from "../common/preact.js";
 import { Action, Loaded } from "../common/widgets.js";
 import { isFolder, may, modeWith } from "../files/kinds.js";
@@ -9,6 +10,7 @@ import { markModified } from "../files/operations.js";
 import { stat } from "../files/stat.js";
 import { AccessList, GrantForm, useAccess } from "./access.js";
 import { EntryLinks } from "./links.js";
+import { ownFolderOf } from "./own-folder.js";
 import { Losers, preview } from "./preview.js";
 import { FileGrantForm, hideFile } from "./single-file.js";
 
@@ -20,8 +22,11 @@ async function confirmPrivacy({ path, name }) {
 
 function People({ entry, result, onMoved }) {
   const mayManage = isFolder(entry) && may("manage", entry);
+  // A user who cannot examine the folder cannot share it either.
+  const ownFolder = useLoad(() => (isFolder(entry) ? null : ownFolderOf(entry.path).catch((error) => (error.status === 403 ? null : Promise.reject(error)))));
   function onChanged() {
     result.reload();
+    ownFolder.reload();
     markModified();
   }
   async function setPrivate(wanted) {
@@ -33,13 +38,16 @@ function People({ entry, result, onMoved }) {
     const isPrivate = access.private.some((each) => each.path === entry.path);
     const canChangeMode = entry.path !== "/" && may("write", entry) && (access.owner === access.user || access.level === "manage");
     const isMovableFile = !isFolder(entry) && may("delete", entry);
+    const folder = ownFolder.data;
+    const isHidden = folder?.isPrivate && !folder.isShared;
+    const fileForm = () => html`<${FileGrantForm} file=${entry} ...${{ access, folder, onChanged, onMoved }} />`;
     return html`
       ${(mayManage || access.may_share) && html`<${GrantForm} path=${entry.path} mayManage=${mayManage} onChanged=${onChanged} />`}
-      ${isMovableFile && html`<${FileGrantForm} file=${entry} access=${access} onMoved=${onMoved} />`}
-      <${AccessList} access=${access} mayManage=${mayManage} mayShare=${access.may_share} mayWrite=${may("write", entry)} onChanged=${onChanged} />
+      ${isMovableFile && html`<${Loaded} result=${ownFolder}>${fileForm}<//>`}
+      <${AccessList} access=${access} mayManage=${mayManage} mayShare=${access.may_share} mayWrite=${may("write", entry)} ownFolder=${folder} onChanged=${onChanged} />
       <div class="buttons">
         ${canChangeMode && html`<${Action} run=${() => setPrivate(!isPrivate)}>${isPrivate ? "Stop being private" : "Make private"}<//>`}
-        ${isMovableFile && access.owner === access.user && html`<${Action} run=${async () => (await hideFile(entry)) && onMoved()}>Hide in a private folder<//>`}
+        ${isMovableFile && !isHidden && access.owner === access.user && html`<${Action} run=${async () => (await hideFile(entry)) && onMoved()}>Hide in a private folder<//>`}
       </div>
     `;
   }

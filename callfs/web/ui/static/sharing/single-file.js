@@ -1,23 +1,26 @@
 // Shares or hides one file by moving it into a new folder, because only a folder has grants and covers temporary files.
+// A file that has a folder to itself stays there.
 
 import { call, ifPrivate, request, urlOf } from "../common/api.js";
 import { showForm } from "../common/dialogs.js";
 import { useLoad } from "../common/hooks.js";
-import { join, parentOf } from "../common/paths.js";
-import { html } from "../common/preact.js";
+import { join, nameOf, parentOf } from "../common/paths.js";
+import { html, useState } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
-import { Field } from "../common/widgets.js";
+import { Check, Field } from "../common/widgets.js";
 import { isPrivate, modeWith } from "../files/kinds.js";
 import { checkedName, createNewFolder, markModified } from "../files/operations.js";
 import { stat } from "../files/stat.js";
 import { GrantForm, setGrant, subjectText } from "./access.js";
+import { ownFolderOf, suggestedName } from "./own-folder.js";
 import { sharingIn } from "./policy.js";
 import { Losers, preview } from "./preview.js";
 
 /**
  * @typedef {{path: string, name: string}} File
  * @typedef {{subject: string, level: string}} Grant
- * @typedef {{user: string, owner: string, level: string, private: {path: string}[], grants: Grant[]}} Access
+ * @typedef {{user: string, owner: string, level: string, private: {path: string}[], grants: (Grant & {directory: string})[], may_share?: boolean}} Access
+ * @typedef {import("./own-folder.js").OwnFolder} OwnFolder
  */
 
 /**
@@ -69,10 +72,10 @@ const losersOf = async (file) => (await preview("make_private", [{ source: file.
 
 /**
  * @param {File} file
- * @param {string} suffix
+ * @param {"shared" | "private"} purpose
  */
-const folderField = (file, suffix) => html`
-  <${Field} label="New folder" name="folder" initial="${file.name.replace(/(?<=.)\.[^.]*$/, "")} (${suffix})" required autocomplete="off" />
+const folderField = (file, purpose) => html`
+  <${Field} label="New folder" name="folder" initial=${suggestedName(file, purpose)} required autocomplete="off" />
 `;
 
 /**
@@ -106,10 +109,44 @@ function granteesOf({ user, grants }) {
 }
 
 /**
+ * The form that shares a file by a grant on the folder that it has to itself.
+ * @param {{file: File, folder: OwnFolder, onChanged: () => void}} properties
+ */
+function FolderGrantForm({ file, folder, onChanged }) {
+  /** @type {(subject: string, level: string) => Promise<void>} */
+  async function grant(subject, level) {
+    // Something may have been put there since the dialog opened.
+    if (!(await ownFolderOf(file.path))) throw new Error(`${file.name} or its folder has changed, so nothing was shared. Open Share again.`);
+    await setGrant(folder.path, subject, level);
+  }
+  return html`
+    <${GrantForm} path=${folder.path} grant=${grant} onChanged=${onChanged}>
+      <p class="hint">This shares the folder <bdi>${nameOf(folder.path)}</bdi>, which holds only this file. Anything that is put there later is shared too.</p>
+    <//>
+  `;
+}
+
+/**
  * The form that shares a file with a user or group.
+ * @param {{file: File, access: Access, folder: OwnFolder | null, onChanged: () => void, onMoved: () => void}} properties
+ */
+export function FileGrantForm({ file, access, folder, onChanged, onMoved }) {
+  // A folder with another name may be a team's, and only happen to have one file today. The user must then choose it.
+  const [isChosen, setChosen] = useState(false);
+  const choose = (/** @type {{target: HTMLInputElement}} */ { target }) => setChosen(target.checked);
+  return html`
+    ${folder && !folder.isUsual && html`<${Check} label=${html`<span>Share its folder <bdi>${nameOf(folder.path)}</bdi> instead of moving the file</span>`} onChange=${choose} />`}
+    ${folder && (folder.isUsual || isChosen)
+      ? html`<${FolderGrantForm} file=${file} folder=${folder} onChanged=${onChanged} />`
+      : html`<${MoveAndGrantForm} file=${file} access=${access} onMoved=${onMoved} />`}
+  `;
+}
+
+/**
+ * The form that moves a file into a new folder, and shares that.
  * @param {{file: File, access: Access, onMoved: () => void}} properties
  */
-export function FileGrantForm({ file, access, onMoved }) {
+function MoveAndGrantForm({ file, access, onMoved }) {
   const parent = parentOf(file.path);
   const manages = access.level === "manage";
   // Without manage, only the owner of a private folder can grant, and only under explicit sharing.
@@ -130,7 +167,7 @@ export function FileGrantForm({ file, access, onMoved }) {
   return losers && html`
     <${GrantForm} path=${file.path} label="Move and share" suggestions=${manages ? undefined : granteesOf(access)} grant=${grant} onChanged=${onMoved}>
       ${folderField(file, "shared")}
-      <p class="hint">The file moves into this new ${isClosed && "private "}folder beside it, which is then shared.${!manages && " You can choose only members of this share."}</p>
+      <p class="hint">The file moves into this new ${isClosed && "private "}folder beside it, which is then shared. The other items here are not.${!manages && " You can choose only members of this share."}</p>
       <${Losers} readers=${losers} />
     <//>
   `;
