@@ -18,6 +18,7 @@ from functools import cache, cached_property
 from pathlib import Path
 
 INDEX_FILE = "index.html"
+NAMES_STYLE = "common/short-names.css"
 _ENTRY_MODULE = "app.js"
 _CONTENT_TYPES = {
     ".html": "text/html; charset=utf-8",
@@ -62,7 +63,8 @@ def link_files() -> dict[str, PageFile]:
     """Return the assets of the link page: its own files, and those that it shares with the web UI."""
     own, static = _read("link"), _read("static")
     imported = [name for module in own for name in imported_modules(module, {**static, **own})]
-    return {**own, **{name: static[name] for name in ("icon.svg", *imported) if name in static}}
+    shared = ("icon.svg", NAMES_STYLE, *imported)
+    return {**own, **{name: static[name] for name in shared if name in static}}
 
 
 @cache

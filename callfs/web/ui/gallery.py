@@ -246,7 +246,7 @@ def _row(options: Presentation, directory_url: str, entry: Inode) -> str:
 def _folder(options: Presentation, directory_url: str, entry: Inode) -> str:
     name = paths.name(entry.path)
     url = f"{directory_url}{quote(name)}/{_query(options)}"
-    return f'\n<li><a href="{url}">{_icon("folder")}<bdi>{escape(name)}</bdi></a></li>'
+    return f'\n<li><a href="{url}">{_icon("folder")}<bdi class="short">{escape(name)}</bdi></a></li>'
 
 
 def _is_tile(options: Presentation, entry: Inode) -> bool:
@@ -270,7 +270,7 @@ def _tile(options: Presentation, directory_url: str, entry: Inode) -> str:
     target = _viewer_link(options, url, entry) if kind else f'href="{url}?download=true"'
     return f"""
 <li><a {target}><span class="picture"{poster}>{_icon(kind or "file")}{image}</span>
-<bdi>{escape(name)}</bdi></a>
+<bdi class="short" title="{escape(name)}">{escape(name)}</bdi></a>
 <span class="quiet">{size_text(entry.size)}</span>
 <a class="tool" href="{url}?download=true" aria-label="Download {escape(name)}">{_icon("download")}</a></li>"""
 
@@ -291,7 +291,7 @@ def _format_attribute(inode: Inode) -> str:
 
 def _viewer(options: Presentation) -> str:
     return f"""<dialog id="viewer" aria-labelledby="viewer-name"{" data-counted" * bool(options.note)}>
-<header><h2 id="viewer-name" aria-live="polite"><bdi></bdi></h2><span id="viewer-position"></span>
+<header><h2 id="viewer-name" aria-live="polite"><bdi class="short"></bdi></h2><span id="viewer-position"></span>
 <a class="tool" id="viewer-download" aria-label="Download">{_icon("download")}</a>
 <button class="tool" id="viewer-close" aria-label="Close" autofocus>{_icon("close")}</button></header>
 <div id="stage"></div>

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from html import escape
 
-from callfs.web.ui.assets import asset_url, script_tags
+from callfs.web.ui.assets import NAMES_STYLE, asset_url, script_tags
 
 STYLE, SCRIPT, ICON = "link.css", "link.js", "icon.svg"
 
@@ -89,6 +89,7 @@ def render_page(root: str, title: str, content: str, layout: str = "", header: s
 <title>{escape(title)}</title>
 <link rel="icon" href="{asset_url(root, ICON)}" type="image/svg+xml">
 <link rel="stylesheet" href="{asset_url(root, STYLE)}">
+<link rel="stylesheet" href="{asset_url(root, NAMES_STYLE)}">
 </head>
 <body>
 <main class="{layout}">

@@ -1,5 +1,6 @@
 // The viewer of a shared directory. The URL's fragment names the open file, so that Back closes the viewer.
 
+import { keepShort } from "./common/short-names.js";
 import { screenRendition } from "./files/pictures.js";
 import { watchMedia } from "./files/preview-gaps.js";
 
@@ -36,6 +37,7 @@ function render() {
   }
   const name = link.querySelector("bdi").textContent;
   part("name").firstChild.textContent = name;
+  keepShort(part("name").firstChild);
   part("position").textContent = `${position + 1} of ${links.length}`;
   part("download").href = part("instead").href = `${link.pathname}?download=true`;
   part("previous").ariaDisabled = position === 0;

@@ -1,6 +1,7 @@
-// Completes the pictures of a link's page: the posters of videos, the images that have failed to load, and the notice
-// of a file that is not shown whole.
+// Completes a link's page: the posters of videos, the images that have failed to load, the names that do not fit, and
+// the notice of a file that is not shown whole.
 
+import { keepShort } from "./common/short-names.js";
 import { loadPoster, loadTile } from "./files/pictures.js";
 import { watchMedia } from "./files/preview-gaps.js";
 
@@ -21,6 +22,8 @@ for (const image of document.querySelectorAll(".grid img")) {
     else image.remove();
   });
 }
+
+for (const name of document.querySelectorAll(":is(.grid, .folders) .short")) keepShort(name);
 
 const notice = document.getElementById("notice");
 for (const media of document.querySelectorAll(".media:not(.document)")) {

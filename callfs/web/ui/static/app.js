@@ -6,6 +6,7 @@ import { Invitation, returnFromProvider, SignIn } from "./account/sign-in.js";
 import { closeDialogs } from "./common/dialogs.js";
 import { useEvent, useLoad } from "./common/hooks.js";
 import { Icon, LOGO_URL } from "./common/icons.js";
+import { Name } from "./common/name.js";
 import { displayNames, loadDisplayNames, shortName } from "./common/people.js";
 import { html, render } from "./common/preact.js";
 import { hrefOf, navigate, route } from "./common/router.js";
@@ -47,9 +48,10 @@ function Menu({ me, places }) {
   const item = (name, icon, text) => html`
     <a id=${name} href="#${name}" aria-current=${page === name ? "page" : undefined}><${Icon} name=${icon} /><span>${text}</span></a>
   `;
+  // The current folder is bold, so its name gets a new key, and is measured again.
   const folder = ({ path: target, label }, attributes) => html`
     <a key=${target} ...${folderLink(target)} aria-current=${current === target ? "page" : undefined} ...${attributes}>
-      <${Icon} name="folder" /><span><bdi>${label}</bdi></span>
+      <${Icon} name="folder" /><${Name} key=${current === target} text=${label} />
     </a>
   `;
   return html`

@@ -5,6 +5,7 @@
 
 import { mount } from "./dialogs.js";
 import { Icon } from "./icons.js";
+import { Name } from "./name.js";
 import { html, useLayoutEffect, useRef } from "./preact.js";
 import { notifyError } from "./toasts.js";
 import { Tool } from "./widgets.js";
@@ -44,7 +45,7 @@ function Menu({ title, actions, at, onClose }) {
       role=${action.isChecked === undefined ? "menuitem" : "menuitemradio"} aria-checked=${action.isChecked}
       class=${action.isDanger ? "danger" : ""} onClick=${() => onClose(action)}
     >
-      <${Icon} name=${action.isChecked ? "check" : action.icon} /><bdi>${action.label}</bdi>
+      <${Icon} name=${action.isChecked ? "check" : action.icon} /><${Name} text=${action.label} />
     </button>
   `;
   return html`

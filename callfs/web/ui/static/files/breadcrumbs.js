@@ -2,6 +2,7 @@
 
 import { Icon } from "../common/icons.js";
 import { MenuButton } from "../common/menu.js";
+import { Name } from "../common/name.js";
 import { nameOf, parentOf } from "../common/paths.js";
 import { html } from "../common/preact.js";
 import { hrefOf, navigate } from "../common/router.js";
@@ -24,7 +25,7 @@ export function trailTo(folder, places) {
 export function Breadcrumbs({ steps, isNarrow }) {
   const target = ({ path, href }) => (path ? folderLink(path) : { href });
   const link = (step) => html`
-    <a key=${step.href} ...${target(step)} title=${step.label} aria-current=${step === steps.at(-1) ? "page" : undefined}><bdi>${step.label}</bdi></a>
+    <a key=${step.href} ...${target(step)} title=${step.label} aria-current=${step === steps.at(-1) ? "page" : undefined}><${Name} text=${step.label} /></a>
   `;
   const up = steps.at(-2);
   const skipped = steps.slice(1, -2).map(({ label, href }) => ({ label, icon: "folder", run: () => navigate(href) }));

@@ -1,6 +1,7 @@
 // Moves entries by dragging them onto a folder.
 
 import { isWithin, parentOf } from "../common/paths.js";
+import { shorten } from "../common/short-names.js";
 import { notifyError } from "../common/toasts.js";
 import { may } from "./kinds.js";
 import { labelOf, outermost } from "./operations.js";
@@ -20,8 +21,11 @@ export const dragSource = (entry, selection) => ({
     draggedType = `application/x-callfs-${crypto.getRandomValues(new Uint32Array(1))}`;
     dataTransfer.setData(draggedType, "move");
     dataTransfer.effectAllowed = "move";
-    const label = Object.assign(document.createElement("div"), { className: "drag-label", textContent: `Move ${labelOf(dragged)}` });
-    dataTransfer.setDragImage(document.body.appendChild(label), 0, 0);
+    const label = Object.assign(document.createElement("div"), { className: "drag-label" });
+    const text = label.appendChild(Object.assign(document.createElement("span"), { className: "short", textContent: `Move ${labelOf(dragged)}` }));
+    document.body.append(label);
+    shorten([text]);
+    dataTransfer.setDragImage(label, 0, 0);
     setTimeout(() => label.remove());
   },
 });

@@ -4,6 +4,7 @@ import { session } from "../account/session.js";
 import { etagOf, request, urlOf } from "../common/api.js";
 import { confirm, Modal, mount } from "../common/dialogs.js";
 import { useEvent } from "../common/hooks.js";
+import { Name } from "../common/name.js";
 import { join, nameOf, parentOf, withSuffix } from "../common/paths.js";
 import { html, useState } from "../common/preact.js";
 import { Action, Problem, useJob } from "../common/widgets.js";
@@ -67,7 +68,7 @@ function Editor({ original, file, close }) {
     <button class="main" aria-disabled=${isSaving} onClick=${() => save()}>Save</button>
   `;
   return html`
-    <${Modal} id="editor" class="full" title=${nameOf(saved.path)} tools=${tools} onClose=${onClose} onKeyDown=${onKeyDown}>
+    <${Modal} id="editor" class="full" title=${html`<${Name} text=${nameOf(saved.path)} />`} tools=${tools} onClose=${onClose} onKeyDown=${onKeyDown}>
       ${!isSignedIn && html`
         <div class="banner">
           <p class="problem" role="alert">Your session has ended. <a href="" target="_blank">Sign in in a new tab</a>, then save again.</p>

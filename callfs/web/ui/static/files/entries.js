@@ -4,6 +4,7 @@ import { dateText, shortDateText, sizeText } from "../common/format.js";
 import { useUpdate } from "../common/hooks.js";
 import { Icon } from "../common/icons.js";
 import { below } from "../common/menu.js";
+import { Name } from "../common/name.js";
 import { parentOf } from "../common/paths.js";
 import { personText } from "../common/people.js";
 import { html, useLayoutEffect, useRef } from "../common/preact.js";
@@ -24,10 +25,10 @@ const MAX_HEIGHT = 15_000_000;
 const Mark = ({ icon, text }) => html`<span class="mark" title=${text}><${Icon} name=${icon} /><span class="invisible">${text}</span></span>`;
 
 function Entry({ entry, isGrid, showsFolder, hasLink }) {
-  const place = showsFolder && html`<span class="place"><bdi dir="ltr">${parentOf(entry.path)}</bdi></span>`;
+  const place = showsFolder && html`<span class="place"><${Name} dir="ltr" text=${parentOf(entry.path)} /></span>`;
   const name = html`
     <span class="label" title=${entry.path}>
-      <bdi class="name">${entry.name}</bdi>
+      <${Name} class="name" text=${entry.name} />
       ${entry.is_shared && html`<${Mark} icon="people" text="shared" />`}
       ${hasLink && html`<${Mark} icon="link" text="has a link" />`}
       ${isPrivate(entry) && !entry.is_shared && !hasLink && html`<${Mark} icon="lock" text="private" />`}
@@ -40,7 +41,7 @@ function Entry({ entry, isGrid, showsFolder, hasLink }) {
   if (isGrid) return html`${tick}<${Thumbnail} entry=${entry} />${name}${place}${more}`;
   return html`
     ${tick}<${Thumbnail} entry=${entry} />${name}
-    <span class="owner" title=${personText(entry.owner)}>${personText(entry.owner)}</span>
+    <span class="owner" title=${personText(entry.owner)}><${Name} text=${personText(entry.owner)} /></span>
     <span class="size">${isFolder(entry) ? "" : sizeText(entry.size)}</span>
     <time datetime=${entry.mtime} title=${dateText(entry.mtime, true)}>${shortDateText(entry.mtime)}</time>
     ${more}

@@ -2,6 +2,7 @@
 
 import { Icon } from "../common/icons.js";
 import { MenuButton } from "../common/menu.js";
+import { Name } from "../common/name.js";
 import { html, useLayoutEffect, useRef } from "../common/preact.js";
 import { hrefOf, navigate } from "../common/router.js";
 import { notifyError } from "../common/toasts.js";
@@ -36,7 +37,7 @@ export function SearchScope({ folder, label, query: { search, here } }) {
       ${text}
     </button>
   `;
-  return html`${choice("Everywhere", false)}${choice(html`In <bdi>${label}</bdi>`, true)}`;
+  return html`${choice("Everywhere", false)}${choice(html`In <${Name} text=${label} />`, true)}`;
 }
 
 /** Lets an administrator add the private files in other users' homes to the recent files. */

@@ -4,6 +4,7 @@ import { get, urlOf } from "../common/api.js";
 import { confirm } from "../common/dialogs.js";
 import { countText, dateText, durationText, numberText, sizeText } from "../common/format.js";
 import { useLoad, useTitle } from "../common/hooks.js";
+import { Name } from "../common/name.js";
 import { isWithin, parentOf } from "../common/paths.js";
 import { html, useMemo, useState } from "../common/preact.js";
 import { hrefOf } from "../common/router.js";
@@ -100,7 +101,7 @@ function Row({ item, isInFolder, isSelected, onToggle, onRestore, onPurge, onTak
       <${FileIcon} entry=${item} />
       <div class="what">
         ${isFolder(item) ? html`<a href=${hrefOf(path, { version }, "trash")}>${text}</a>` : text}
-        <small>${isFolder(item) ? "Folder" : sizeText(size)}${isPrivate(item) && " (private)"}${!isInFolder && html` in <bdi>${parentOf(path)}</bdi>`}</small>
+        <small class="origin">${isFolder(item) ? "Folder" : sizeText(size)}${isPrivate(item) && " (private)"}${!isInFolder && html` in <${Name} dir="ltr" text=${parentOf(path)} />`}</small>
         ${item.stranded && html`<small>Your file from another member's private folder</small>`}
       </div>
       <div class="when">

@@ -5,6 +5,7 @@ import { Modal } from "../common/dialogs.js";
 import { numberText, sizeText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { Icon } from "../common/icons.js";
+import { Name } from "../common/name.js";
 import { nameOf } from "../common/paths.js";
 import { html, useLayoutEffect, useRef, useState } from "../common/preact.js";
 import { hrefOf, navigate, route } from "../common/router.js";
@@ -188,7 +189,7 @@ export function Viewer({ listing, query }) {
   }
   const classes = ["image", "video"].includes(kind) ? "full media" : "full";
   return html`
-    <${Modal} id="viewer" tabindex="-1" class=${classes} title=${nameOf(path)} tools=${tools} onClose=${close} onKeyDown=${onKeyDown}>
+    <${Modal} id="viewer" tabindex="-1" class=${classes} title=${html`<${Name} text=${nameOf(path)} />`} tools=${tools} onClose=${close} onKeyDown=${onKeyDown}>
       ${error && html`<div class="banner"><${Problem} error=${error} /></div>`}
       <div class="stage ${isFullSize ? "full-size" : ""}" tabindex=${isFullSize ? 0 : undefined} onDblClick=${toggleSize} ...${swipe}>
         <${Loaded} result=${{ data: entry, error: unlisted.error && !entry ? unlisted.error : undefined }}>${content}<//>
