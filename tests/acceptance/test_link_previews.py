@@ -67,7 +67,7 @@ def test_a_limited_link_shows_pictures_only_on_request(alice, nobody, album, nam
 
 def names_on(page):
     """Return the names of the entries on a gallery's page."""
-    return re.findall(r"<bdi>(.+?)</bdi></a>", page.partition("</header>")[2])
+    return re.findall(r"<bdi[^>]*>(.+?)</bdi></a>", page.partition("</header>")[2])
 
 
 def test_order(alice, nobody, home):

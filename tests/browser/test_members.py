@@ -134,8 +134,10 @@ def test_sharing_one_file(page, office, team):
 
     office.dana.write("/home/dana/plan.txt", b"")
     page.click("#files")
-    share(page, "plan.txt")
+    entry(page, "plan.txt").click()
+    button(dialog(page), "Share").click()
     grant(page, "fred")
+    expect(page.locator("#viewer")).to_have_count(0)
     page.wait_for_selector("text=shared that folder with fred")
     assert readers(office, "/home/dana/plan (shared)/plan.txt") == ["dana", "fred"]
 

@@ -16,7 +16,7 @@ from tests.support.images import photo
 from tests.support.pdfs import locked_pdf, pdf
 
 VIDEOS = Path(__file__).with_name("videos")
-"""Two seconds of a color and a tone from FFmpeg. The tracks are VP9 and Opus, except for the one in a file's name."""
+"""Two seconds of a color and a tone from FFmpeg, in VP9 and Opus unless the name gives another codec."""
 _HAS_PLAYED = "player => player.currentTime > 1"
 
 

@@ -22,7 +22,9 @@ def painted(page, selector, count):
 def assert_distinct(shown):
     for text, name in zip(shown, PHOTOS, strict=True):
         start, end = text.split("…")
-        assert start and name.startswith(start) and name.endswith(end) and len(end) >= len("3010.jpg")
+        assert (name[: len(start)], name[-len(end) :]) == (start, end)
+        assert start.startswith("I")
+        assert len(end) >= len("3010.jpg")
 
 
 def test_photos_in_the_file_manager(page, alice, home):
@@ -56,7 +58,8 @@ def test_the_viewer_follows_the_file_and_the_window(page, alice, home):
     page.set_viewport_size(PHONE)
     entry(page, emoji).click()
     (text,) = painted(page, "#viewer bdi", 1)
-    assert FAMILY in text and text.replace(FAMILY, "") == "…"
+    assert FAMILY in text
+    assert text.replace(FAMILY, "") == "…"
     page.keyboard.press("ArrowRight")
     wait_for(page, lambda: painted(page, "#viewer bdi", 1)[0].endswith("12.txt"))
     expect(page.locator("#viewer bdi")).to_have_css("direction", "rtl")

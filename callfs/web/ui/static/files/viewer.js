@@ -175,7 +175,7 @@ export function Viewer({ listing, query }) {
     <div class="actions">
       ${kind === "image" && html`<${Tool} icon="fullSize" label="Full size" aria-pressed=${isFullSize} onClick=${toggleSize} />`}
       ${may("write", entry) && text.data?.isText && html`<${Tool} icon="edit" label="Edit" onClick=${() => run(() => edit(path))} />`}
-      ${may("read", entry) && html`<${Tool} icon="people" label="Share" onClick=${() => share(entry)} />`}
+      ${may("read", entry) && html`<${Tool} icon="people" label="Share" onClick=${async () => (await share(entry)) && close()} />`}
       <a class="button tool" title="Download" href=${urlOf(path, { download: true }).href} download>
         <${Icon} name="download" /><span>Download</span>
       </a>

@@ -62,7 +62,8 @@ function Sharing({ entry, onMoved }) {
   `;
 }
 
+/** Show the dialog. Resolve to true if it has moved the entry. */
 export function share(entry) {
-  const content = (close) => html`<${Sharing} entry=${entry} onMoved=${close} />`;
+  const content = (close) => html`<${Sharing} entry=${entry} onMoved=${() => close(true)} />`;
   return showDialog(`Share ${entry.name || "all files"}`, content, { class: "two-column" });
 }
