@@ -232,6 +232,18 @@ $(TOOLS)/.installed: etc/dev/release-requirements.txt
 	$(TOOLS)/bin/pip install --quiet -r $<
 	@touch $@
 
+.PHONY: bundle lock-bundle test-bundle
+bundle: $(TOOLS)/.installed ## build the self-contained file for this architecture in dist/; needs micromamba
+	@etc/dev/require gcc libc6-dev:/usr/include/stdio.h binutils:objdump
+	$(TOOLS)/bin/python etc/bundle/build.py dist
+
+lock-bundle: ## update the locked interpreter and native libraries of the self-contained file
+	$(PYTHON) etc/bundle/runtime.py
+
+test-bundle: $(TOOLS)/.installed container-tools ## set up and upgrade that file in a Debian without Python; needs root
+	@etc/dev/require gcc libc6-dev:/usr/include/stdio.h binutils:objdump
+	etc/bundle/test $(DEV)/deb $(TOOLS)/bin/python
+
 .PHONY: light-wheel
 light-wheel: | $(VENV)/bin/python ## build the wheel with only the clients' requirements in dist/
 	@set -e; work=$$(mktemp -d); trap 'rm -rf "$$work"' EXIT; \

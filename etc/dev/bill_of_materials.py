@@ -12,7 +12,7 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -25,14 +25,11 @@ SCHEMA = SchemaVersion.V1_6
 Json = dict[str, Any]
 
 
-def describe_environment(venv: Path) -> Json:
-    """Return the bill of materials of the Python distributions in an unpacked virtual environment."""
-    # The link to the interpreter is relative, so it works only where the package is installed.
-    shutil.rmtree(venv / "bin")
-    subprocess.run(["/usr/bin/python3", "-m", "venv", "--without-pip", venv], check=True)
+def describe_environment(python: Path) -> Json:
+    """Return the bill of materials of the Python distributions that an interpreter can import."""
     options = ["--output-reproducible", "--spec-version", SCHEMA.to_version()]
     output = subprocess.check_output(
-        [sys.executable, "-m", "cyclonedx_py", "environment", *options, venv], cwd=venv
+        [sys.executable, "-m", "cyclonedx_py", "environment", *options, python], cwd=python.parent
     )
     document: Json = json.loads(output)
     return document
@@ -62,14 +59,10 @@ def shared_libraries(site_packages: Path) -> Iterator[Json]:
         yield {"type": "file", "bom-ref": name, "name": name, "hashes": [{"alg": "SHA-256", "content": digest}]}
 
 
-def describe_package(package: Path) -> Json:
-    """Return the bill of materials of a Debian package, with CallFS as its subject."""
-    with TemporaryDirectory() as root:
-        subprocess.run(["dpkg-deb", "--extract", package, root], check=True)
-        venv = Path(root, "usr/lib/callfs")
-        (site_packages,) = venv.glob("lib/*/site-packages")
-        document = describe_environment(venv)
-        bundled = [*web_libraries(site_packages), *shared_libraries(site_packages)]
+def describe(python: Path, site_packages: Path, others: Iterable[Json] = ()) -> Json:
+    """Return the bill of materials of an installation and some other components, with CallFS as its subject."""
+    document = describe_environment(python)
+    bundled = [*web_libraries(site_packages), *shared_libraries(site_packages), *others]
 
     (callfs,) = (each for each in document["components"] if each["name"] == "callfs")
     document["components"].remove(callfs)
@@ -83,14 +76,31 @@ def describe_package(package: Path) -> Json:
     return document
 
 
+def describe_package(package: Path) -> Json:
+    """Return the bill of materials of a Debian package."""
+    with TemporaryDirectory() as root:
+        subprocess.run(["dpkg-deb", "--extract", package, root], check=True)
+        venv = Path(root, "usr/lib/callfs")
+        (site_packages,) = venv.glob("lib/*/site-packages")
+        # The link to the interpreter is relative, so it works only where the package is installed.
+        shutil.rmtree(venv / "bin")
+        subprocess.run(["/usr/bin/python3", "-m", "venv", "--without-pip", venv], check=True)
+        return describe(venv / "bin/python3", site_packages)
+
+
+def write(document: Json, target: Path) -> None:
+    """Write a bill of materials, or exit if it is invalid."""
+    text = json.dumps(document, indent=2)
+    if error := JsonStrictValidator(SCHEMA).validate_str(text):
+        sys.exit(f"{target} would not be valid CycloneDX: {error}")
+    target.write_text(text + "\n")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("package", type=Path)
     package = parser.parse_args().package
-    text = json.dumps(describe_package(package), indent=2)
-    if error := JsonStrictValidator(SCHEMA).validate_str(text):
-        sys.exit(f"The bill of materials of {package} is not valid CycloneDX: {error}")
-    package.with_suffix(".cdx.json").write_text(text + "\n")
+    write(describe_package(package), package.with_suffix(".cdx.json"))
 
 
 if __name__ == "__main__":
