@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 
 import callfs
+from callfs.cli.setup.service import program, unit_files
 
 SCRIPTS = Path(callfs.__file__).resolve().parents[1] / "debian"
 COMMANDS = (
-    *("adduser", "userdel", "groupdel", "chown", "py3compile", "py3clean", "callfs"),
+    *("userdel", "groupdel", "py3compile", "py3clean", "python3"),
     *("systemctl", "deb-systemd-invoke"),
 )
 NOTE = """#!/bin/sh
@@ -34,6 +35,8 @@ class System:
         for name in COMMANDS:
             (root / "bin" / name).write_text(NOTE)
             (root / "bin" / name).chmod(0o755)
+        (root / "usr/lib/callfs").mkdir(parents=True)
+        (root / "usr/lib/callfs/bin").symlink_to(root / "bin")
         self.configuration.write_text("auth: {}")
 
     def run(self, script: str, *arguments: str) -> list[str]:
@@ -71,6 +74,14 @@ def test_purge(system: System) -> None:
         assert system.run("postrm", "purge") == []
         assert (system.data / "file").read_text() == "the only copy"
         assert not system.configuration.parent.exists()
+
+
+def test_purge_after_another_installation_took_over(system: System, tmp_path: Path) -> None:
+    unit = tmp_path / "etc/systemd/system/callfs.service"
+    unit.parent.mkdir(parents=True)
+    unit.write_bytes(unit_files.contents(program.running())[unit_files.DIRECTORY / unit.name])
+    assert system.run("postrm", "purge") == []
+    assert system.configuration.exists()
 
 
 def test_purge_without_data(system: System) -> None:

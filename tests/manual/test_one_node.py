@@ -23,7 +23,6 @@ def test_installation_from_source(new_machine):
     machine = new_machine()
     machine.run('cd "$SOURCE"')
     machine.run(block("install", "python3 -m venv"))
-    machine.run(block("install", "enable --now callfs\n"))
     machine.run("cd; echo content > report.pdf")
     add_user, _, first_steps = block("install", "callfs user add").partition("\n")
     machine.use_key(machine.run(add_user).strip())
@@ -34,9 +33,11 @@ def test_installation_from_source(new_machine):
     assert machine.run(inspect).count("/docs/report.pdf") == 2
     assert "owned by alice" in machine.run(block("troubleshooting", language="console"))
     machine.run("systemctl stop callfs")
-    machine.run(f"{{ {block('install', 'callfs server')} }} &")
-    machine.wait_ready()
-    assert machine.client().content("/docs/report.pdf") == b"content\n"
+    for command in block("install", "callfs server").splitlines():
+        machine.run(f"{{ {command}; }} &")
+        machine.wait_ready()
+        assert machine.client().content("/docs/report.pdf") == b"content\n"
+        machine.run("kill $(cat /var/lib/callfs/lock); wait")
 
 
 def test_the_units_with_new_interpreters(new_machine):

@@ -3,11 +3,13 @@
 
 - ``command``: the options, and the order of the work
 - ``options``: the given options, and their conflicts
+- ``service``: installs or upgrades the service, before all else
 - ``prompts``: asks on the terminal, and keeps the answers of a failed attempt
 - ``questions``: collects the answers from options, the terminal and the present state
 - ``checks``: checks the answers against this machine
 - ``settings``: computes the settings and the history policy for the answers, without I/O
 - ``installation``: reads the present state of the service, and edits its configuration
+- ``step``: one change of a plan
 - ``plan``: lists the changes, and applies them or rolls them back
 - ``listener``: examines the running node through its listener
 - ``data_disk``: opens the service's sandbox for data on a separate disk

@@ -14,9 +14,11 @@ from typing import Any, NoReturn
 
 import click
 
+from callfs import __version__
 from callfs.cli.files.failures import EXPECTED_ERRORS, FAILURE_STATUS, USAGE_ERRORS, USAGE_STATUS, UsageFailure
 from callfs.cli.options import config_option, config_path, exit_if_invalid
 from callfs.cli.quantities import Duration
+from callfs.cli.setup import systemd
 from callfs.cli.setup.checks import fetch_terms
 from callfs.cli.setup.data_disk import require_writable
 from callfs.cli.setup.installation import Installation, inspect
@@ -27,6 +29,7 @@ from callfs.cli.setup.plan import SIGNALS, Plan
 from callfs.cli.setup.prompts import Prompter
 from callfs.cli.setup.questions import Interview
 from callfs.cli.setup.restore.plan import RestorePlan
+from callfs.cli.setup.service.plan import ServicePlan
 from callfs.cli.setup.settings import ACME, FILES, SELF_SIGNED, Answers
 from callfs.cli.setup.summary import summary
 from callfs.cli.store_job import TERMINAL, format_error
@@ -131,6 +134,12 @@ _LOCK = "/run/callfs-setup.lock"
     help="With --restore: put the content that was in S3 on the disk, and use no bucket.",
 )
 @click.option(
+    "--install-only",
+    is_flag=True,
+    help="Install or upgrade the service, but do not configure it. A running service is restarted; a stopped one "
+    "is not started.",
+)
+@click.option(
     "-y",
     "--yes",
     is_flag=True,
@@ -139,12 +148,16 @@ _LOCK = "/run/callfs-setup.lock"
 @click.option("--dry-run", is_flag=True, help="Show the changes, but do not make them.")
 def setup(**given: Any) -> None:
     """
-    Set up the installed service for other people: HTTPS, the administrator's password and nightly backups.
+    Install the service, and set it up for other people: HTTPS, the administrator's password and nightly backups.
 
     Run the command as root. It asks for the answers that no option gives, and shows its changes before it makes
     them. It also restricts new users to their own and shared directories, keeps versions of overwritten files, and
     saves the administrator's login. Explicit sharing, protected history and encryption are off unless you choose
     them. If / has no retention period, it gets one of a week.
+
+    The self-contained file and a virtual environment first install the users, the directories, the systemd units
+    and /usr/local/bin/callfs. A newer version upgrades them and restarts the service; if that fails, the previous
+    file runs again. The units of the Debian package and hand-made units are never changed.
 
     Run it again to change an answer. Keys, data and other settings are kept, and encryption is never disabled. If
     the service does not start or the CA refuses, the previous configuration is restored.
@@ -200,6 +213,34 @@ def _set_up(options: Options) -> None:
         fcntl.flock(os.open(_LOCK, os.O_RDONLY | os.O_CREAT, 0o600), fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         raise CommandFailed("another 'callfs setup' is running; wait for it to finish") from None
+    service = ServicePlan(is_required=options.install_only)
+    if service.steps or options.install_only:
+        _install(service, options)
+    if options.install_only or (service.steps and options.dry_run):
+        return
+    try:
+        _configure(options)
+    except BaseException as error:
+        if service.steps:
+            error.add_note("The installation before that is complete. Run 'callfs setup' again to configure it.")
+        raise
+
+
+def _install(service: ServicePlan, options: Options) -> None:
+    _show([step.text for step in service.steps], service.warnings(), options.dry_run)
+    if options.dry_run:
+        if not options.install_only:
+            TERMINAL.say("The answers are checked, and the other changes are shown, after this installation.")
+        return
+    if service.steps:
+        _confirm(None, options.yes)
+        service.apply()
+        TERMINAL.say(f"Installed CallFS {__version__}.")
+    if options.install_only and not systemd.read_unit(systemd.SERVICE).is_running:
+        TERMINAL.say("The service is stopped. To start it, run 'systemctl enable --now callfs'.")
+
+
+def _configure(options: Options) -> None:
     installation, prompter = inspect(config_path()), Prompter(options.yes, options.dry_run)
     if installation.is_cluster:
         options.check_for_cluster()

@@ -72,6 +72,7 @@ class Options:
     snapshot: str | None
     allow_damage: bool
     bucket_lost: bool
+    install_only: bool
     yes: bool
     dry_run: bool
 
@@ -83,17 +84,24 @@ class Options:
         for name in _FOR_RESTORE:
             if self._is_given(name) and self.restore is None:
                 raise UsageFailure(f"--{name} requires --restore")
+        if self.install_only and (refused := self._given_except("install_only", "yes", "dry_run")):
+            raise UsageFailure(f"--install-only configures nothing; omit it, or omit {', '.join(refused)}")
         self.implied_certificate()
 
     def check_for_cluster(self) -> None:
         """Raise :class:`CommandFailed` for an option that does not concern the backups."""
-        given = [each.name for each in fields(self) if self._is_given(each.name)]
-        given += [f"no_{name}" for name in ("sftp", "s3") if getattr(self, name) is False]
-        if refused := [f"--{name.replace('_', '-')}" for name in given if name not in _FOR_CLUSTERS]:
+        if refused := self._given_except(*_FOR_CLUSTERS):
             raise CommandFailed(
                 f"this node is part of a cluster, where the setup manages only the backups; omit "
                 f"{', '.join(refused)}, and see the manual's pages on clusters"
             )
+
+    def _given_except(self, *allowed: str) -> list[str]:
+        given = [each.name for each in fields(self) if self._is_given(each.name)]
+        given += [f"no_{name}" for name in ("sftp", "s3") if getattr(self, name) is False]
+        if self.protect_history_for == 0:
+            given.append("protect_history_for")
+        return [f"--{name.replace('_', '-')}" for name in given if name not in allowed]
 
     def _is_given(self, option: str) -> bool:
         return getattr(self, option.replace("-", "_")) not in (None, False)

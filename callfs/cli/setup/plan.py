@@ -14,7 +14,6 @@ import stat
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -37,6 +36,7 @@ from callfs.cli.setup.listener import VERIFIABLE_KEYS, is_in_effect
 from callfs.cli.setup.logins import LoginStore, login_stores
 from callfs.cli.setup.questions import is_good_self_signed
 from callfs.cli.setup.settings import SELF_SIGNED, Answers, changed_history, changed_settings
+from callfs.cli.setup.step import Step
 from callfs.cli.setup.systemd import BACKUP, DROP_IN, SERVICE, TIMER, systemctl
 from callfs.client import CallFSError
 from callfs.config.environment import PREFIX
@@ -64,14 +64,6 @@ _SELF_SIGNED_DAYS = 825
 """The longest validity that Apple's devices accept."""
 _READY_SECONDS, _CERTIFICATE_SECONDS, _FIRST_BACKUP_SECONDS = 60, 300, 60
 _RELOAD_SECONDS = 5
-
-
-@dataclass(frozen=True)
-class Step:
-    """One change. ``text`` describes it in the imperative."""
-
-    text: str
-    run: Callable[[], object]
 
 
 class Plan:
@@ -469,7 +461,7 @@ class Plan:
             variables["BACKUP_SCOPE"] = "--cluster"
             optional.add("BACKUP_SCOPE")
         if optional.intersection(variables).difference(present):
-            raise CommandFailed(f"{BACKUP} is from an older version; copy the units from etc/systemd again")
+            raise CommandFailed(f"{BACKUP} is from an older version; {systemd.REPLACE_UNITS}")
         repository = answers.repository.directory if answers.repository else None
         content = systemd.drop_in_text(variables, directories, repository).encode()
         # An earlier run may have been interrupted before systemd had read the file.

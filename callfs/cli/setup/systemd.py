@@ -21,6 +21,7 @@ FAILURE_DROP_INS = {
     "BACKUP_CONFIG": Path("/etc/systemd/system/callfs-backup-failed.service.d/setup.conf"),
 }
 """The drop-in files of the units that report failures, by the variable that names their configuration."""
+REPLACE_UNITS = "delete the hand-made units of CallFS in /etc/systemd/system, and 'callfs setup' installs new ones"
 
 _TIMEOUT_SECONDS = 120.0
 _PROPERTIES = (
@@ -62,21 +63,14 @@ def read_unit(name: str) -> Unit:
 
     :raises CommandFailed: systemd is not running, or the unit is not installed.
     """
-    try:
-        lines = [line.partition("=") for line in systemctl("show", f"--property={_PROPERTIES}", name).splitlines()]
-    except (CommandFailed, FileNotFoundError):
-        lines = []
-    found = {key: value for key, _, value in lines}
-    if "LoadState" not in found:  # in a chroot, systemctl succeeds without doing anything
-        raise CommandFailed(_NO_SYSTEMD)
-    if found["LoadState"] != "loaded":
-        raise CommandFailed(
-            f"systemd cannot load {name} ({found['LoadState']}). Install the package, or copy the units from "
-            "etc/systemd as the installation guide describes"
-        )
+    lines = _properties(name)
+    found = dict(lines)
+    if (state := found["LoadState"]) != "loaded":
+        advice = REPLACE_UNITS if state == "not-found" else f"see 'systemctl status {name}'"
+        raise CommandFailed(f"systemd cannot load {name} ({state}); {advice}")
     words = (bare or _unescape(quoted) for quoted, bare in _WORD.findall(found.get("Environment", "")))
     environment = {key: value for key, _, value in (word.partition("=") for word in words)}
-    for key, _, value in lines:
+    for key, value in lines:
         if key == "EnvironmentFiles" and value:
             environment |= _read_environment_file(Path(value.rpartition(" (")[0]))
     option = re.search(r" (?:-c|--config)[ =](\S+)", found.get("ExecStart", ""))
@@ -89,6 +83,26 @@ def read_unit(name: str) -> Unit:
         config_file=Path(option[1]) if option else SYSTEM_FILE,
         environment=environment,
     )
+
+
+def is_installed(name: str) -> bool:
+    """
+    Return whether systemd knows a unit.
+
+    :raises CommandFailed: systemd is not running.
+    """
+    return ("LoadState", "not-found") not in _properties(name)
+
+
+def _properties(name: str) -> list[tuple[str, str]]:
+    try:
+        lines = systemctl("show", f"--property={_PROPERTIES}", name).splitlines()
+    except (CommandFailed, FileNotFoundError):
+        lines = []
+    properties = [line.partition("=")[::2] for line in lines]
+    if "LoadState" not in dict(properties):  # in a chroot, systemctl succeeds without doing anything
+        raise CommandFailed(_NO_SYSTEMD)
+    return properties
 
 
 def _read_environment_file(path: Path) -> dict[str, str]:

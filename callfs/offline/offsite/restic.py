@@ -75,7 +75,7 @@ class Restic:
     ) -> None:
         program = shutil.which("restic")
         if program is None:
-            raise CommandFailed("off-site backups need restic; install it with 'apt install restic'")
+            raise CommandFailed("off-site backups need restic; install it with 'apt install restic' or the like")
         self.repository = repository
         self.inherited: tuple[int, ...] = ()
         self.has_skipped_damage = False

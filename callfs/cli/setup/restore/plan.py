@@ -21,13 +21,14 @@ from callfs.cli.setup.backups import Retention, adopt, adopt_backups, disk_warni
 from callfs.cli.setup.installation import Installation
 from callfs.cli.setup.notifications import HEARTBEAT, URLS
 from callfs.cli.setup.options import Options
-from callfs.cli.setup.plan import Step, write_drop_in
+from callfs.cli.setup.plan import write_drop_in
 from callfs.cli.setup.prompts import Prompter
 from callfs.cli.setup.questions import Interview
 from callfs.cli.setup.restore.configuration import RestoredConfiguration
 from callfs.cli.setup.restore.source import Source
 from callfs.cli.setup.restore.target import Target
 from callfs.cli.setup.settings import Answers
+from callfs.cli.setup.step import Step
 from callfs.offline.generation import CLUSTER, generations, history
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.offline.saved_secrets import add_secrets

@@ -1,0 +1,68 @@
+"""
+The units as ``callfs setup`` installs them.
+
+The first line of each names the program and has a checksum of the rest. The setup replaces only such a file, so it
+never discards a unit that somebody has written or edited.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+from pathlib import Path
+
+from callfs.cli.setup import systemd
+from callfs.cli.setup.service.program import Program
+
+DIRECTORY = Path("/etc/systemd/system")
+
+_SOURCES = Path(__file__).with_name("units")
+_PACKAGE_COMMANDS = "/usr/lib/callfs/bin/"
+_HEADING = re.compile(rb"# Installed by 'callfs setup' \(\S+, checksum (\w+)\)\.\n")
+
+
+def contents(program: Program) -> dict[Path, bytes]:
+    """Return the content of each unit file for a program. Masked units are left out."""
+    files = {}
+    for path in _paths():
+        text = (_SOURCES / path.name).read_text().replace(_PACKAGE_COMMANDS, f"{program.commands}/")
+        body = re.sub(r"(?m)^Documentation=.*\n", "", text).encode()  # only the package has those files
+        heading = f"# Installed by 'callfs setup' ({program.name}, checksum {_checksum(body)}).\n"
+        files[path] = heading.encode() + body
+    return files
+
+
+def foreign_units() -> str | None:
+    """
+    Return why the setup must leave the units alone, and how to change that.
+
+    :return: ``None`` if they are its own or absent.
+    :raises CommandFailed: systemd is not running.
+    """
+    is_known = systemd.is_installed(systemd.SERVICE)
+    if edited := [str(each) for each in _paths() if each.exists() and not _is_unchanged(each.read_bytes())]:
+        return (
+            f"these units were written or edited by hand: {', '.join(edited)}. Move your own settings to drop-in "
+            "files with 'systemctl edit', stop the service, delete those units, and run 'systemctl daemon-reload'"
+        )
+    if is_known and not os.path.lexists(DIRECTORY / systemd.SERVICE):
+        return (
+            "the service belongs to a package. Upgrade that package, or remove it with 'apt-get remove callfs'; "
+            "never purge it, because that deletes the configuration"
+        )
+    return None
+
+
+def _paths() -> list[Path]:
+    paths = (DIRECTORY / each.name for each in sorted(_SOURCES.iterdir()))
+    return [each for each in paths if each.resolve() != Path(os.devnull)]
+
+
+def _is_unchanged(content: bytes) -> bool:
+    heading = _HEADING.match(content)
+    return heading is not None and heading[1].decode() == _checksum(content[heading.end() :])
+
+
+def _checksum(body: bytes) -> str:
+    return hashlib.sha256(body).hexdigest()[:16]

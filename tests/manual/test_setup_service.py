@@ -1,0 +1,105 @@
+"""``callfs setup`` installs and upgrades the service. ``make test-bundle`` repeats this under the real systemd."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.manual.test_setup import SELF_SIGNED, fail, on_first
+from tests.support.machine import CONFIG
+from tests.support.manual import block
+
+pytestmark = pytest.mark.timeout(300)
+
+STATE = "ls -A /etc/systemd/system /usr/local/bin /var/lib /etc"
+UNIT = "/etc/systemd/system/callfs.service"
+
+
+def create_venv(machine, prefix):
+    machine.run(f"python3 -m venv {prefix}; {prefix}/bin/pip install .")
+    return f"{prefix}/bin/callfs"
+
+
+def create_tree(machine, name):
+    """Return the command of a tree like the one that a self-contained file unpacks."""
+    command = create_venv(machine, f"/opt/callfs/{name}")
+    machine.write(f"/opt/callfs/{name}/callfs.cdx.json", "{}")
+    return command
+
+
+def running_tree(machine):
+    return machine.run("tr '\\0' '\\n' < /proc/$(cat /var/lib/callfs/lock)/cmdline").split("/")[3]
+
+
+@pytest.fixture
+def bare(new_machine):
+    machine = new_machine(fresh=True)
+    machine.write("/run/password", "correct horse battery\n")
+    machine.run("for user in callfs callfs-sync; do ! id $user || userdel $user; done; rm -rf /var/lib/callfs-sync")
+    return machine
+
+
+def test_refusals_change_nothing(bare):
+    callfs = create_venv(bare, "/opt/venv")
+    module = bare.run("echo /opt/venv/lib/*/site-packages/callfs/tap.py").strip()
+    before, install = bare.run(STATE), f"{callfs} setup --install-only --yes"
+    assert "Create the system user callfs" in bare.run(f"{callfs} setup --dry-run")
+    fail(bare, f"{callfs} setup", 2, "specify --yes")
+    fail(bare, f"{install} --no-sftp", 2, "omit --no-sftp")
+    for change, undo, message in (
+        ("chmod o+w /opt", "chmod o-w /opt", "users other than root can change /opt,"),
+        (f"chown nobody {module}", f"chown root {module}", f"can change {module}"),
+        (f"chown :users {module}; chmod g+w {module}", f"chmod g-w {module}", f"can change {module}"),
+        (f"chmod o-r {module}", f"chmod o+r {module}", f"cannot read {module}"),
+        (f"echo '[Service]' > {UNIT}", f"rm {UNIT}", f"edited by hand: {UNIT}"),
+        ("touch /usr/local/bin/callfs", "rm /usr/local/bin/callfs", "is in the way"),
+    ):
+        bare.run(change)
+        fail(bare, install, 1, message)
+        bare.run(undo)
+    fail(bare, f"{create_venv(bare, '$HOME/venv')} setup --yes", 1, "because it is in /home")
+    assert bare.run(STATE) == before
+
+
+def test_the_package_is_left_alone(machine):
+    fail(machine, "callfs setup --install-only --yes", 1, "belongs to a package")
+    fail(machine, f"{create_tree(machine, '1-a')} setup --yes", 1, "belongs to a package")
+    assert not machine.path(UNIT).exists()
+
+
+def test_from_one_command_to_removal(bare):
+    first, second, third = (create_tree(bare, name) for name in ("1-a", "2-b", "3-c"))
+    bare.run("mv /opt/callfs/[23]-* /opt; ln -s /dev/null /etc/systemd/system/callfs.socket")
+    bare.run(f"(umask 077; {SELF_SIGNED.replace('callfs', first, 1)} --backup-dir /srv/backups)")
+    bare.run("hash -r; echo content > file; callfs put file /file; callfs backup --verify /srv/backups")
+    modes = bare.run(f"stat -c '%a %U %G' {CONFIG} /etc/callfs /var/lib/callfs{{,-sync}} {UNIT}").splitlines()
+    assert modes == [
+        "640 root callfs",
+        "750 root callfs",
+        "750 callfs callfs",
+        "700 callfs-sync callfs-sync",
+        "644 root root",
+    ]
+    assert bare.run("readlink /etc/systemd/system/callfs.socket") == "/dev/null\n"
+    configuration = bare.read(CONFIG)
+
+    bare.run("mv /opt/2-b /opt/callfs")
+    broken = on_first(bare, "restart", "exit 1")
+    fail(bare, f"{broken} {second} setup --yes", 1, "The previous installation is running again")
+    assert (running_tree(bare), bare.run("readlink /opt/callfs/current")) == ("1-a", "1-a\n")
+    assert "(1-a, " in bare.read(UNIT)
+
+    killed = on_first(bare, "daemon-reload", "kill -KILL $PPID; exit")
+    assert bare.attempt(f"{killed} {second} setup --yes")
+    assert running_tree(bare) == "1-a"
+    assert "Restart the service" in bare.run(f"{second} setup --install-only --yes")
+    assert running_tree(bare) == "2-b"
+
+    bare.run(f"mv /opt/3-c /opt/callfs; {third} setup --yes")
+    assert running_tree(bare) == "3-c"
+    assert bare.run("ls -A /opt/callfs").split() == ["2-b", "3-c", "current", "previous"]
+    assert (bare.read(CONFIG), bare.run("callfs cat /file")) == (configuration, "content\n")
+    assert "Nothing to change" in bare.run("callfs setup --install-only")
+
+    bare.run(block("install", "rm -r"))
+    assert bare.run("find /etc/systemd /opt /usr/local/bin -name 'callfs*'") == ""
+    assert bare.read(CONFIG) == configuration
