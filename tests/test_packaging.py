@@ -87,7 +87,7 @@ def in_source(folders: Iterable[str]) -> set[str]:
     """Every file in these folders of the source that isn't made by a tool."""
     found = set()
     for folder in folders:
-        for path, subfolders, names in os.walk(SOURCE / folder):
+        for path, subfolders, names in os.walk(SOURCE / folder, followlinks=True):
             ignored = NOT_SOURCE(path, [*subfolders, *names])
             subfolders[:] = set(subfolders) - ignored
             found |= {str((Path(path) / name).relative_to(SOURCE)) for name in set(names) - ignored}

@@ -35,7 +35,8 @@ def bundle_file() -> str | None:
     """
     file, directory = locations()
     paths = sorted(Path(directory).glob(_HASHED_NAME)) if directory else []
-    if not paths and os.environ.get("SSL_CERT_FILE"):
+    # The self-contained file sets both variables to the system's file, which is then as complete as without them.
+    if not paths and os.environ.get("SSL_CERT_FILE") not in ("", None, os.environ.get("DEFAULT_SSL_CERT_FILE")):
         # The variable may name only a bucket's private CA. Up to 0.5.0, alerts reached public services anyway.
         from requests.utils import DEFAULT_CA_BUNDLE_PATH
 

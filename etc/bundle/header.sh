@@ -26,7 +26,7 @@ unpack() {
     done
     if ! errors=$(tail -n +@LINE@ "$1" | tar -xzf - --no-same-owner -C "$new" 2>&1); then
         tail -n +@LINE@ "$1" | gzip -t 2>/dev/null || fail "$1 is damaged; download it again"
-        fail "cannot unpack @MEGABYTES@ MB into $parent: $(echo "$errors" | head -n 1)"
+        fail "cannot unpack into $parent, which needs @MEGABYTES@ MB of free space: $(echo "$errors" | head -n 1)"
     fi
     "$new/bin/python3" -IS -c 'import os; assert int(os.confstr("CS_GNU_LIBC_VERSION").split(".")[1]) >= @GLIBC@' \
         2>/dev/null || fail "this file needs glibc 2.@GLIBC@ or later, and a file system that allows programs in $parent"

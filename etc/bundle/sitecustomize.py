@@ -13,3 +13,5 @@ _SYSTEM_FILES = (
 if "SSL_CERT_FILE" not in os.environ:
     _own_file = os.path.join(os.path.dirname(__file__), "certifi", "cacert.pem")
     os.environ["SSL_CERT_FILE"] = next(filter(os.path.exists, _SYSTEM_FILES), _own_file)
+    os.environ["DEFAULT_SSL_CERT_FILE"] = os.environ["SSL_CERT_FILE"]  # for callfs.runtime.trust_store
+os.environ.setdefault("SSL_CERT_DIR", "/etc/ssl/certs")

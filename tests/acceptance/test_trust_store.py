@@ -84,6 +84,8 @@ def test_a_file_with_one_private_ca_does_not_cut_off_public_services(tmp_path, m
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "own.pem"))
     monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
     assert "ISRG Root" in str(ssl.create_default_context(cafile=bundle_file()).get_ca_certs())
+    monkeypatch.setenv("DEFAULT_SSL_CERT_FILE", str(tmp_path / "own.pem"))  # as in the self-contained file
+    assert "ISRG Root" not in str(ssl.create_default_context(cafile=bundle_file()).get_ca_certs())
 
 
 def test_acme_still_trusts_the_bundle_of_requests(tmp_path, monkeypatch):

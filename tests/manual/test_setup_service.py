@@ -11,6 +11,7 @@ from tests.support.manual import block
 pytestmark = pytest.mark.timeout(300)
 
 STATE = "ls -A /etc/systemd/system /usr/local/bin /var/lib /etc"
+KILL = "kill -KILL $PPID; exit"
 UNIT = "/etc/systemd/system/callfs.service"
 
 
@@ -60,10 +61,19 @@ def test_refusals_change_nothing(bare):
     assert bare.run(STATE) == before
 
 
-def test_the_package_is_left_alone(machine):
+def test_replacing_the_package(machine):
+    callfs, configuration = create_tree(machine, "1-a"), machine.read(CONFIG)
     fail(machine, "callfs setup --install-only --yes", 1, "belongs to a package")
-    fail(machine, f"{create_tree(machine, '1-a')} setup --yes", 1, "belongs to a package")
+    fail(machine, f"{callfs} setup --yes", 1, "belongs to a package")
     assert not machine.path(UNIT).exists()
+
+    wants = "/etc/systemd/system/timers.target.wants"
+    machine.run(f"mkdir -p {wants}; ln -s /lib/systemd/system/callfs-backup.timer {wants}")
+    machine.run("rm /lib/systemd/system/callfs*")
+    machine.write("/var/lib/dpkg/info/callfs.postrm", f"rm {CONFIG}\n")
+    machine.run(f"{on_first(machine, 'start', 'echo $2 > /run/started; exit')} {callfs} setup --install-only --yes")
+    assert (machine.read(CONFIG), machine.read("/run/started")) == (configuration, "callfs-backup.timer\n")
+    assert not machine.path("/var/lib/dpkg/info/callfs.postrm").exists()
 
 
 def test_from_one_command_to_removal(bare):
@@ -83,15 +93,16 @@ def test_from_one_command_to_removal(bare):
     configuration = bare.read(CONFIG)
 
     bare.run("mv /opt/2-b /opt/callfs")
+    assert bare.attempt(f"{on_first(bare, 'daemon-reload', KILL)} {second} setup --yes")
     broken = on_first(bare, "restart", "exit 1")
     fail(bare, f"{broken} {second} setup --yes", 1, "The previous installation is running again")
     assert (running_tree(bare), bare.run("readlink /opt/callfs/current")) == ("1-a", "1-a\n")
     assert "(1-a, " in bare.read(UNIT)
 
-    killed = on_first(bare, "daemon-reload", "kill -KILL $PPID; exit")
-    assert bare.attempt(f"{killed} {second} setup --yes")
+    assert bare.attempt(f"{on_first(bare, 'daemon-reload', KILL)} {second} setup --yes")
     assert running_tree(bare) == "1-a"
     assert "Restart the service" in bare.run(f"{second} setup --install-only --yes")
+    fail(bare, f"{first} setup --yes", 1, "the newer 2-b is installed")
     assert running_tree(bare) == "2-b"
 
     bare.run(f"mv /opt/3-c /opt/callfs; {third} setup --yes")
@@ -101,5 +112,6 @@ def test_from_one_command_to_removal(bare):
     assert "Nothing to change" in bare.run("callfs setup --install-only")
 
     bare.run(block("install", "rm -r"))
-    assert bare.run("find /etc/systemd /opt /usr/local/bin -name 'callfs*'") == ""
+    assert bare.run("find /etc/systemd /opt /usr/local/bin -name 'callfs*' ! -name '*.d'") == ""
+    assert "/srv/backups" in bare.read("/etc/systemd/system/callfs-backup.service.d/setup.conf")
     assert bare.read(CONFIG) == configuration

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess  # nosec B404
 from collections.abc import Iterable, Mapping, Sequence
@@ -68,7 +69,9 @@ def read_unit(name: str) -> Unit:
     if (state := found["LoadState"]) != "loaded":
         advice = REPLACE_UNITS if state == "not-found" else f"see 'systemctl status {name}'"
         raise CommandFailed(f"systemd cannot load {name} ({state}); {advice}")
-    words = (bare or _unescape(quoted) for quoted, bare in _WORD.findall(found.get("Environment", "")))
+    words = [bare or _unescape(quoted) for quoted, bare in _WORD.findall(found.get("Environment", ""))]
+    if "[unprintable]" in found.get("Environment", "").split():  # older versions show this for a value with spaces
+        words = _environment_from_bus(name)
     environment = {key: value for key, _, value in (word.partition("=") for word in words)}
     for key, value in lines:
         if key == "EnvironmentFiles" and value:
@@ -103,6 +106,19 @@ def _properties(name: str) -> list[tuple[str, str]]:
     if "LoadState" not in dict(properties):  # in a chroot, systemctl succeeds without doing anything
         raise CommandFailed(_NO_SYSTEMD)
     return properties
+
+
+def _environment_from_bus(name: str) -> list[str]:
+    path = "/org/freedesktop/systemd1/unit/" + re.sub(r"[^a-z]", lambda match: f"_{ord(match[0]):02x}", name)
+    command = ["busctl", "get-property", "org.freedesktop.systemd1", path, "org.freedesktop.systemd1.Service"]
+    try:
+        done = _run([*command, "Environment"], _TIMEOUT_SECONDS)
+        done.check_returncode()
+    except (OSError, subprocess.SubprocessError) as error:
+        raise CommandFailed(f"cannot read the environment of {name}: {error}") from None
+    # The strings have the escapes of C, with an octal one for each byte outside ASCII.
+    strings = (quoted for quoted, _ in _WORD.findall(done.stdout) if quoted)
+    return [os.fsdecode(each.encode().decode("unicode_escape").encode("latin-1")) for each in strings]
 
 
 def _read_environment_file(path: Path) -> dict[str, str]:

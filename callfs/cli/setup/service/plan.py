@@ -7,26 +7,25 @@ restarted. If that fails, it returns to the previous units and links. A stopped 
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess  # nosec B404
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
 from callfs.cli.setup import systemd
-from callfs.cli.setup.service import program, system_files, unit_files
+from callfs.cli.setup.service import journal, program, system_files, unit_files
+from callfs.cli.setup.service.journal import Entry, Journal
 from callfs.cli.setup.service.program import CURRENT, PREVIOUS
 from callfs.cli.setup.step import Step
 from callfs.cli.setup.systemd import BACKUP, SERVICE, StillRunning, systemctl
 from callfs.offline.reporting import CommandFailed
-from callfs.runtime.durable_files import replace_durably, sync_path
 
 COMMAND = Path("/usr/local/bin/callfs")
 
-_UNFINISHED = Path("/run/callfs-setup.installing")
-"""Exists while systemd may run other units or another program than those on disk. A reboot removes it."""
+_PURGE_SCRIPT = Path("/var/lib/dpkg/info/callfs.postrm")
+"""It remains after the package is removed. Up to 0.5.0, it deletes the configuration of any installation."""
 
 
 class ServicePlan:
@@ -41,22 +40,29 @@ class ServicePlan:
 
     def __init__(self, is_required: bool) -> None:
         self._program = program.running()
-        self._undo: list[Callable[[], object]] = []
-        self._is_running = False
+        self._journal = Journal(self._program.name)
         self.steps: list[Step] = []
         if (reason := unit_files.foreign_units()) is not None:
             if is_required or self._program.tree is not None:
                 raise CommandFailed(f"cannot install this program, because {reason}")
             return
-        self._is_running = systemd.is_installed(SERVICE) and systemd.read_unit(SERVICE).is_running
+        installed = unit_files.installed_name()
+        if installed is not None and program.is_older(self._program.name, installed):
+            raise CommandFailed(
+                f"this is CallFS {self._program.name}, but the newer {installed} is installed; run {COMMAND} "
+                "instead. For a downgrade, first remove the installation as the manual describes"
+            )
+        self._is_new = installed is None
         switch = list(self._switch_steps())
-        if switch or _UNFINISHED.exists():
+        if switch or self._journal.is_unfinished:
             program.require_usable(self._program)
-            if self._is_running:
+            if not self._is_new and systemd.read_unit(SERVICE).is_running:
                 switch.append(Step("Restart the service, and interrupt a running backup", self._restart))
             else:
                 switch.append(Step("Make systemd read the units", self._load))
-        self.steps = [*system_files.steps(), *switch, *(self._cleanup_steps() if switch else ())]
+        self.steps = [*self._takeover_steps(), *system_files.steps(), *switch]
+        if switch:
+            self.steps += self._cleanup_steps()
 
     def warnings(self) -> Iterator[str]:
         """Yield the consequences that cannot be undone."""
@@ -88,13 +94,20 @@ class ServicePlan:
             old = self._replaced_tree
             text = f"Switch {CURRENT} from {old.name} to {tree.name}" if old else f"Link {CURRENT} to {tree.name}"
             yield Step(text, partial(self._switch_tree, tree, old))
-        units = {path: new for path, new in unit_files.contents(self._program).items() if _content_of(path) != new}
-        if units:
+        units = {path: Entry(content) for path, content in unit_files.contents(self._program).items()}
+        if units := {path: new for path, new in units.items() if journal.read(path) != new}:
             yield Step(f"Write {len(units)} units to {unit_files.DIRECTORY}", partial(self._write_units, units))
-        if command != COMMAND and _target_of(COMMAND) != command:
-            if os.path.lexists(COMMAND) and not COMMAND.is_symlink():
+        present, link = journal.read(COMMAND), Entry(target=str(command))
+        if command != COMMAND and present != link:
+            if present.content is not None:
                 raise CommandFailed(f"{COMMAND} is in the way of the link to this program; move it elsewhere")
-            yield Step(f"Link {COMMAND} to {command}", partial(self._link, COMMAND, command))
+            yield Step(f"Link {COMMAND} to {command}", partial(self._journal.replace, COMMAND, link))
+
+    def _takeover_steps(self) -> Iterator[Step]:
+        script = journal.read(_PURGE_SCRIPT).content
+        if script is not None and b"Installed by 'callfs setup'" not in script:
+            text = f"Delete {_PURGE_SCRIPT}, so that a purge of the removed package keeps the configuration"
+            yield Step(text, _PURGE_SCRIPT.unlink)
 
     def _cleanup_steps(self) -> Iterator[Step]:
         if self._program.tree is not None:
@@ -105,28 +118,22 @@ class ServicePlan:
         if restorecon := shutil.which("restorecon"):  # SELinux lets systemd start only programs with their label
             _run([restorecon, "-R", str(tree)])
         if old is not None:
-            self._link(PREVIOUS, Path(old.name))
-        self._link(CURRENT, Path(tree.name))
+            self._journal.replace(PREVIOUS, Entry(target=old.name))
+        self._journal.replace(CURRENT, Entry(target=tree.name))
 
-    def _link(self, link: Path, target: Path) -> None:
-        _UNFINISHED.touch()
-        old = _target_of(link)
-        self._undo.append(link.unlink if old is None else partial(_replace_link, link, old))
-        _replace_link(link, target)
-
-    def _write_units(self, units: dict[Path, bytes]) -> None:
+    def _write_units(self, units: dict[Path, Entry]) -> None:
         if self._program.tree is None:  # the service cannot write Twisted's plugin cache
             _run([str(self._program.commands / "twistd"), "--help"])
-        _UNFINISHED.touch()
-        for path, content in units.items():
-            old = _content_of(path)
-            self._undo.append(path.unlink if old is None else partial(replace_durably, path, old, 0o644))
-            replace_durably(path, content, 0o644)
+        for path, entry in units.items():
+            self._journal.replace(path, entry)
 
     def _load(self) -> None:
         systemctl("daemon-reload")
         systemctl("try-restart", "callfs-sync@*.service")
-        _UNFINISHED.unlink(missing_ok=True)
+        if self._is_new:  # removing an earlier installation has stopped these, but they are still enabled
+            for link in sorted(unit_files.DIRECTORY.glob("*.wants/callfs-*")):
+                systemctl("start", link.name)
+        self._journal.finish()
 
     def _restart(self) -> None:
         started_at = time.time()
@@ -135,13 +142,13 @@ class ServicePlan:
         try:
             systemctl("restart", SERVICE)
         except StillRunning:
-            self._load()
+            self._journal.keep_changes()  # it may be migrating the store
             raise CommandFailed("the service is still starting; 'systemctl status callfs' says why") from None
         except CommandFailed:
             failure = CommandFailed(f"the service did not start with CallFS {self._program.name}")
             for line in systemd.recent_log(SERVICE, started_at):
                 failure.add_note(f"  {line}")
-            if self._undo:
+            if self._journal.can_undo:
                 failure.add_note(self._roll_back())
             raise failure from None
         self._load()
@@ -149,30 +156,13 @@ class ServicePlan:
     def _roll_back(self) -> str:
         """Restore the previous units and links, and return a sentence on the result."""
         try:
-            for action in reversed(self._undo):
-                action()
+            self._journal.undo()
             systemctl("daemon-reload")
             systemctl("restart", SERVICE)
         except (CommandFailed, OSError) as error:
             return f"The return to the previous installation failed too: {error}. See 'journalctl -u callfs'."
-        _UNFINISHED.unlink(missing_ok=True)
+        self._journal.finish()
         return "The previous installation is running again."
-
-
-def _content_of(path: Path) -> bytes | None:
-    return path.read_bytes() if path.exists() else None
-
-
-def _target_of(link: Path) -> Path | None:
-    return link.readlink() if link.is_symlink() else None
-
-
-def _replace_link(link: Path, target: Path) -> None:
-    new = link.with_name(f".{link.name}.new")
-    new.unlink(missing_ok=True)
-    new.symlink_to(target)
-    new.replace(link)
-    sync_path(link.parent)
 
 
 def _run(command: list[str]) -> None:

@@ -50,6 +50,16 @@ def running() -> Program:
     return Program(callfs.__version__, Path(sysconfig.get_path("scripts")), None)
 
 
+def is_older(name: str, other: str) -> bool:
+    """Return whether the name of a program has an earlier version than another."""
+
+    def order(text: str) -> tuple[list[int], bool]:
+        release, development, _ = re.split(r"[-+]", text)[0].partition(".dev")
+        return [int(each) for each in re.findall(r"\d+", release)], not development
+
+    return order(name) < order(other)
+
+
 def require_usable(program: Program) -> None:
     """Raise :class:`CommandFailed` unless the service can run this program, and only root can change it."""
     commands = program.commands if program.tree is None else program.tree / "bin"

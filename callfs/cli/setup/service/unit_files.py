@@ -19,7 +19,7 @@ DIRECTORY = Path("/etc/systemd/system")
 
 _SOURCES = Path(__file__).with_name("units")
 _PACKAGE_COMMANDS = "/usr/lib/callfs/bin/"
-_HEADING = re.compile(rb"# Installed by 'callfs setup' \(\S+, checksum (\w+)\)\.\n")
+_HEADING = re.compile(rb"# Installed by 'callfs setup' \((?P<name>\S+), checksum (?P<checksum>\w+)\)\.\n")
 
 
 def contents(program: Program) -> dict[Path, bytes]:
@@ -54,6 +54,13 @@ def foreign_units() -> str | None:
     return None
 
 
+def installed_name() -> str | None:
+    """Return the name of the program that has installed the service's unit, if any."""
+    path = DIRECTORY / systemd.SERVICE
+    heading = _HEADING.match(path.read_bytes()) if path.exists() else None
+    return heading["name"].decode() if heading else None
+
+
 def _paths() -> list[Path]:
     paths = (DIRECTORY / each.name for each in sorted(_SOURCES.iterdir()))
     return [each for each in paths if each.resolve() != Path(os.devnull)]
@@ -61,7 +68,7 @@ def _paths() -> list[Path]:
 
 def _is_unchanged(content: bytes) -> bool:
     heading = _HEADING.match(content)
-    return heading is not None and heading[1].decode() == _checksum(content[heading.end() :])
+    return heading is not None and heading["checksum"].decode() == _checksum(content[heading.end() :])
 
 
 def _checksum(body: bytes) -> str:

@@ -1,0 +1,90 @@
+"""Replaces the files and links of an installation, and records how to undo that, also after a killed run."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from callfs.runtime.durable_files import replace_durably, sync_path
+
+_FILE = Path("/run/callfs-setup.installing")
+"""Exists while systemd may run other units or another program than those on disk. A reboot removes it."""
+
+
+class Entry(msgspec.Struct, frozen=True):
+    """A file with its ``content``, a link with its ``target``, or nothing."""
+
+    content: bytes | None = None
+    target: str | None = None
+
+
+class _Record(msgspec.Struct):
+    program: str
+    originals: dict[str, Entry]
+
+
+def read(path: Path) -> Entry:
+    """Return what is at a path."""
+    if path.is_symlink():
+        return Entry(target=str(path.readlink()))
+    return Entry(content=path.read_bytes()) if path.exists() else Entry()
+
+
+class Journal:
+    """
+    The changes that install one program. It continues the record of an unfinished run of the same program.
+
+    :ivar is_unfinished: whether any earlier run has not finished.
+    """
+
+    def __init__(self, program: str) -> None:
+        self._record = _Record(program, {})
+        self.is_unfinished = _FILE.exists()
+        with suppress(FileNotFoundError, msgspec.DecodeError):
+            if (earlier := msgspec.json.decode(_FILE.read_bytes(), type=_Record)).program == program:
+                self._record = earlier
+
+    @property
+    def can_undo(self) -> bool:
+        """Whether any change is recorded."""
+        return bool(self._record.originals)
+
+    def replace(self, path: Path, new: Entry) -> None:
+        """Replace what is at a path atomically."""
+        self._record.originals.setdefault(str(path), read(path))
+        self._save()
+        _write(path, new)
+
+    def undo(self) -> None:
+        """Restore the originals."""
+        for path, original in reversed(self._record.originals.items()):
+            _write(Path(path), original)
+        self.keep_changes()
+
+    def keep_changes(self) -> None:
+        """Forget the originals. The installation stays unfinished."""
+        self._record.originals.clear()
+        self._save()
+
+    def finish(self) -> None:
+        """Record that systemd runs what is on disk."""
+        _FILE.unlink(missing_ok=True)
+
+    def _save(self) -> None:
+        replace_durably(_FILE, msgspec.json.encode(self._record))
+
+
+def _write(path: Path, entry: Entry) -> None:
+    if entry.content is not None:
+        replace_durably(path, entry.content, 0o644)
+        return
+    if entry.target is None:
+        path.unlink(missing_ok=True)
+    else:
+        new = path.with_name(f".{path.name}.new")
+        new.unlink(missing_ok=True)
+        new.symlink_to(entry.target)
+        new.replace(path)
+    sync_path(path.parent)
