@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from benchmarks import (
+    bundle,
     changes,
     cluster,
     deep_trees,
@@ -75,6 +76,7 @@ _CONDA_PACKAGES = {
     "memory-bucket": {"minio": "minio-server"},
     "bucket-uploads": {"minio": "minio-server"},
     "s3-cluster": {"garage": "garage", "s5cmd": "s5cmd"},
+    "bundle": {"micromamba": "micromamba"},
     "uploads": {"minio": "minio-server"},
 }
 """The programs of single benchmarks that Debian lacks, and their packages in conda-forge."""
@@ -100,6 +102,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "search": search.measure,
     "scale": large_stores.measure,
     "deep-trees": deep_trees.measure,
+    "bundle": bundle.measure,
     "healthcheck": healthcheck.measure,
     "web-ui": web_ui.measure,
     "web-ui-visits": web_ui_visits.measure,

@@ -41,6 +41,26 @@ jobs:
           path: dist/release/callfs-*
           if-no-files-found: error
 
+  bundle:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    container: buildpack-deps:bookworm
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - run: make check-release bundle
+      - name: Keep the self-contained file and its bill of materials
+        uses: actions/upload-artifact@v7
+        with:
+          name: bundle-${{ runner.arch }}
+          path: dist/callfs_*
+          if-no-files-found: error
+
   files:
     needs: image
     runs-on: ubuntu-24.04
@@ -60,7 +80,7 @@ jobs:
           GH_TOKEN: ${{ github.token }}
 
   image:
-    needs: [test, build]
+    needs: [test, build, bundle]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     permissions:
