@@ -26,10 +26,10 @@ _LIMITS = {
 """The constants that no setting changes, and the modules that define them."""
 
 
-def run(*arguments):
+def run(*arguments, variables=None):
     """Run a command of the release, which must succeed."""
     command = [*COMMAND, *map(str, arguments)]
-    done = forking.run(command, environment=forking.child_environment(), timeout_seconds=120)
+    done = forking.run(command, environment=forking.child_environment(variables or {}), timeout_seconds=120)
     assert done.returncode == 0, done.stdout + done.stderr
 
 

@@ -486,6 +486,56 @@ class Scenario:
         self.alice.move("/sync/source/old-name.txt", "/sync/source/new-name.txt")
         self.put("/sync/source/added.txt")
 
+    def add_signing_key(self):
+        """Add a key that signs tokens. A token lasts at most a week, so none is saved."""
+        self.put("/tokens/file.txt")
+        self.saved["keys"]["signing"] = self.admin.create_key(user="alice", path="/tokens", signing=True).key
+
+    def add_authors(self):
+        """Add the changes of a revoked device between those of other keys, for a rollback of only that device."""
+        self.alice.create_share("/authors", {"user:bob": "write"})
+        for name in ("overwritten", "deleted", "before-move", "shared"):
+            self.alice.write(f"/authors/{name}.txt", b"before the device")
+        device = self.admin.create_key(user="bob", path="/authors", label="Bob's laptop")
+        self.saved["device_damage"] = {"key_id": device.id, "since": datetime.now(UTC).isoformat()}
+        with Client(self.node.origin, device.key) as laptop:
+            laptop.write("/authors/overwritten.txt", self.content("/authors/overwritten.txt"))
+            laptop.write("/authors/shared.txt", b"by the device")
+            laptop.write("/authors/created.txt", self.content("/authors/created.txt"))
+            laptop.remove("/authors/deleted.txt")
+            laptop.move("/authors/before-move.txt", "/authors/moved.txt")
+        self.saved["files"]["/authors/moved.txt"] = hashlib.sha256(b"before the device").hexdigest()
+        self.put("/authors/shared.txt")
+        self.admin.revoke_key(device.id)
+
+    def add_stranded_file(self):
+        """Add a file of Zoë's in a directory that Bob has made private, changed and deleted."""
+        self.admin.create_share("/stranded", {"user:zoe": "write", "user:bob": "write"})
+        with Client(self.node.origin, self.node.keys["bob"]) as bob:
+            bob.mkdir("/stranded/closed")
+            with Client(self.node.origin, self.saved["keys"]["zoe"]) as zoe:
+                zoe.write("/stranded/closed/file.txt", b"by Zoe")
+                bob.write("/stranded/closed/file.txt", b"by Bob, while she could read it")
+                bob.change("/stranded/closed", mode=0o700)
+                bob.write("/stranded/closed/file.txt", b"by Bob, in private")
+                bob.remove("/stranded/closed", recursive=True)
+                assert any(item.is_stranded for item in zoe.history("/stranded", recursive=True))
+
+    def add_two_way_sync(self, laptop):
+        """Add a synced local directory with a file in its trash. Each side has a change that it has yet to see."""
+        for name in ("kept", "deleted", "trashed"):
+            self.alice.write(f"/two-way/{name}.txt", self.content(f"/two-way/{name}.txt"))
+        home = self.node.folder / "two-way-home"
+        variables = {"XDG_CONFIG_HOME": str(home), "XDG_STATE_HOME": str(home)}
+        log_in(variables, main=(self.node.origin, self.node.keys["alice"]))
+        laptop.mkdir()
+        for name in ("trashed", "deleted"):
+            launcher.run("sync", "--two-way", laptop, "main:/two-way", variables=variables)
+            self.alice.remove(f"/two-way/{name}.txt")
+            del self.saved["files"][f"/two-way/{name}.txt"]
+        (laptop / "added.txt").write_bytes(b"only on the laptop")
+        self.saved["cursor_with_epoch"] = self.alice.changes("/two-way", rescan=True).cursor
+
     def save_responses(self):
         """Save the responses that describe the store to an administrator."""
         eventually(lambda: self.admin.usage().accuracy == "current", within_seconds=60)

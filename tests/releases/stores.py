@@ -38,6 +38,7 @@ ARCHIVED = (
     "node-*/raft",
     "node-*/callfs.sqlite3*",
     "backups",
+    "laptop",
     "*.json*",
     "encryption.keys",
 )
@@ -152,6 +153,10 @@ def fill(cluster, scenario, directory, is_encrypted):
     scenario.add_crcs()
     scenario.add_acknowledgment()
     scenario.add_sync()
+    scenario.add_signing_key()
+    scenario.add_authors()
+    scenario.add_stranded_file()
+    scenario.add_two_way_sync(directory / "laptop")
     scenario.save_responses()
     if not others and not is_encrypted:
         add_recovery_file(scenario.node, directory / "recovery.json")
