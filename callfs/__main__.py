@@ -9,8 +9,10 @@ import sys
 def main() -> None:
     """Run the command line. A container runs ``healthcheck`` every few seconds, so it first tries a shortcut."""
     if sys.platform == "win32":
-        sys.exit("callfs does not run on Windows. Run it in WSL, or use the server's web UI, WebDAV or SFTP.")
-    if "healthcheck" in sys.argv[1:4]:
+        from callfs.runtime.portable.windows_os import prepare_output
+
+        prepare_output()
+    elif "healthcheck" in sys.argv[1:4]:
         from callfs.quick_healthcheck import is_ready
 
         if is_ready():
@@ -21,7 +23,8 @@ def main() -> None:
                 pass  # the full command reports it
     from callfs import cli
 
-    cli.main(prog_name="callfs")
+    # On Windows, click would expand wildcards and variables in the paths of a server.
+    cli.main(prog_name="callfs", windows_expand_args=False)
 
 
 if __name__ == "__main__":

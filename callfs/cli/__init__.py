@@ -82,7 +82,7 @@ COMMANDS = {
 }
 """The node commands. Each maps to its module, its attribute name in that module, and its summary in the help."""
 _PORTABLE = {*files.COMMANDS, "user", "group", "key", "policy", "webhook", "status", "completion"}
-"""The commands that need only a login, POSIX and click. The others need Linux and the server's libraries."""
+"""The commands that need only a login and click. The others need Linux and the server's libraries."""
 
 _EVERYDAY = {
     "Work with files on any server": (

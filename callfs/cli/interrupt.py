@@ -27,8 +27,15 @@ def exit_on_signals(command: str) -> None:
 
     :param command: the command name for the message on standard error.
     """
-    signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
-    threading.Thread(target=_wait, args=(command,), name="callfs-signals", daemon=True).start()
+    if sys.platform == "win32":
+        from callfs.runtime.portable.windows_api import on_interrupt
+
+        on_interrupt(lambda: _exit(command, signal.SIGINT))
+    else:
+        signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+        threading.Thread(
+            target=lambda: _exit(command, signal.sigwait(_SIGNALS)), name="callfs-signals", daemon=True
+        ).start()
 
 
 @contextmanager
@@ -43,8 +50,7 @@ def cleanup_on_signal(cleanup: Callable[[], None]) -> Iterator[None]:
             _cleanups.remove(cleanup)
 
 
-def _wait(command: str) -> None:
-    number = signal.sigwait(_SIGNALS)
+def _exit(command: str, number: int) -> None:
     _exit_lock.acquire()
     for cleanup in _cleanups:
         with suppress(OSError):

@@ -24,6 +24,7 @@ from typing import Any
 
 import click
 
+_ENDING_SIGNALS = [getattr(signal, name) for name in ("SIGTERM", "SIGHUP", "SIGBREAK") if hasattr(signal, name)]
 _report: dict[str, Any] = {}
 """The fields of the running command's report. It is empty unless ``--json`` was given."""
 
@@ -75,9 +76,7 @@ def json_report(*lists: str, has_keys: bool = False) -> Callable[[Callable[..., 
 
 def _run(function: Callable[[], None], lists: tuple[str, ...], has_keys: bool) -> None:
     # An ignored signal, as under nohup, stays ignored.
-    caught = [
-        each for each in (signal.SIGTERM, signal.SIGHUP) if has_keys and signal.getsignal(each) is signal.SIG_DFL
-    ]
+    caught = [each for each in _ENDING_SIGNALS if has_keys and signal.getsignal(each) is signal.SIG_DFL]
     is_ending = False
 
     def interrupt(number: int, _frame: object) -> None:

@@ -6,6 +6,7 @@ The commands that work with a login import those libraries only after :func:`req
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import click
@@ -21,6 +22,8 @@ class ServerMissing(click.ClickException):
 
 def has_server() -> bool:
     """Return whether this is a full installation."""
+    if sys.platform == "win32":
+        return False
     # The wheels differ only in their metadata. Trying imports would accept an application's own, unsuitable
     # versions of the libraries, and importlib.metadata would slow down every command.
     return not (Path(callfs.__file__).parents[1] / f"callfs-{callfs.__version__}+client.dist-info").exists()
@@ -33,6 +36,8 @@ def require_server(subject: str, hint: str = "") -> None:
     :param subject: what the user has asked for.
     :param hint: further lines for the message.
     """
+    if sys.platform == "win32":
+        raise ServerMissing(f"{subject} needs Linux; run it on the server.\n{hint}".rstrip())
     if not has_server():
         raise ServerMissing(
             f"{subject} needs the server's libraries, but only the client is installed. Run it on the server, or "

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import signal
 from pathlib import Path
@@ -18,6 +17,8 @@ def running_pid(config: Config) -> int | None:
 
     The ID is the content of the lock file, so the directory's owner can choose it.
     """
+    import fcntl  # Windows lacks it, and the account commands import this module there
+
     root = config.backend.localfs_root_path
     if root is None:
         return None

@@ -56,11 +56,7 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING
-
-if sys.platform == "win32":  # it lacks flock(), poll() and descriptors of directories
-    raise ImportError("callfs.client does not run on Windows; run it in WSL, or use the server's REST or S3 API")
 
 from callfs.client.accounts import Account, Key, Me, NewUser
 from callfs.client.changes import Change, ChangePage, Watch

@@ -210,7 +210,8 @@ class ConnectionPool:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             for name, value in _KEEPALIVE:
                 if hasattr(socket, name):
-                    connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+                    with suppress(OSError):  # a system may define an option that it lacks
+                        connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
             return connection if self._tls is None else _start_tls(connection, self._tls, self._host)
         except OSError as error:
             raise _failure_class(error)(f"cannot connect to {self.url}: {_reason(error)}", sent=False) from error
@@ -313,6 +314,8 @@ def _frame(chunk: bytes, size: int | None) -> bytes:
 
 
 def _readable(sock: socket.socket) -> bool:
+    if not hasattr(select, "poll"):  # on Windows, whose select() has no limit on the descriptor's number
+        return bool(select.select([sock], [], [], 0)[0])
     poll = select.poll()
     poll.register(sock, select.POLLIN)
     return bool(poll.poll(0))

@@ -23,6 +23,7 @@ from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.compression import compr
 from fsspec.core import get_compression
+from fsspec.implementations.local import make_path_posix
 from fsspec.utils import isfilelike, other_paths, stringify_path
 
 from callfs.client.appends import append
@@ -47,6 +48,7 @@ from callfs.client.readers import DIRECTORY, EXPLICIT, KEEP, LOCAL, PRIVATE, SOU
 from callfs.client.servers import DEFAULT_NAME, NAME, Server, find_login
 from callfs.client.tree_copies import TreeCopy
 from callfs.client.values import Entry
+from callfs.runtime.portable import WINDOWS, checked_path, local_os
 
 Info = dict[str, Any]
 
@@ -399,11 +401,17 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         **options: Any,
     ) -> None:
         """Download files or trees."""
-        pairs = self._pair_up(rpath, stringify_path(lpath), os.path.isdir, recursive, maxdepth)
+        lpath = stringify_path(lpath)
+        lpath = make_path_posix(lpath) if WINDOWS and isinstance(lpath, str) else lpath
+        pairs = self._pair_up(rpath, lpath, os.path.isdir, recursive, maxdepth)
         planner = Planner(self, self._expand)
         planner.get(*pairs, recursive, maxdepth=maxdepth)
         get_file = partial(self.get_file, _ancestor=cache(Client.stat), **options)
-        self._transfer_all(get_file, planner.pairs, callback, _local_key)
+
+        def get_checked(source: str, target: Any, callback: Any) -> None:
+            get_file(source, _checked_target(lpath, target), callback=callback)
+
+        self._transfer_all(get_checked, planner.pairs, callback, _local_key)
 
     def put(
         self,
@@ -612,7 +620,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if mode == "append" and not os.path.isdir(lpath):  # in a transaction, fsspec would overwrite the file
             raise NotImplementedError(f"cannot upload {rpath} in mode append; open it in mode ab")
         options = self._defaults | options
-        is_closed = not os.stat(lpath).st_mode & stat.S_IROTH and "private" not in options
+        is_closed = not local_os.stat(lpath).st_mode & stat.S_IROTH and "private" not in options
         if os.path.isdir(lpath):
             if is_closed:
                 self._copy_directory(rpath, LOCAL)
@@ -669,7 +677,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         entry = client.stat(remote)
         private = client._is_copy_private(entry, None, partial(_ancestor, client))
         if entry.is_directory:
-            os.makedirs(lpath, 0o700 if private else 0o777, exist_ok=True)
+            local_os.makedirs(lpath, 0o700 if private else 0o777, exist_ok=True)
         else:
             os.makedirs(os.path.dirname(lpath) or ".", exist_ok=True)
             callback.set_size(entry.size)
@@ -723,9 +731,19 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return Writer(path, publish, autocommit)
 
 
+def _checked_target(requested: Any, target: Any) -> Any:
+    """Check the names that fsspec has appended to the caller's local path, because they come from the server."""
+    if not isinstance(requested, str):
+        return target
+    root = make_path_posix(requested).rstrip("/")
+    return checked_path(f"{root}/", target[len(root) + 1 :]) if target.startswith(f"{root}/") else target
+
+
 def _local_key(path: Any) -> str:
     """Return the form of a local target that orders concurrent downloads. The file system may ignore case."""
-    return "" if isfilelike(path) or path is None else normalize("NFD", os.path.abspath(path)).casefold()
+    if isfilelike(path) or path is None:
+        return ""
+    return normalize("NFD", os.path.abspath(path)).casefold().replace(os.sep, "/")
 
 
 def _raise_unless_missing(error: OSError) -> None:

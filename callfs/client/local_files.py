@@ -8,7 +8,6 @@ its partial file is kept, and the next attempt resumes it provided that the file
 from __future__ import annotations
 
 import errno
-import fcntl
 import hashlib
 import os
 import re
@@ -23,6 +22,7 @@ from callfs.client.bodies import Progress
 from callfs.client.downloads import Download
 from callfs.client.errors import ContentDamaged
 from callfs.client.values import OTHERS_MAY_READ, Entry, to_microseconds
+from callfs.runtime.portable import checked_path, local_os, lock
 
 PARTIAL_SUFFIX = ".callfs-part"
 PARTIAL_NAME = re.compile(r"(\..*)?\.[0-9a-f]{16}" + re.escape(PARTIAL_SUFFIX), re.DOTALL)
@@ -32,7 +32,7 @@ MIN_RESUMABLE_BYTES = 8 * 1024 * 1024
 
 _BUFFER_BYTES = 512 * 1024
 _MAX_NAME_BYTES = 200
-_OPEN_FLAGS = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK
+_OPEN_FLAGS = os.O_RDWR | local_os.O_NOFOLLOW | local_os.O_NONBLOCK
 _OWN_DESCRIPTORS = ("/dev/stdout", "/dev/stderr", "/dev/fd/", "/proc/self/fd/")
 _publish_lock = threading.Lock()
 """Makes the check for an existing file and the rename one step for the threads of this process."""
@@ -57,7 +57,7 @@ class Target:
         :raises OSError: the download must not be saved here.
         """
         try:
-            status = os.stat(self.path, dir_fd=self.dir_fd, follow_symlinks=self.dir_fd is None)
+            status = local_os.stat(self.path, dir_fd=self.dir_fd, follow_symlinks=self.dir_fd is None)
         except FileNotFoundError:
             return None
         if not self.overwrite:
@@ -91,19 +91,19 @@ def save(target: Target, opener: Opener, progress: Progress | None = None) -> En
             return download.entry
         mode = _mode(existing, download.entry.is_private if target.private is None else target.private)
         with _open_partial(target, download.entry, mode) as (path, descriptor):
-            if size := os.fstat(descriptor).st_size:
+            if size := local_os.fstat(descriptor).st_size:
                 # The first request was needed to learn that the partial file belongs to the same content.
                 download.close()
                 download = _resume(opener, download.entry, descriptor, size)
                 report(download.position)
             _copy(download, descriptor, report)
             mtime_ns = to_microseconds(download.entry.mtime) * 1000
-            os.utime(descriptor, ns=(mtime_ns, mtime_ns))
+            local_os.utime(descriptor, ns=(mtime_ns, mtime_ns))
             if existing and mode is not None:
-                os.fchmod(descriptor, mode)
+                local_os.fchmod(descriptor, mode)
             with _publish_lock:
                 target.status()
-                os.replace(path, target.path, src_dir_fd=target.dir_fd, dst_dir_fd=target.dir_fd)
+                local_os.replace(path, target.path, src_dir_fd=target.dir_fd, dst_dir_fd=target.dir_fd)
         return download.entry
     finally:
         download.close()
@@ -131,12 +131,13 @@ def _open_partial(target: Target, entry: Entry, mode: int | None) -> Iterator[tu
     path = target.path.with_name(f"{stem}.{token}{PARTIAL_SUFFIX}")
     creation_mode = 0o666 if mode is None else mode | stat.S_IRUSR | stat.S_IWUSR
     try:
+        checked_path(str(target.path.parent), name)
         if large:
             _delete_stale_partials(path, stem, dir_fd)
         descriptor = _open_resumable(path, dir_fd, creation_mode)
         if descriptor is None:
             large, path = False, path.with_name(f"{stem}.{os.urandom(8).hex()}{PARTIAL_SUFFIX}")
-            descriptor = os.open(path, _OPEN_FLAGS | os.O_CREAT | os.O_EXCL, creation_mode, dir_fd=dir_fd)
+            descriptor = local_os.open(path, _OPEN_FLAGS | os.O_CREAT | os.O_EXCL, creation_mode, dir_fd=dir_fd)
     except OSError as error:
         error.filename = str(target.path)
         raise
@@ -145,7 +146,7 @@ def _open_partial(target: Target, entry: Entry, mode: int | None) -> Iterator[tu
     except BaseException as error:
         if not large or isinstance(error, ContentDamaged | FileExistsError):
             with suppress(FileNotFoundError):
-                os.unlink(path, dir_fd=dir_fd)
+                local_os.unlink(path, dir_fd=dir_fd)
         raise
     finally:
         os.close(descriptor)
@@ -158,17 +159,21 @@ def _open_resumable(path: Path, dir_fd: int | None, mode: int) -> int | None:
     :return: ``None`` if another download is using the file, or if no earlier attempt of this user can have left it.
     """
     found = _status(path, dir_fd)
-    if found and not (stat.S_ISREG(found.st_mode) and found.st_nlink == 1 and found.st_uid == os.geteuid()):
+    if found and not (stat.S_ISREG(found.st_mode) and found.st_nlink == 1 and found.st_uid == local_os.geteuid()):
         return None
     try:
-        descriptor = os.open(path, _OPEN_FLAGS | (0 if found else os.O_CREAT | os.O_EXCL), mode, dir_fd=dir_fd)
+        descriptor = local_os.open(
+            path, _OPEN_FLAGS | (0 if found else os.O_CREAT | os.O_EXCL), mode, dir_fd=dir_fd
+        )
     except (FileExistsError, FileNotFoundError):
         return None
     with suppress(OSError):
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        lock(descriptor)
         # Another download may have completed and renamed the file before it was locked.
-        opened = os.fstat(descriptor)
-        if os.path.samestat(opened, found or opened) and os.path.samestat(opened, os.lstat(path, dir_fd=dir_fd)):
+        opened = local_os.fstat(descriptor)
+        if os.path.samestat(opened, found or opened) and os.path.samestat(
+            opened, local_os.lstat(path, dir_fd=dir_fd)
+        ):
             return descriptor
     os.close(descriptor)
     return None
@@ -180,25 +185,25 @@ def _delete_stale_partials(path: Path, stem: str, dir_fd: int | None) -> None:
     for name in [name for name in _names(path.parent, dir_fd) if name.endswith(PARTIAL_SUFFIX)]:
         if name != path.name and (match := PARTIAL_NAME.fullmatch(name)) and match[1] == stem:
             with suppress(OSError):
-                descriptor = os.open(path.with_name(name), _OPEN_FLAGS, dir_fd=dir_fd)
+                descriptor = local_os.open(path.with_name(name), _OPEN_FLAGS, dir_fd=dir_fd)
                 try:
-                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    os.unlink(path.with_name(name), dir_fd=dir_fd)
+                    lock(descriptor)
+                    local_os.unlink(path.with_name(name), dir_fd=dir_fd)
                 finally:
                     os.close(descriptor)
 
 
 def _names(directory: Path, dir_fd: int | None) -> list[str]:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY, dir_fd=dir_fd)
+    descriptor = local_os.open(directory, os.O_RDONLY | local_os.O_DIRECTORY, dir_fd=dir_fd)
     try:
-        return os.listdir(descriptor)
+        return local_os.listdir(descriptor)
     finally:
         os.close(descriptor)
 
 
 def _status(path: Path, dir_fd: int | None) -> os.stat_result | None:
     try:
-        return os.lstat(path, dir_fd=dir_fd)
+        return local_os.lstat(path, dir_fd=dir_fd)
     except FileNotFoundError:
         return None
 
@@ -209,7 +214,7 @@ def _resume(opener: Opener, entry: Entry, descriptor: int, size: int) -> Downloa
     start = min(size, entry.size - 1)
     hasher = hashlib.sha256()
     offset = 0
-    while offset < start and (chunk := os.pread(descriptor, min(_BUFFER_BYTES, start - offset), offset)):
+    while offset < start and (chunk := os.read(descriptor, min(_BUFFER_BYTES, start - offset))):
         hasher.update(chunk)
         offset += len(chunk)
     os.ftruncate(descriptor, start)

@@ -7,7 +7,6 @@ state file under ``~/.cache/callfs/uploads``.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import time
@@ -31,6 +30,7 @@ from callfs.client.errors import (
 )
 from callfs.client.retries import GATEWAY_STATUSES, Retries
 from callfs.client.values import READERS_HEADER, Stored
+from callfs.runtime.portable import local_os, lock, user_directory
 
 MIN_RESUMABLE_BYTES = 32 * 1024 * 1024
 """The minimum size for a resumable upload. A smaller file is sent in one request and restarted on failure."""
@@ -175,15 +175,14 @@ def _open_state(key_parts: tuple[str, ...]) -> Iterator[_UploadState]:
 
     The state is not persisted if another process holds the lock or the cache directory is not writable.
     """
-    home = os.environ.get("XDG_CACHE_HOME") or os.path.join(os.path.expanduser("~"), ".cache")
-    directory = Path(home, "callfs", "uploads")
+    directory = user_directory(os.environ, "XDG_CACHE_HOME", ".cache") / "uploads"
     path = directory / hashlib.sha256("\0".join(key_parts).encode("utf-8", "surrogateescape")).hexdigest()[:32]
     descriptor = None
     try:
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        local_os.makedirs(directory, 0o700, exist_ok=True)
         _delete_expired(directory)
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        descriptor = local_os.open(path, os.O_RDWR | os.O_CREAT | local_os.O_CLOEXEC, 0o600)
+        lock(descriptor)
         is_locked = True
     except OSError:
         is_locked = False

@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 
 from callfs.client.client import Client
 from callfs.client.errors import InvalidLogin
+from callfs.runtime.portable import local_os, user_directory
 
 DEFAULT_NAME = "default"
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
@@ -88,8 +89,7 @@ def trusting(ca_file: str) -> ssl.SSLContext:
 
 def store_path(environ: Mapping[str, str]) -> Path:
     """Return the path of the file that stores the servers."""
-    base = environ.get("XDG_CONFIG_HOME") or os.path.join(environ.get("HOME") or os.path.expanduser("~"), ".config")
-    return Path(base) / "callfs" / "servers.json"
+    return user_directory(environ, "XDG_CONFIG_HOME", ".config") / "servers.json"
 
 
 def clean_key(text: str) -> str:
@@ -113,7 +113,7 @@ def load(path: Path) -> dict[str, Server]:
 
 def save(path: Path, servers: Mapping[str, Server]) -> None:
     """Write all servers, replacing the file atomically."""
-    path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    local_os.makedirs(path.parent, 0o700, exist_ok=True)
     saved = {name: asdict(server) for name, server in servers.items()}
     for fields in saved.values():
         if fields["address"] is None:
@@ -121,12 +121,12 @@ def save(path: Path, servers: Mapping[str, Server]) -> None:
     text = json.dumps(saved, indent=2)
     temporary = path.with_suffix(f".{os.getpid()}")
     temporary.unlink(missing_ok=True)
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    descriptor = local_os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with open(descriptor, "w") as file:
         file.write(text + "\n")
         file.flush()
         os.fsync(descriptor)
-    temporary.replace(path)
+    local_os.replace(temporary, path)
 
 
 def find_server(name: str, environ: Mapping[str, str]) -> Server:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import socket
 import stat
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
@@ -276,7 +277,7 @@ class WriteMethods(FileMethods):
                 return self._upload(file, path, media_type, {**conditions, **attributes}, progress, sha256)
 
             # Every attempt uses the same temporary name, so that it can resume the previous one.
-            token = hashlib.sha256(os.fsencode(f"{os.uname().nodename}:{os.path.abspath(source)}:{path}"))
+            token = hashlib.sha256(os.fsencode(f"{socket.gethostname()}:{os.path.abspath(source)}:{path}"))
             return self._store(
                 path, conditions, send, _intent(private, readers), token.hexdigest()[:16], if_private
             )

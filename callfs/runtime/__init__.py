@@ -10,6 +10,7 @@ Low-level building blocks that the rest of CallFS runs on.
 ``background_hash.py``    Hashes a stream in a second thread
 ``hash_queue.py``         Hashes an upload in its own thread, without blocking the reactor
 ``batching.py``           Collects work into batches
+``portable/``             The differences between POSIX and Windows, for the client
 ``clock.py``              The node's wall clock
 ``cores.py``              Counts the CPU cores that this process may use
 ``memory.py``             Measures the memory that this process may use

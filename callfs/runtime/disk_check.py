@@ -9,16 +9,17 @@ from __future__ import annotations
 
 import hashlib
 import os
-import shlex
 from contextlib import suppress
 from pathlib import Path
 
 from callfs.runtime.durable_files import make_directories, replace_durably
 from callfs.runtime.file_owner import copy_owner
 from callfs.runtime.mounts import missing_mount, mount_of
+from callfs.runtime.portable import WINDOWS, quote, user_directory
 
 _WITH_STABLE_ID = ("ext2", "ext3", "ext4", "btrfs", "zfs")
 """The file systems whose ID does not depend on the device number or on the boot."""
+_SYSTEM_ROOT = os.environ.get("SYSTEMROOT", "/") if WINDOWS else "/"
 
 
 class DiskNotMounted(FileNotFoundError):
@@ -27,7 +28,7 @@ class DiskNotMounted(FileNotFoundError):
 
 def state_directory() -> Path:
     """Return the directory in which the user's commands keep their state."""
-    return Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"), "callfs")
+    return user_directory(os.environ, "XDG_STATE_HOME", ".local/state")
 
 
 def require_disk(path: Path | str, records: Path | None = None, *, remember: bool = False) -> None:
@@ -39,6 +40,8 @@ def require_disk(path: Path | str, records: Path | None = None, *, remember: boo
     :raises DiskNotMounted: it is not.
     """
     real = Path(os.path.realpath(path))
+    if real.drive.endswith(":") and not os.path.exists(real.anchor):
+        raise DiskNotMounted(f"the drive {real.drive} is absent; connect it")
     if mount_point := missing_mount([real]):
         raise DiskNotMounted(f"{mount_point} is in /etc/fstab but is not mounted; mount it")
     for place in (real, *real.parents):
@@ -47,7 +50,7 @@ def require_disk(path: Path | str, records: Path | None = None, *, remember: boo
         if recorded and _is_empty(place) and recorded != _identify(place):
             raise DiskNotMounted(
                 f"{place} is empty or missing, and not on the same file system as before; mount its disk. If the "
-                f"disk was replaced, run 'rm {shlex.quote(str(record))}'"
+                f"disk was replaced, run 'rm {quote(str(record))}'"
             )
     if remember and os.path.exists(real.parent):
         with suppress(OSError):  # the user may have no home directory, and /etc/fstab still applies
@@ -62,7 +65,7 @@ def forget_disk(path: Path | str, records: Path | None = None) -> None:
 
 def _remember(place: Path, records: Path | None) -> None:
     record, identity = _record_of(place, records), _identify(place)
-    if _nearest(place).stat().st_dev == os.stat("/").st_dev:  # that disk cannot be absent
+    if _nearest(place).stat().st_dev == os.stat(_SYSTEM_ROOT).st_dev:  # that disk cannot be absent
         record.unlink(missing_ok=True)
     elif identity != _read(record):
         if records is None:
@@ -82,12 +85,14 @@ def _read(record: Path) -> bytes:
 
 
 def _nearest(place: Path) -> Path:
-    return next(each for each in (place, *place.parents) if os.path.exists(each))
+    return next((each for each in (place, *place.parents) if os.path.exists(each)), place)
 
 
 def _identify(place: Path) -> bytes:
     """Return a name for the file system that has, or would get, a directory."""
     existing = _nearest(place)
+    if WINDOWS:
+        return f"volume {existing.stat().st_dev & 0xFFFFFFFF}\n".encode()  # newer Pythons add 32 more bits
     mount = mount_of(str(existing))
     if mount is None:
         return b"unknown\n"

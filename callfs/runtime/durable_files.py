@@ -8,8 +8,9 @@ import os
 from pathlib import Path
 
 from callfs.runtime.mounts import file_system_type
+from callfs.runtime.portable import local_os
 
-_DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_DIRECTORY_FLAGS = os.O_RDONLY | local_os.O_DIRECTORY | local_os.O_NOFOLLOW | local_os.O_CLOEXEC
 
 
 def sync_directory(path: str) -> None:
@@ -19,9 +20,9 @@ def sync_directory(path: str) -> None:
     :raises OSError: the directory cannot be opened, it is a symlink, or the disk failed. If the file system does
         not support directory fsync, the message names the file system.
     """
-    fd = os.open(path, _DIRECTORY_FLAGS)
+    fd = local_os.open(path, _DIRECTORY_FLAGS)
     try:
-        os.fsync(fd)
+        local_os.fsync(fd)
     except OSError as error:
         if error.errno != errno.EINVAL:
             raise
@@ -62,9 +63,9 @@ def make_directories(directory: Path) -> None:
 
 def sync_path(path: Path) -> None:
     """Sync a file, or a directory's entries, to stable storage."""
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    fd = local_os.open(path, os.O_RDONLY | local_os.O_CLOEXEC)
     try:
-        os.fsync(fd)
+        local_os.fsync(fd)
     finally:
         os.close(fd)
 
@@ -79,13 +80,13 @@ def replace_durably(path: Path, data: bytes, mode: int = 0o600, owner: tuple[int
     temporary = path.with_name(path.name + ".new")
     with contextlib.suppress(FileNotFoundError):
         temporary.unlink()
-    fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    fd = local_os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | local_os.O_CLOEXEC, 0o600)
     with open(fd, "wb") as file:
         if owner is not None:
             os.fchown(fd, *owner)
-        os.fchmod(fd, mode)
+        local_os.fchmod(fd, mode)
         file.write(data)
         file.flush()
         os.fsync(fd)
-    os.rename(temporary, path)
+    local_os.rename(temporary, path)
     sync_directory(str(path.parent))

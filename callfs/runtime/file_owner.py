@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
-import pwd
 import stat
+import sys
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+
+if sys.platform != "win32":  # the file commands need copy_owner there
+    import pwd
 
 
 def foreign_owner_warning(paths: Iterable[Path], user_id: int | None = None) -> str | None:
@@ -37,7 +40,7 @@ def foreign_owner_warning(paths: Iterable[Path], user_id: int | None = None) -> 
 
 def copy_owner(path: Path, like: Path) -> None:
     """If running as root, give ``path`` the same owner and group as ``like``."""
-    if os.geteuid() == 0:
+    if sys.platform != "win32" and os.geteuid() == 0:
         owner = like.stat()
         os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from dataclasses import asdict, replace
@@ -24,6 +23,7 @@ from callfs.cli.output import table
 from callfs.cli.verbs import VerbGroup
 from callfs.client import Account, CallFSError, NewUser, NotFound
 from callfs.errors import BadRequest
+from callfs.runtime.portable import quote
 
 if TYPE_CHECKING:
     from callfs.cli.accounts.user_file import UserFile
@@ -185,7 +185,7 @@ def _naming_advice(name: str) -> AbstractContextManager[None]:
     """Return a context that points to the display name if a malformed user name is refused."""
     if is_name(name):
         return nullcontext()
-    return hint(CallFSError, f"run: callfs user add NAME --display-name {shlex.quote(name)}")
+    return hint(CallFSError, f"run: callfs user add NAME --display-name {quote(name)}")
 
 
 def _check_group_names(groups: Sequence[str]) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import difflib
 import re
-import shlex
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 from posixpath import normpath
@@ -17,6 +16,7 @@ from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, attem
 from callfs.cli.files.remote_paths import Servers
 from callfs.client import CallFSError, Client, Entry, NotAFile, NotFound, PermissionDenied
 from callfs.client.parallel import IN_FLIGHT
+from callfs.runtime.portable import quote
 
 R = TypeVar("R")
 
@@ -148,7 +148,7 @@ def tag(
         if len(changes) < len(added) + len(removed):
             raise UsageFailure("a key is given twice; a file has one value for each key")
         if not changes and (misplaced := next((each for each in paths if re.match(r"[^/:]+=", each)), None)):
-            raise UsageFailure(f"to set a tag, use --set {shlex.quote(misplaced)}")
+            raise UsageFailure(f"to set a tag, use --set {quote(misplaced)}")
 
         def change_or_read(client: Client, entry: Entry) -> Entry | None:
             if entry.is_directory and not recursive:

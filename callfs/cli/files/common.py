@@ -75,7 +75,11 @@ def utc_time(when: datetime) -> str:
 
 def local_time(when: datetime) -> str:
     """Format a time in the local time zone."""
-    return when.astimezone().strftime("%Y-%m-%d %H:%M")
+    try:
+        when = when.astimezone()
+    except OSError:  # Windows knows no time zones before 1970
+        when = when.astimezone(datetime.now().astimezone().tzinfo)
+    return when.strftime("%Y-%m-%d %H:%M")
 
 
 def printable(text: str) -> str:

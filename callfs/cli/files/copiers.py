@@ -21,6 +21,7 @@ from callfs.client import (
 )
 from callfs.client.bodies import Progress
 from callfs.client.readers import KEEP, LOCAL, PRIVATE, SOURCE
+from callfs.runtime.portable import local_os
 
 
 class Copier(Protocol):
@@ -60,7 +61,7 @@ class Uploader:
     def copy(self, item: Item, path: str, progress: Progress, *, intent: str | None, is_new: bool) -> str | None:
         """See :meth:`Copier.copy`."""
         local = self.source.locate(item.path)
-        before = os.stat(local)
+        before = local_os.stat(local)
         if item.path and not stat.S_ISREG(before.st_mode):
             raise ChangedSinceListing
         if intent is None and stat.S_ISREG(before.st_mode) and not before.st_mode & stat.S_IROTH:

@@ -20,6 +20,7 @@ from callfs.cli.files.common import json_option, long_line, print_entry, print_j
 from callfs.cli.files.devices import DEVICE_COLUMNS, device_cells, device_fields, devices_option, print_activity
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, hint, report_failures
 from callfs.cli.files.key_history import purge_items, select_items
+from callfs.cli.files.local_arguments import local_argument
 from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.undo import quoted
@@ -41,6 +42,7 @@ from callfs.client import (
 )
 from callfs.client.parallel import run_all
 from callfs.runtime.disk_check import require_disk
+from callfs.runtime.portable import checked_path
 
 _TRASH_KINDS = ("deleted", "replaced")
 _MAX_NOTED_LOSSES = 5
@@ -350,8 +352,9 @@ def _download(client: Client, remote: RemotePath, version: str, output: str | No
             sys.stdout.buffer.writelines(iter(file.read1, b""))
         sys.stdout.buffer.flush()
         return
+    output = local_argument(output)
     require_disk(output)
-    target = Path(output, remote.name) if Path(output).is_dir() else Path(output)
+    target = Path(checked_path(output, remote.name)) if Path(output).is_dir() else Path(output)
     # The directory that the version was in may have been private.
     client.download(remote.path, target, version=version, private=True)
     writes = LocalWrites()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -15,6 +14,7 @@ from callfs.cli.files.undo import quoted
 from callfs.cli.output import count_text
 from callfs.client import ApiError, CallFSError, Client, Device, HistoryItem, Purged, Rollback
 from callfs.client.parallel import run_all
+from callfs.runtime.portable import quote
 
 
 def select_items(
@@ -96,7 +96,7 @@ def _plan_rollback(
     if any(not (step.problem or step.kept) for step in plan.steps):
         raise CallFSError(
             "nothing was deleted, because changes of this key are not undone yet; first run: "
-            f"callfs rollback {quoted(remote)} --key {shlex.quote(key_id)} --to {utc_time(since)}"
+            f"callfs rollback {quoted(remote)} --key {quote(key_id)} --to {utc_time(since)}"
         )
     for text in (*plan.warnings, *(f"{step.path}: {step.problem}" for step in plan.steps if step.problem)):
         failures.note(f"a rollback reports: {text}")

@@ -18,6 +18,7 @@ from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.files.trees import Item, Kind, Tree, join, parent
 from callfs.cli.interrupt import cleanup_on_signal
 from callfs.client.errors import is_local_error
+from callfs.runtime.portable import WINDOWS, checked_path, local_os, local_path
 
 MAX_PATH_BYTES = 4095
 """The longest path that Linux accepts. Most programs could not open an entry with a longer one."""
@@ -25,7 +26,7 @@ MAX_PATH_BYTES = 4095
 RENAME_NAME = re.compile(r"\.[0-9a-f]{16}\.callfs-rename")
 """Matches the temporary name that an entry has while it is being renamed."""
 
-_TRAVERSE = os.O_DIRECTORY | getattr(os, "O_PATH", os.O_RDONLY)
+_TRAVERSE = local_os.O_DIRECTORY | getattr(os, "O_PATH", os.O_RDONLY)
 _MAX_STEPWISE_DEPTH = 16
 _OTHERS_MAY_LIST = stat.S_IROTH | stat.S_IXOTH
 
@@ -57,7 +58,7 @@ class LocalTree(Tree):
         self._writes.flush()
 
     def locate(self, path: str) -> str:
-        return os.path.join(self._root, path) if path else self._root
+        return local_path(self._root, path)
 
     @contextmanager
     def open_parent(self, path: str) -> Iterator[tuple[int | None, str]]:
@@ -68,7 +69,7 @@ class LocalTree(Tree):
         """
         descriptor: int | None = None
         try:
-            if len(os.fsencode(self.locate(path))) > MAX_PATH_BYTES:
+            if len(os.fsencode(checked_path(self._root, path))) > MAX_PATH_BYTES:
                 raise OSError(errno.ENAMETOOLONG, f"the path is longer than {MAX_PATH_BYTES} bytes")
             *directories, name = (self._root, *path.split("/")) if path else (self._root,)
             if len(directories) > _MAX_STEPWISE_DEPTH:
@@ -90,7 +91,7 @@ class LocalTree(Tree):
     def _open(self, path: str, flags: int = 0) -> Iterator[int]:
         with ExitStack() as stack:
             directory, name = stack.enter_context(self.open_parent(path))
-            descriptor = _open(name, os.O_RDONLY | os.O_NONBLOCK | flags, directory)
+            descriptor = _open(name, os.O_RDONLY | local_os.O_NONBLOCK | flags, directory)
             stack.callback(os.close, descriptor)
             yield descriptor
 
@@ -99,10 +100,10 @@ class LocalTree(Tree):
             return self._item(path, name, directory)
 
     def _item(self, path: str, name: str, directory: int | None) -> Item:
-        status = os.stat(name, dir_fd=directory, follow_symlinks=not path)
+        status = local_os.stat(name, dir_fd=directory, follow_symlinks=not path)
         if stat.S_ISLNK(status.st_mode):
             try:
-                link, status = status, os.stat(name, dir_fd=directory)
+                link, status = status, local_os.stat(name, dir_fd=directory)
             except OSError:
                 return Item(path, Kind.BROKEN_SYMLINK)
             if stat.S_ISDIR(status.st_mode):
@@ -118,18 +119,18 @@ class LocalTree(Tree):
         return self._list(directory.path, None) if directory.is_directory else []
 
     def lookup(self, directory: str, names: Collection[str]) -> Sequence[Item]:
-        with self._open(directory, os.O_DIRECTORY) as descriptor:
+        with self._open(directory, local_os.O_DIRECTORY) as descriptor:
             found = [name for name in names if _exists(name, descriptor)]
             if any(_exists(other, descriptor) for name in found for other in _other_spellings(name)):
                 # Only a listing shows how a name is spelled on a file system that ignores such differences.
                 folded = {fold(name.rstrip(". ")) for name in found}
-                found = [name for name in os.listdir(descriptor) if fold(name.rstrip(". ")) in folded]
+                found = [name for name in local_os.listdir(descriptor) if fold(name.rstrip(". ")) in folded]
         return self._list(directory, found)
 
     def _list(self, directory: str, names: Iterable[str] | None) -> list[Item]:
         items, missing = [], set()
-        with self._open(directory, os.O_DIRECTORY) as descriptor:
-            for name in sorted(os.listdir(descriptor) if names is None else names):
+        with self._open(directory, local_os.O_DIRECTORY) as descriptor:
+            for name in sorted(local_os.listdir(descriptor) if names is None else names):
                 path = join(directory, name)
                 try:
                     items.append(self._item(path, name, descriptor))
@@ -143,12 +144,15 @@ class LocalTree(Tree):
 
     def aliases(self, directory: str, names: Iterable[str], children: Sequence[Item]) -> Mapping[str, Item | None]:
         # Only the file system knows which names it treats as equal.
-        with self._open(directory, os.O_DIRECTORY) as descriptor:
+        with self._open(directory, local_os.O_DIRECTORY) as descriptor:
             resolved = [name for name in names if _exists(name, descriptor)]
         similar: dict[str, Item | None] = {}
         for child in children if resolved else ():
             similar[fold(child.name)] = None if fold(child.name) in similar else child
         return {name: similar.get(fold(name)) for name in resolved}
+
+    def check_name(self, path: str) -> None:
+        checked_path(self._root, path)
 
     def may_ignore_case(self, item: Item) -> bool:
         # Swap only ASCII letters, because file systems disagree about the others.
@@ -157,48 +161,50 @@ class LocalTree(Tree):
             return _exists(swapped, directory)
 
     def sha256(self, item: Item) -> bytes:
-        with open(os.open(self.locate(item.path), os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
-            if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+        with open(local_os.open(self.locate(item.path), os.O_RDONLY | local_os.O_NONBLOCK), "rb") as file:
+            if not stat.S_ISREG(local_os.fstat(file.fileno()).st_mode):
                 raise ChangedSinceListing
             return hashlib.file_digest(file, "sha256").digest()
 
     def mkdir(self, path: str, private: bool) -> None:
         mode = 0o700 if private else 0o777
         if not path:
-            Path(self._root).mkdir(mode, parents=True, exist_ok=True)
+            local_os.makedirs(Path(self._root), mode, exist_ok=True)
             self.note_change(path)
             return
         try:
             with self.open_parent(path) as (directory, name):
-                os.mkdir(name, mode, dir_fd=directory)
+                local_os.mkdir(name, mode, dir_fd=directory)
         except FileExistsError as error:
             raise NameCollision from error
         self.note_change(path)
 
     def restrict(self, item: Item) -> bool:
-        if not item.path and not item.is_directory and not stat.S_ISREG(os.lstat(self._root).st_mode):
+        if not item.path and not item.is_directory and not stat.S_ISREG(local_os.lstat(self._root).st_mode):
             return True
         exposing = _exposing_bits(item.kind)
         with self._open(item.path) as descriptor:
-            mode = os.fstat(descriptor).st_mode
+            mode = local_os.fstat(descriptor).st_mode
             if _is_shared(mode):
                 return False
             if mode & exposing:
                 # Some file systems reject the change and others ignore it, so only the result counts.
                 with suppress(OSError):
-                    os.fchmod(descriptor, stat.S_IMODE(mode) & ~0o077)
+                    local_os.fchmod(descriptor, stat.S_IMODE(mode) & ~0o077)
                 self.note_change(item.path)
-                if os.fstat(descriptor).st_mode & exposing and self._others_may_reach(item.path):
+                if local_os.fstat(descriptor).st_mode & exposing and self._others_may_reach(item.path):
                     raise PermissionError("its mode cannot be changed, so other users can read it")
         return True
 
     def _others_may_reach(self, path: str) -> bool:
         """Return whether other users may traverse all ancestors of an entry."""
+        if WINDOWS:  # it does not check the permissions of ancestors
+            return True
         entry = self.locate(path)
         directory = os.path.join(entry, "..") if os.path.isdir(entry) else os.path.dirname(entry) or "."
-        while (status := os.stat(directory)).st_mode & stat.S_IXOTH:
+        while (status := local_os.stat(directory)).st_mode & stat.S_IXOTH:
             directory = os.path.join(directory, "..")
-            if os.path.samestat(status, os.stat(directory)):
+            if os.path.samestat(status, local_os.stat(directory)):
                 return True
         return False
 
@@ -206,14 +212,14 @@ class LocalTree(Tree):
         mtime = source.mtime
         with self.open_parent(item.path) as (directory, name):
             self._check_unchanged(item, name, directory)
-            os.utime(name, ns=(mtime * 1000, mtime * 1000), dir_fd=directory, follow_symlinks=False)
+            local_os.utime(name, ns=(mtime * 1000, mtime * 1000), dir_fd=directory, follow_symlinks=False)
         self.note_change(item.path)
 
     def rename(self, item: Item, path: str) -> None:
         # A direct rename does nothing on most file systems if both names resolve to the same entry.
         temporary = f".{os.urandom(8).hex()}.callfs-rename"
         with self.open_parent(path) as (directory, name):
-            move = partial(os.rename, src_dir_fd=directory, dst_dir_fd=directory)
+            move = partial(local_os.rename, src_dir_fd=directory, dst_dir_fd=directory)
             roll_back = partial(move, temporary, item.name)
             with cleanup_on_signal(roll_back):
                 move(item.name, temporary)
@@ -233,26 +239,26 @@ class LocalTree(Tree):
                 self._check_unchanged(replaced, name, directory)
             elif _exists(name, directory):
                 raise NameCollision
-            os.rename(old_name, name, src_dir_fd=old_directory, dst_dir_fd=directory)
+            local_os.rename(old_name, name, src_dir_fd=old_directory, dst_dir_fd=directory)
         self.note_change(item.path)
         self.note_change(path)
 
     def _names(self, directory: str) -> list[str]:
-        with self._open(directory, os.O_DIRECTORY) as descriptor:
-            return os.listdir(descriptor)
+        with self._open(directory, local_os.O_DIRECTORY) as descriptor:
+            return local_os.listdir(descriptor)
 
     def remove(self, item: Item) -> None:
         with self.open_parent(item.path) as (directory, name):
             if item.is_directory:
-                os.rmdir(name, dir_fd=directory)
+                local_os.rmdir(name, dir_fd=directory)
             else:
                 self._check_unchanged(item, name, directory)
-                os.unlink(name, dir_fd=directory)
+                local_os.unlink(name, dir_fd=directory)
         self.note_change(parent(item.path))
 
     def _check_unchanged(self, item: Item, name: str, directory: int | None) -> None:
         # Do not follow a symlink, because its destination may just have been deleted.
-        if _item(item.path, item.kind, os.lstat(name, dir_fd=directory)) != item:
+        if _item(item.path, item.kind, local_os.lstat(name, dir_fd=directory)) != item:
             raise ChangedSinceListing
 
 
@@ -270,7 +276,7 @@ def _other_spellings(name: str) -> set[str]:
 
 def _open(name: str, flags: int, directory: int | None) -> int:
     """Open a name in a directory without following a symlink, or open the root."""
-    return os.open(name, flags if directory is None else flags | os.O_NOFOLLOW, dir_fd=directory)
+    return local_os.open(name, flags if directory is None else flags | local_os.O_NOFOLLOW, dir_fd=directory)
 
 
 def _open_at_once(root: str, path: str) -> int | None:
@@ -280,9 +286,9 @@ def _open_at_once(root: str, path: str) -> int | None:
     :return: ``None`` unless Linux confirms that the directory is at that path, and not behind a symlink.
     """
     with suppress(OSError), ExitStack() as stack:
-        stack.callback(os.close, top := os.open(root, _TRAVERSE))
+        stack.callback(os.close, top := local_os.open(root, _TRAVERSE))
         expected = os.path.join(os.readlink(f"/proc/self/fd/{top}"), path)
-        stack.callback(os.close, found := os.open(path, _TRAVERSE, dir_fd=top))
+        stack.callback(os.close, found := local_os.open(path, _TRAVERSE, dir_fd=top))
         if os.readlink(f"/proc/self/fd/{found}") == expected:
             return os.dup(found)
     return None
@@ -290,7 +296,7 @@ def _open_at_once(root: str, path: str) -> int | None:
 
 def _exists(name: str, directory: int | None) -> bool:
     try:
-        os.lstat(name, dir_fd=directory)
+        local_os.lstat(name, dir_fd=directory)
     except OSError:
         return False
     return True

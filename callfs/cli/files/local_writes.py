@@ -11,6 +11,8 @@ import time
 from collections.abc import Collection
 from contextlib import suppress
 
+from callfs.runtime.portable import local_os
+
 _MAX_SINGLE_SYNCS = 32
 """Up to this many entries are synced one by one, which does not wait for the writes of other programs."""
 _WRITEBACK_SECONDS = 600
@@ -69,10 +71,10 @@ def _distrust(paths: Collection[str]) -> None:
     """Make the next run compare the content of files as the disk has it. The kernel reports an error only once."""
     for path in paths:
         with suppress(OSError):
-            descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
+            descriptor = local_os.open(path, os.O_RDONLY | local_os.O_NONBLOCK | local_os.O_NOFOLLOW)
             try:
                 if stat.S_ISREG(os.fstat(descriptor).st_mode):
-                    os.utime(descriptor, (0, 0))
+                    local_os.utime(descriptor, ns=(0, 0))
                     if hasattr(os, "posix_fadvise"):  # macOS lacks it
                         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
             finally:
@@ -88,7 +90,7 @@ def _sync_file_system(path: str) -> bool:
 
     if not (os.access(path, os.R_OK) and (flusher := SyncfsFlusher(path)).is_supported):
         return False
-    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    descriptor = local_os.open(path, os.O_RDONLY | local_os.O_NONBLOCK)
     try:
         if not flusher.sync(descriptor):
             raise OSError(errno.EIO, "The file system reported a write error", path)
@@ -106,11 +108,11 @@ def _sync_all(paths: Collection[str]) -> None:
 
 def _sync_entry(path: str) -> None:
     try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+        descriptor = local_os.open(path, os.O_RDONLY | local_os.O_NONBLOCK)
     except (FileNotFoundError, PermissionError):  # such as an ancestor that may only be traversed
         return
     try:
-        os.fsync(descriptor)
+        local_os.fsync(descriptor)
     except OSError as error:
         if error.errno not in _UNSUPPORTED:
             error.filename = path

@@ -13,7 +13,7 @@ import click
 from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, hint, report_failures
 from callfs.cli.files.prompts import read_secret
-from callfs.cli.files.remote_paths import RemotePath, Servers
+from callfs.cli.files.remote_paths import RemotePath, Servers, is_on_drive
 from callfs.cli.options import selected_server, server_option
 from callfs.client import AuthenticationFailed, CallFSError, NotFound, PermissionDenied, servers
 
@@ -34,8 +34,9 @@ def login(
     """
     Save a server's URL and API key. Without URL, list the saved servers.
 
-    The key is prompted for, or read from standard input. It is stored in ~/.config/callfs/servers.json, which only
-    you can read. With --user, the password is read instead, followed by a code if the user has a second factor.
+    The key is prompted for, or read from standard input. It is stored in ~/.config/callfs/servers.json (on Windows,
+    in %LOCALAPPDATA%), which only you can read. With --user, the password is read instead, followed by a code if
+    the user has a second factor.
     """
     name = (selected_server() or servers.DEFAULT_NAME) if name is None else name and selected_server(name)
     with report_failures("login"):
@@ -64,6 +65,8 @@ def login(
                     "a server name may contain only letters, digits, '.', '-' and '_', and must start with a "
                     "letter or digit"
                 )
+            if is_on_drive(f"{name}:"):
+                raise UsageFailure(f"{name}: is a drive on Windows; choose a longer name for the server")
             trusted = None if ca_file is None else str(Path(ca_file).resolve())
             if "://" not in url:
                 raise UsageFailure(f"the URL {url} has no scheme; use https://{url}, or http://{url} without TLS")

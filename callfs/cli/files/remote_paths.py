@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import posixpath
 import re
-import shlex
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -29,6 +28,7 @@ from callfs.client import (
 )
 from callfs.client.parallel import IN_FLIGHT, run_all
 from callfs.client.readers import KEEP, PRIVATE
+from callfs.runtime.portable import WINDOWS, quote
 
 
 @dataclass(frozen=True)
@@ -76,6 +76,8 @@ def parse(text: str) -> RemotePath:
         raise UsageFailure(
             f"{text} is a URL; save the server with 'callfs login URL', then use paths such as /docs or NAME:/docs"
         )
+    if is_on_drive(text):
+        raise UsageFailure(f"{text} is on a local drive, but a path on a server is needed, such as /docs or :docs")
     name, colon, path = text.partition(":")
     if not colon or (name and servers.NAME.fullmatch(name) is None):
         name, path = "", text
@@ -85,7 +87,12 @@ def parse(text: str) -> RemotePath:
 def is_remote(text: str) -> bool:
     """Return whether an argument is a remote path, that is, whether it starts with ``NAME:`` or ``:``."""
     name, colon, _ = text.partition(":")
-    return bool(colon) and (not name or servers.NAME.fullmatch(name) is not None)
+    return bool(colon) and not is_on_drive(text) and (not name or servers.NAME.fullmatch(name) is not None)
+
+
+def is_on_drive(text: str) -> bool:
+    """Return whether an argument starts with a drive letter of Windows, which is never the name of a server."""
+    return WINDOWS and re.match("[A-Za-z]:", text) is not None
 
 
 def require_target(command: str, sources: Sequence[str], target: str | None, example: str) -> str:
@@ -101,8 +108,7 @@ def require_target(command: str, sources: Sequence[str], target: str | None, exa
         raise UsageFailure(f"SOURCE and TARGET are missing; see 'callfs {command} --help'")
     if not sources:
         raise UsageFailure(
-            "TARGET is missing; add a path on the server, for example: "
-            f"callfs {command} {shlex.quote(target)} {example}"
+            f"TARGET is missing; add a path on the server, for example: callfs {command} {quote(target)} {example}"
         )
     return target
 

@@ -443,6 +443,7 @@ class Synchronizer:
 
     def _check_name(self, path: str) -> None:
         """Raise the error that creating an entry with a suspicious name would raise."""
+        self._target.check_name(path)
         if "\\" in path or not path.isprintable():
             try:
                 self._target.stat(path)

@@ -17,6 +17,7 @@ from callfs.cli.files.copiers import Downloader, Uploader
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import STATUS_HELP, NameCollision, UsageFailure, attempt_all, hint, report_failures
 from callfs.cli.files.home_hint import home_instead_of, suggest_home_if_denied
+from callfs.cli.files.local_arguments import local_argument, local_sources
 from callfs.cli.files.local_tree import LocalTree, fold
 from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.files.remote_paths import (
@@ -36,6 +37,7 @@ from callfs.cli.json_report import is_recording, json_report, record_item
 from callfs.client.older_servers import find
 from callfs.client.readers import PRIVATE
 from callfs.runtime.disk_check import require_disk
+from callfs.runtime.portable import checked_path
 
 STDIO = "-"
 
@@ -91,6 +93,7 @@ def get(
                 f"the last argument is the local TARGET, but {destination} is a path on a server; add a local "
                 "directory such as '.', or use 'callfs cp' to copy on servers"
             )
+        destination = local_argument(destination)
         servers = Servers()
         remotes = servers.glob_all(patterns, failures)
         if destination == STDIO:
@@ -134,7 +137,7 @@ def get(
 
 def _check_distinct(directory: str, name: str, earlier: list[str]) -> None:
     """Check that a name does not resolve to an entry that an earlier source with a similar name was saved as."""
-    if os.path.lexists(os.path.join(directory, name)) and not {name, *earlier} <= set(os.listdir(directory)):
+    if os.path.lexists(checked_path(directory, name)) and not {name, *earlier} <= set(os.listdir(directory)):
         raise NameCollision
 
 
@@ -232,6 +235,7 @@ def put(
             example = _as_directory(home.path)
         target = require_target("put", sources, target, f"{example}NAME" if target == STDIO else example)
         check_not_empty(*sources)
+        sources = local_sources(sources)
         if private and default_modes:
             raise UsageFailure("--private cannot be combined with --default-modes")
         remote = parse(target)

@@ -170,6 +170,9 @@ class Tree(ABC):
         """
         return {}
 
+    def check_name(self, path: str) -> None:  # noqa: B027 - only a request shows what a server accepts
+        """Raise :class:`OSError` if it is known that the tree cannot store an entry under its name."""
+
     def may_ignore_case(self, item: Item) -> bool:
         """Return whether an entry may also be reachable under its name in another case."""
         return False

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import posixpath
-import shlex
 from collections.abc import Iterable, Sequence
 from datetime import timedelta
 
 from callfs.cli.files.common import local_time, utc_time
 from callfs.cli.files.remote_paths import RemotePath
 from callfs.client import Retention
+from callfs.runtime.portable import WINDOWS, quote
 
 _MAX_SEPARATE_HINTS = 10
 
@@ -18,8 +18,8 @@ def quoted(remote: RemotePath) -> str:
     """Return a remote path as one word for a shell. Unprintable characters are written as escapes."""
     path = posixpath.normpath(remote.path)
     text = f"{remote.server}:{path}" if remote.server else path
-    if text.isprintable():
-        return shlex.quote(text)
+    if WINDOWS or text.isprintable():
+        return quote(text)
     escaped = (
         character
         if character.isprintable() and character not in "'\\"

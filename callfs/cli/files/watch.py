@@ -9,7 +9,9 @@ import click
 from callfs.cli.files.common import json_option, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, hint, report_failures
 from callfs.cli.files.remote_paths import Servers, parse
+from callfs.cli.interrupt import cleanup_on_signal, exit_on_signals
 from callfs.client import Change, NotFound
+from callfs.runtime.portable import WINDOWS
 
 _INTERRUPTED_STATUS = 130
 
@@ -33,14 +35,21 @@ def watch(path: str, cursor: str | None, as_json: bool) -> None:
             changes = client.watch(remote.path, cursor, on_outage=lambda error: failures.note(f"{error}; retrying"))
         printed = changes.cursor
         is_printing = False
-        try:
-            failures.note(f"watching {remote.path} from cursor {printed}")
-            for change in changes:
-                is_printing = True
-                _show(change, as_json)
-                printed, is_printing = change.cursor, False
-        except KeyboardInterrupt:
+
+        def note_cursor() -> None:
             failures.note(f"to resume, use --cursor {printed if is_printing else changes.cursor}")
+
+        if WINDOWS:  # there, Ctrl-C does not end the wait for a response
+            exit_on_signals("watch")
+        try:
+            with cleanup_on_signal(note_cursor):
+                failures.note(f"watching {remote.path} from cursor {printed}")
+                for change in changes:
+                    is_printing = True
+                    _show(change, as_json)
+                    printed, is_printing = change.cursor, False
+        except KeyboardInterrupt:
+            note_cursor()
             sys.exit(_INTERRUPTED_STATUS)
 
 

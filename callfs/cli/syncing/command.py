@@ -12,6 +12,7 @@ from callfs.cli.files.copiers import Uploader
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
 from callfs.cli.files.home_hint import suggest_home_if_denied
+from callfs.cli.files.local_arguments import local_argument
 from callfs.cli.files.local_tree import LocalTree
 from callfs.cli.files.remote_paths import RemotePath, Servers, is_remote, parse
 from callfs.cli.files.remote_tree import RemoteTree
@@ -26,6 +27,7 @@ from callfs.cli.syncing.start import SourceCheck, start_watching
 from callfs.cli.syncing.state import store_of
 from callfs.cli.syncing.task import Task
 from callfs.runtime.disk_check import forget_disk, require_disk
+from callfs.runtime.portable import WINDOWS
 
 
 @click.command(epilog=STATUS_HELP)
@@ -110,6 +112,7 @@ def sync(
     exit_on_signals("sync")
     with report_failures("sync") as failures:
         check_not_empty(source, target)
+        source, target = (each if is_remote(each) else local_argument(each) for each in (source, target))
         if two_way:
             one_way = {"--delete": delete, "--allow-empty": allow_empty, "--checksum": checksum, "--share": share}
             modes = {"--watch": watch, "--forget": forget, "--dry-run": dry_run, "--resolve": bool(resolve)}
@@ -181,6 +184,8 @@ def sync(
 
 def _check_two_way(source: str, target: str, one_way: dict[str, bool], modes: dict[str, bool]) -> None:
     """Refuse the arguments and the given options that do not suit ``--two-way``."""
+    if WINDOWS:
+        raise UsageFailure("--two-way does not run on Windows; run it in WSL, or sync in one direction")
     if is_remote(source) or not is_remote(target):
         raise UsageFailure("--two-way needs a local directory and then a remote one, as in: ~/Files :/home/NAME")
     if option := next((name for name, is_given in one_way.items() if is_given), None):

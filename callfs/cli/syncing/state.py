@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import json
 import os
@@ -20,6 +19,7 @@ from callfs.cli.syncing.task import Task
 from callfs.client import Client, ContentChanged, FileNotFound, NotADirectory, PreconditionFailed, SyncState
 from callfs.runtime.disk_check import state_directory
 from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.portable import local_os, lock
 
 HEARTBEAT_SECONDS = 15.0
 
@@ -108,12 +108,14 @@ class LocalStore:
             with hint(
                 FileNotFoundError, "mount its disk, or start anew by running this command once with --forget"
             ):
-                descriptor = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
+                descriptor = local_os.open(self._directory, os.O_RDONLY | local_os.O_DIRECTORY)
             # While the directory is open, a new one cannot get its inode number.
             click.get_current_context().call_on_close(lambda: os.close(descriptor))
-            self._root = os.fstat(descriptor)
+            self._root = local_os.fstat(descriptor)
         elif not (
-            self._root and os.path.isdir(self._directory) and os.path.samestat(self._root, os.stat(self._directory))
+            self._root
+            and os.path.isdir(self._directory)
+            and os.path.samestat(self._root, local_os.stat(self._directory))
         ):
             raise TakenOver(f"the target {self._directory} was moved, deleted or unmounted")
         replace_durably(self._path, json.dumps(asdict(state)).encode())
@@ -128,10 +130,10 @@ class LocalStore:
     def _lock(self) -> None:
         """Lock the state until the command ends."""
         with hint(OSError, "set XDG_STATE_HOME to a directory for the state of the sync"):
-            self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            local_os.makedirs(self._path.parent, 0o700, exist_ok=True)
             file = click.get_current_context().with_resource(self._path.with_suffix(".lock").open("ab"))
         try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock(file.fileno())
         except BlockingIOError:
             raise TakenOver(f"callfs sync --watch is running for {self._directory}; stop it first") from None
 

@@ -16,8 +16,6 @@ OTHER_PLATFORM = """
 import click, os, runpy, socket, sys
 del os.O_PATH, os.posix_fadvise, os.sched_getaffinity, os.fdatasync, socket.TCP_CORK, socket.TCP_KEEPIDLE
 sys.platform = sys.argv.pop(1)
-if sys.platform == "win32":
-    sys.modules["fcntl"] = None
 runpy.run_module(sys.argv.pop(1), run_name="__main__")
 """
 """A program that runs a module without the names that only Linux has."""
@@ -90,13 +88,6 @@ def run_on(daemon, folder):
         )
 
     return run
-
-
-def test_windows_is_refused(run_on):
-    done = run_on("win32", "callfs", "ls")
-    assert done.returncode == 1
-    assert done.stderr.startswith("callfs does not run on Windows.")
-    assert "callfs.client does not run on Windows" in run_on("win32", "callfs.client").stderr
 
 
 def test_only_node_commands_need_linux(run_on, folder, home):

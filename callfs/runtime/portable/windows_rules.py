@@ -1,0 +1,82 @@
+"""The rules of Windows for names, privacy and quoting. They do no I/O, so any system can test them."""
+
+from __future__ import annotations
+
+import errno
+import re
+
+_NAME_PROBLEMS = (
+    (r'[\x00-\x1f<>:"/\\|?*]', "Windows does not allow {!r} in a name"),
+    (r"[. ]\Z", "Windows would drop the {!r} at the end of the name"),
+    (r"\A(CON|PRN|AUX|NUL|CONIN\$|CONOUT\$|(COM|LPT)[0-9¹²³])(?= *(\.|\Z))", "{!r} is a device on Windows"),
+)
+
+_ENTRY = re.compile(r"\((\w+);(\w*);(\w*);[^;]*;[^;]*;([\w-]+)")
+"""Matches an entry of an access control list in SDDL. The groups are its type, flags, rights and trustee."""
+_ALL_USERS = re.compile(r"WD|AU|BU|BG|AN|IU|NU|DU|DG|S-1-2-[01]|S-1-5-113|S-1-5-21-[\d-]+-51[34]")
+"""Matches the groups that correspond to the other users of POSIX, such as Everyone, Users and Domain Users."""
+_READ_NAMES = {"FA", "FR", "GA", "GR", "CC"}  # CC has the bit of FILE_READ_DATA
+_READ_BITS = 0x1 | 0x10000000 | 0x80000000  # FILE_READ_DATA, GENERIC_ALL and GENERIC_READ
+
+
+def check_name(name: str) -> None:
+    """Raise :class:`OSError` unless Windows takes a name for exactly one ordinary entry of a directory."""
+    if not name:
+        raise OSError(errno.EINVAL, "a name is empty")
+    for pattern, problem in _NAME_PROBLEMS:
+        if found := re.search(pattern, name, re.IGNORECASE):
+            raise OSError(errno.EINVAL, f"{problem.format(found[0])}; rename or exclude it", name)
+
+
+def private_acl(user: str, is_directory: bool) -> str:
+    """Return the SDDL that admits only a user's SID, the system and the administrators, and inherits nothing."""
+    flags = "OICI" if is_directory else ""
+    return "D:PAI" + "".join(f"(A;{flags};FA;;;{trustee})" for trustee in (user, "SY", "BA"))
+
+
+def is_private(sddl: str) -> bool:
+    """
+    Return whether an entry's own access control list keeps other users from reading it.
+
+    An entry that inherits its readers is not private itself, like a file with mode 0644 in a private directory.
+    Otherwise every file in a user's profile would be.
+    """
+    if "D:" not in sddl or "NO_ACCESS_CONTROL" in sddl:
+        return False
+    is_open = False
+    for kind, flags, rights, trustee in _ENTRY.findall(sddl):
+        is_inherited, is_denial = "ID" in _pairs(flags), kind.endswith("D")
+        # An entry for only the children of a directory cannot close it, but it opens what is saved there.
+        if is_denial and _includes_reading(rights) and not is_inherited and "IO" not in _pairs(flags):
+            return True
+        if is_inherited or (not is_denial and _includes_reading(rights) and _ALL_USERS.fullmatch(trustee)):
+            is_open = True
+    return not is_open
+
+
+def _includes_reading(rights: str) -> bool:
+    if rights.startswith("0x"):
+        return bool(int(rights, 16) & _READ_BITS)
+    return not _READ_NAMES.isdisjoint(_pairs(rights))
+
+
+def _pairs(text: str) -> list[str]:
+    return re.findall("..", text)
+
+
+def quote(text: str) -> str:
+    """
+    Return text as one word for PowerShell.
+
+    The result also suits ``cmd``, unless it needs an escape. An escape is harmless there, but stays unexpanded.
+    """
+    if re.fullmatch(r"[\w/:.][\w/:.\\=+-]*", text, re.ASCII):
+        return text
+    return f'"{"".join(map(_escaped, text))}"'
+
+
+def _escaped(character: str) -> str:
+    if character.isprintable() and character not in '$`%!"\u201c\u201d\u201e':
+        return character
+    data = character.encode("utf-16-be", "surrogatepass")
+    return "".join(f"$([char]0x{unit})" for unit in data.hex(" ", 2).split())
