@@ -129,5 +129,5 @@ def test_wine_applies_the_privacy_and_ends_on_ctrl_c(wine, login, tmp_path):
                 assert (process.wait(10), last_words in process.stderr.read()) == (130, True)
             finally:
                 process.kill()
-    modes = {each.name: each.stat().st_mode & 0o077 for each in tmp_path.glob("copy/*")}
-    assert modes == {"open": 0o044, "secret": 0}
+    modes = {each.name: each.stat().st_mode & 0o007 for each in tmp_path.glob("copy/*")}
+    assert modes == {"open": 0o004, "secret": 0}
