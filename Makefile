@@ -77,6 +77,7 @@ test-full: programs $(VENV)/.dev-installed check ## all transports, stores and s
 	@etc/dev/require-minio $(VENV)
 	@etc/dev/require-kubernetes $(VENV)
 	@etc/dev/require-traefik $(VENV)
+	@etc/dev/require-windows-python $(VENV)
 	$(PYTEST) -n $(WORKERS) --tier full --durations 20
 	$(MAKE) test-variant VENV=.venv-lowest LOWEST=yes
 	@missing=; for version in $(OTHER_PYTHONS); do \

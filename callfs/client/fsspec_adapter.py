@@ -406,12 +406,12 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         pairs = self._pair_up(rpath, lpath, os.path.isdir, recursive, maxdepth)
         planner = Planner(self, self._expand)
         planner.get(*pairs, recursive, maxdepth=maxdepth)
-        get_file = partial(self.get_file, _ancestor=cache(Client.stat), **options)
+        ancestor = cache(Client.stat)
 
-        def get_checked(source: str, target: Any, callback: Any) -> None:
-            get_file(source, _checked_target(lpath, target), callback=callback)
+        def get_file(source: str, target: Any, callback: Any) -> None:
+            self.get_file(source, _checked_target(lpath, target), callback=callback, _ancestor=ancestor, **options)
 
-        self._transfer_all(get_checked, planner.pairs, callback, _local_key)
+        self._transfer_all(get_file, planner.pairs, callback, _local_key)
 
     def put(
         self,

@@ -81,6 +81,8 @@ def save(target: Target, opener: Opener, progress: Progress | None = None) -> En
     :raises callfs.client.errors.CallFSError: the content cannot be downloaded.
     """
     report = progress or (lambda _: None)
+    if target.dir_fd is None and str(target.path).lower() != os.devnull:
+        checked_path(str(target.path.parent), target.path.name)  # the caller may have taken the name from a server
     existing = target.status()
     download = opener(0, None)
     try:
@@ -131,7 +133,6 @@ def _open_partial(target: Target, entry: Entry, mode: int | None) -> Iterator[tu
     path = target.path.with_name(f"{stem}.{token}{PARTIAL_SUFFIX}")
     creation_mode = 0o666 if mode is None else mode | stat.S_IRUSR | stat.S_IWUSR
     try:
-        checked_path(str(target.path.parent), name)
         if large:
             _delete_stale_partials(path, stem, dir_fd)
         descriptor = _open_resumable(path, dir_fd, creation_mode)

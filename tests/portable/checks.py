@@ -265,6 +265,14 @@ class Privacy(Case):
             self.assertRaises(PermissionError, local_os.mkdir, "closed", 0o700)
         self.assertEqual(os.listdir(), ["open"])
 
+    @on_windows
+    def test_a_replaced_file_admits_nobody_who_was_kept_out(self):
+        self.prepare()
+        create("file")
+        with mock.patch.object(local_os, "denies_reading", return_value=True):  # Wine cannot store a denial
+            self.files.download(f"{self.top}/tree/open", "file")
+        self.assertTrue(is_private("file"))
+
     @on_real_windows
     def test_windows_itself_shows_no_other_readers(self):
         self.prepare()
@@ -319,7 +327,7 @@ class Names(Case):
     @on_windows
     def test_the_library_refuses_unsafe_names(self):
         self.store("file")
-        for name in ("10:30.txt", "dot.", "space "):
+        for name in REFUSED:
             with self.assertRaisesRegex(OSError, "Windows"):
                 self.files.download(f"{self.top}/file", f"{os.getcwd()}/{name}")
         self.assertEqual(os.listdir(), [])
@@ -427,6 +435,10 @@ class RealServer(Case):
         wait_for(lambda: sorted(os.listdir("copy")) == ["moved", "new"])
         self.assertEqual(tree("copy"), {"moved/a": CONTENT, "new": CONTENT})
         self.assertIn("stop it first", self.callfs("sync", "--watch", f":{self.top}", "copy", status=5))
+        self.files.move(f"{self.top}/new", f"{self.top}/C:x")
+        self.store("last")
+        wait_for(lambda: os.path.exists("copy/last"))
+        self.assertEqual(os.listdir(), ["copy"])
 
     def test_a_waiting_call_is_canceled(self):
         async def run():

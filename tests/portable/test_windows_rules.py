@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import callfs
-from callfs.runtime.portable.windows_rules import check_name, is_private, private_acl, quote
+from callfs.runtime.portable.windows_rules import check_name, denies_reading, is_private, private_acl, quote
 
 USER = "S-1-5-21-1-2-3-1001"
 OWN = f"(A;;FA;;;{USER})(A;;FA;;;SY)"
@@ -47,7 +47,6 @@ def test_an_accepted_name_stays_in_its_directory(name):
         "D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;FA;;;OW)",  # os.mkdir(path, 0o700)
         f"D:P{OWN}(A;;FR;;;S-1-5-21-1-2-3-1107)",  # one more group, like mode 0640
         f"D:P{OWN}(A;;0x100020;;;WD)",  # everyone may only traverse it
-        "D:AI(D;;FR;;;S-1-5-21-1-2-3-1002)(A;ID;FA;;;WD)",  # one user is kept out
         "D:P",
     ],
 )
@@ -70,6 +69,15 @@ def test_private(acl):
 )
 def test_not_private(acl):
     assert not is_private(acl)
+
+
+@pytest.mark.parametrize(
+    ("rule", "is_denied"),
+    [("D;;FR", True), ("D;;0x1", True), ("D;ID;FR", False), ("D;;SD", False), ("A;;FR", False)],
+)
+def test_a_denial_does_not_make_an_entry_private(rule, is_denied):
+    acl = f"D:AI({rule};;;S-1-5-21-1-2-3-1002)(A;ID;FA;;;WD)"
+    assert (denies_reading(acl), is_private(acl)) == (is_denied, False)
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from callfs.runtime.portable import windows_api as api
-from callfs.runtime.portable.windows_rules import check_name, is_private, private_acl
+from callfs.runtime.portable.windows_rules import check_name, denies_reading, is_private, private_acl
 
 assert sys.platform == "win32"
 
@@ -164,18 +164,22 @@ def geteuid() -> int:
     return 0
 
 
+def _owner_and_acl(descriptor: int) -> tuple[str, str]:
+    try:
+        return api.owner_and_acl(descriptor)
+    except OSError as error:
+        if error.winerror not in _UNSUPPORTED:
+            raise
+        return "", ""
+
+
 def fstat(descriptor: int) -> os.stat_result:
     """See :func:`os.fstat`."""
     status = os.fstat(descriptor)
     kind = modes.S_IFMT(status.st_mode)
     if kind not in (modes.S_IFREG, modes.S_IFDIR):
         return status
-    try:
-        owner, acl = api.owner_and_acl(descriptor)
-    except OSError as error:
-        if error.winerror not in _UNSUPPORTED:
-            raise
-        owner, acl = "", ""
+    owner, acl = _owner_and_acl(descriptor)
     mode = (0o755 if kind == modes.S_IFDIR else 0o644) & (0o700 if is_private(acl) else 0o777)
     if (
         status.st_file_attributes & modes.FILE_ATTRIBUTE_REPARSE_POINT
@@ -213,7 +217,7 @@ def utime(
     if isinstance(path, int):
         with suppress(PermissionError):  # the descriptor is read-only
             return api.set_times(path, *ns)
-        path, dir_fd = ".", path
+        return utime(".", ns=ns, dir_fd=path)
     with _opened(path, dir_fd, api.WRITE_ATTRIBUTES, 0 if follow_symlinks else api.NO_FOLLOW) as descriptor:
         return api.set_times(descriptor, *ns)
 
@@ -264,13 +268,20 @@ def rename(old: _Path, new: _Path, *, src_dir_fd: int | None = None, dst_dir_fd:
 
 
 def replace(old: _Path, new: _Path, *, src_dir_fd: int | None = None, dst_dir_fd: int | None = None) -> None:
-    """Publish a new file. It is flushed first, because another program may open it and prevent that later."""
+    """
+    Publish a new file. It is flushed first, because another program may open it and prevent that later.
 
-    def flush() -> None:
+    It becomes private if the file that it replaces has kept someone out.
+    """
+
+    def prepare() -> None:
         with _opened(old, src_dir_fd, api.WRITE, api.NO_FOLLOW) as descriptor:
+            with suppress(FileNotFoundError), _opened(new, dst_dir_fd, 0, api.NO_FOLLOW) as replaced:
+                if denies_reading(_owner_and_acl(replaced)[1]):
+                    fchmod(descriptor, 0o600)
             _flush(descriptor)
 
-    _when_free(flush)
+    _when_free(prepare)
     rename(old, new, src_dir_fd=src_dir_fd, dst_dir_fd=dst_dir_fd)
 
 

@@ -43,15 +43,19 @@ def is_private(sddl: str) -> bool:
     """
     if "D:" not in sddl or "NO_ACCESS_CONTROL" in sddl:
         return False
-    is_open = False
-    for kind, flags, rights, trustee in _ENTRY.findall(sddl):
-        is_inherited, is_denial = "ID" in _pairs(flags), kind.endswith("D")
-        # An entry for only the children of a directory cannot close it, but it opens what is saved there.
-        if is_denial and _includes_reading(rights) and not is_inherited and "IO" not in _pairs(flags):
-            return True
-        if is_inherited or (not is_denial and _includes_reading(rights) and _ALL_USERS.fullmatch(trustee)):
-            is_open = True
-    return not is_open
+    return not any(
+        "ID" in _pairs(flags)
+        or (kind.endswith("A") and _includes_reading(rights) and _ALL_USERS.fullmatch(trustee))
+        for kind, flags, rights, trustee in _ENTRY.findall(sddl)
+    )
+
+
+def denies_reading(sddl: str) -> bool:
+    """Return whether a file keeps someone out by a rule that a new file in its place would not inherit."""
+    return any(
+        kind.endswith("D") and "ID" not in _pairs(flags) and _includes_reading(rights)
+        for kind, flags, rights, _ in _ENTRY.findall(sddl)
+    )
 
 
 def _includes_reading(rights: str) -> bool:
