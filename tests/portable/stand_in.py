@@ -11,7 +11,8 @@ import json
 import sys
 import threading
 from datetime import UTC, datetime
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
+from socketserver import ThreadingTCPServer
 from urllib.parse import parse_qs, quote, unquote
 
 ENTRIES = {}
@@ -114,14 +115,15 @@ def describe(entry):
     return headers | {"ETag": entry["etag"], "Repr-Digest": f"sha-256=:{digest}:"}
 
 
-class Server(ThreadingHTTPServer):
+class Server(ThreadingTCPServer):
+    daemon_threads = True
     request_queue_size = 64
 
 
 if __name__ == "__main__":
     add("")
     with Server(("127.0.0.1", 0), Handler) as server:
-        sys.stdout.write(f"http://127.0.0.1:{server.server_port}\n")
+        sys.stdout.write(f"http://127.0.0.1:{server.server_address[1]}\n")
         sys.stdout.flush()
         threading.Thread(target=server.serve_forever, daemon=True).start()
         sys.stdin.read()

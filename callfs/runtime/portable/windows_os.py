@@ -186,7 +186,7 @@ def fstat(descriptor: int) -> os.stat_result:
         and api.reparse_tag(descriptor) & _NAME_SURROGATE
     ):
         kind = modes.S_IFLNK
-    user = int(owner not in api.own_trustees())
+    user = int(owner not in (*api.own_trustees(), "WD", ""))  # on FAT, everything belongs to everyone
     fields = (kind | mode, status.st_ino, status.st_dev, status.st_nlink, user, 0, status.st_size, *status[7:])
     return os.stat_result(fields, {"st_mtime": status.st_mtime, "st_mtime_ns": status.st_mtime_ns})
 
