@@ -71,6 +71,11 @@ def wine(wheels, tmp_path_factory):
         shutil.rmtree(directory / "prefix")  # it has 700 MB
 
 
+@pytest.fixture
+def wine_login(wine, login):
+    return wine | login | {"CALLFS_CLIENT_CA_FILE": f"Z:{login['CALLFS_CLIENT_CA_FILE']}"}
+
+
 def check(python, environment, *groups):
     done = subprocess.run([*python, CHECKS, "-v", *groups], env=environment, input=b"", capture_output=True)
     report = (done.stdout + done.stderr).decode(errors="replace")
@@ -95,8 +100,8 @@ def test_linux_with_the_real_server(login):
 @pytest.mark.full
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("group", GROUPS)
-def test_wine_with_the_real_server(wine, login, group):
-    check(["wine", WINDOWS_PYTHON], wine | login, group)
+def test_wine_with_the_real_server(wine_login, group):
+    check(["wine", WINDOWS_PYTHON], wine_login, group)
 
 
 @pytest.mark.full
@@ -107,21 +112,19 @@ def test_wine_with_the_stand_in(wine):
 
 @pytest.mark.full
 @pytest.mark.timeout(600)
-def test_wine_applies_the_privacy_and_ends_on_ctrl_c(wine, login, tmp_path):
+def test_wine_applies_the_privacy_and_ends_on_ctrl_c(wine_login, tmp_path):
     """Wine turns an access control list into a mode, which is a witness that shares no code with the client."""
-    callfs, environment = ["wine", WINDOWS_PYTHON, "-m", "callfs"], wine | login
+    callfs = ["wine", WINDOWS_PYTHON, "-m", "callfs"]
     for arguments in (["/modes/open"], ["/modes/secret", "--private"]):
         subprocess.run(
-            [*callfs, "put", "-", *arguments], env=environment, input=b"text", capture_output=True, check=True
+            [*callfs, "put", "-", *arguments], env=wine_login, input=b"text", capture_output=True, check=True
         )
     for arguments, last_words in [
         (["sync", "--watch", ":/modes", "copy"], b"callfs sync: interrupted"),
         (["watch", "/modes"], b"to resume, use --cursor"),
     ]:
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        with subprocess.Popen(
-            [*callfs, *arguments], env=environment, cwd=tmp_path, umask=0o022, **pipes
-        ) as process:
+        with subprocess.Popen([*callfs, *arguments], env=wine_login, cwd=tmp_path, umask=0o022, **pipes) as process:
             try:
                 process.stderr.readline()
                 eventually(lambda: sorted(each.name for each in tmp_path.glob("copy/*")) == ["open", "secret"])
