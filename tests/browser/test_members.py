@@ -191,6 +191,16 @@ def test_the_second_person_gets_only_the_file(page, office, enclosed, change):
     assert readers(office, enclosed) == ["dana", "erin"]
 
 
+def test_versions_of_a_hidden_file_stay_private(page, office, team):
+    folder = f"/home/dana{team}/offer (private)"
+    office.dana.mkdir(folder.rpartition("/")[0])
+    office.dana.mkdir(folder, private=True)
+    for content in (b"a confidential draft", b"the offer"):
+        office.dana.write(f"{folder}/offer.txt", content)
+    assert share_again(page, office, f"{folder}/offer.txt", "fred")[-1] == "/offer (shared)/offer.txt"
+    assert readers(office, folder) == ["dana"]
+
+
 def test_a_file_that_arrives_during_the_dialog_is_not_shared(page, office, enclosed):
     page.goto(f"{office.daemon.origin}/#{enclosed}")
     share(page, "x.pdf")
@@ -202,7 +212,7 @@ def test_a_file_that_arrives_during_the_dialog_is_not_shared(page, office, enclo
 
 
 def test_a_folder_with_another_name_is_shared_only_by_choice(page, office, team):
-    folder = f"/home/dana{team}"
+    folder = f"/home/dana{team}/Family (shared)"
     office.dana.write(f"{folder}/x.pdf", b"")
     office.dana.set_grants(folder, {"user:erin": "read"})
     page.goto(f"{office.daemon.origin}/#{folder}")

@@ -65,3 +65,15 @@ def test_the_viewer_follows_the_file_and_the_window(page, alice, home):
     expect(page.locator("#viewer bdi")).to_have_css("direction", "rtl")
     page.set_viewport_size(DESKTOP)
     assert painted(page, "#viewer bdi", 0) == []
+
+
+def test_a_short_name_after_a_long_one(page, alice, home):
+    for name in ("a" * 80 + ".txt", "b1.txt"):
+        alice.stored(f"{home}/{name}", b"text")
+    page.wait_for_selector("text=2 items")
+    page.set_viewport_size(PHONE)
+    entry(page, "a" * 80 + ".txt").click()
+    painted(page, "#viewer bdi", 1)
+    page.keyboard.press("ArrowRight")
+    expect(page.locator("#viewer bdi")).to_have_text("b1.txt")
+    assert painted(page, "#viewer bdi", 0) == []

@@ -66,11 +66,11 @@ function shortText(element) {
  */
 export function shorten(elements) {
   if (!segmenter) return;
+  for (const element of elements) delete element.dataset.short; // that of an earlier text would count as overflow
   // Measuring all before changing any takes one layout, however many there are.
   const texts = elements.map(shortText);
   elements.forEach((element, index) => {
     if (texts[index]) element.dataset.short = texts[index];
-    else delete element.dataset.short;
     // A text that is a fraction of a pixel too wide counts as fitting, and must not lose its end to an ellipsis.
     element.style.textOverflow = texts[index] ? "" : "clip";
   });

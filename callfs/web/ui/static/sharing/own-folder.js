@@ -6,12 +6,15 @@ import { nameOf, parentOf } from "../common/paths.js";
 /**
  * @typedef {object} OwnFolder
  * @property {string} path
- * @property {boolean} isUsual whether it has a name that the web UI suggests for such a folder
+ * @property {boolean} isUsual whether it has a name that the web UI suggests for a folder of this file
  * @property {boolean} isPrivate
  * @property {boolean} isShared whether it has grants for others than its owner
  */
 
-const USUAL_NAME = / \((shared|private)( \d+)?\)$/;
+const USUAL_NAME = /^(.+) \((?:shared|private)(?: \d+)?\)$/s;
+
+/** @param {string} name */
+const stemOf = (name) => name.replace(/(?<=.)\.[^.]*$/, "");
 
 /**
  * Return the name to suggest for a new folder of a file. It differs from those of the folders above.
@@ -19,7 +22,7 @@ const USUAL_NAME = / \((shared|private)( \d+)?\)$/;
  * @param {"shared" | "private"} purpose
  */
 export function suggestedName(file, purpose) {
-  const stem = file.name.replace(/(?<=.)\.[^.]*$/, "");
+  const stem = stemOf(file.name);
   const above = parentOf(file.path).split("/");
   let name = `${stem} (${purpose})`;
   for (let number = 2; above.includes(name); number++) name = `${stem} (${purpose} ${number})`;
@@ -56,11 +59,11 @@ export async function ownFolderOf(path) {
   const mayGrant = access.level === "manage" || access.may_share;
   // The folder's grants do not reach a private file.
   if (!mayGrant || ofFile.private.some((each) => each.path === path)) return null;
-  const isUsual = USUAL_NAME.test(nameOf(folder));
+  const isUsual = USUAL_NAME.exec(nameOf(folder))?.[1] === stemOf(nameOf(path));
   const isShared = access.grants.some(({ directory, subject }) => directory === folder && subject !== `user:${access.owner}`);
   if (!isUsual && !isShared) return null;
   if (await has(folder, "directories", {}, (entry) => entry.path !== path)) return null;
-  // A grant also opens the folder's trash.
-  if (await has(folder, "history", { recursive: true }, (item) => item.path !== path || item.kind !== "overwritten")) return null;
+  // A grant also opens the folder's trash, and the versions that were private while the file was hidden there.
+  if (await has(folder, "history", { recursive: true }, (item) => !isShared || item.path !== path || item.kind !== "overwritten")) return null;
   return { path: folder, isUsual, isShared, isPrivate: access.private.some((each) => each.path === folder) };
 }

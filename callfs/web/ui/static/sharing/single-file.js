@@ -121,7 +121,7 @@ function FolderGrantForm({ file, folder, onChanged }) {
   }
   return html`
     <${GrantForm} path=${folder.path} grant=${grant} onChanged=${onChanged}>
-      <p class="hint">This shares the folder <bdi>${nameOf(folder.path)}</bdi>, which holds only this file. Anything that is put there later is shared too.</p>
+      <p class="hint">This shares the folder <bdi>${nameOf(folder.path)}</bdi>, which holds only this file and its versions. Anything that is put there later is shared too.</p>
     <//>
   `;
 }
@@ -135,7 +135,7 @@ export function FileGrantForm({ file, access, folder, onChanged, onMoved }) {
   const [isChosen, setChosen] = useState(false);
   const choose = (/** @type {{target: HTMLInputElement}} */ { target }) => setChosen(target.checked);
   return html`
-    ${folder && !folder.isUsual && html`<${Check} label=${html`<span>Share its folder <bdi>${nameOf(folder.path)}</bdi> instead of moving the file</span>`} onChange=${choose} />`}
+    ${folder && !folder.isUsual && html`<${Check} label=${html`<span>Share its folder <bdi>${nameOf(folder.path)}</bdi> instead of moving the file</span>`} checked=${isChosen} onChange=${choose} />`}
     ${folder && (folder.isUsual || isChosen)
       ? html`<${FolderGrantForm} file=${file} folder=${folder} onChanged=${onChanged} />`
       : html`<${MoveAndGrantForm} file=${file} access=${access} onMoved=${onMoved} />`}
