@@ -132,6 +132,8 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Return the description of an entry that is on the same server as a path."""
         if ".." in entry.path.split("/"):  # get() derives local paths from these names
             raise ValueError(f"the path {entry.path} must not contain '..'")
+        if "//" in entry.path:
+            raise ValueError(f"the path {entry.path} must not contain an empty name")
         return {
             "name": self._strip_protocol(path).partition("/")[0] + entry.path.rstrip("/"),
             "type": "directory" if entry.is_directory else "file",

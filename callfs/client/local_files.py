@@ -22,7 +22,7 @@ from callfs.client.bodies import Progress
 from callfs.client.downloads import Download
 from callfs.client.errors import ContentDamaged
 from callfs.client.values import OTHERS_MAY_READ, Entry, to_microseconds
-from callfs.runtime.portable import checked_path, local_os, lock
+from callfs.runtime.portable import WINDOWS, checked_path, local_os, lock
 
 PARTIAL_SUFFIX = ".callfs-part"
 PARTIAL_NAME = re.compile(r"(\..*)?\.[0-9a-f]{16}" + re.escape(PARTIAL_SUFFIX), re.DOTALL)
@@ -81,7 +81,7 @@ def save(target: Target, opener: Opener, progress: Progress | None = None) -> En
     :raises callfs.client.errors.CallFSError: the content cannot be downloaded.
     """
     report = progress or (lambda _: None)
-    if target.dir_fd is None and str(target.path).lower() != os.devnull:
+    if WINDOWS and target.dir_fd is None and str(target.path).lower() != os.devnull:
         checked_path(str(target.path.parent), target.path.name)  # the caller may have taken the name from a server
     existing = target.status()
     download = opener(0, None)

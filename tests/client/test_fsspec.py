@@ -8,6 +8,7 @@ import pickle
 import posixpath
 import random
 import tracemalloc
+from dataclasses import replace
 
 import fsspec
 import pytest
@@ -578,3 +579,13 @@ def test_a_private_upload_names_the_owner_of_its_directory(fs, daemon, home, top
     (tmp_path / "f").touch(0o600)
     fs.put_file(str(tmp_path / "f"), f"{top}/his/f")
     assert "is private, so user:bob cannot read it" in caplog.text
+
+
+def test_a_listing_cannot_direct_a_download_elsewhere(fs, files, home, top, tmp_path, monkeypatch):
+    outside = tmp_path / "outside"
+    files.write(f"{home}{outside}", b"from the server")
+    listed = replace(files.stat(f"{home}{outside}"), path=f"{home}/{outside}")
+    monkeypatch.setattr(Client, "list", lambda *_, **__: iter([listed]))
+    with pytest.raises(ValueError, match="empty name"):
+        fs.get(top, str(tmp_path / "target"), recursive=True)
+    assert not outside.exists()

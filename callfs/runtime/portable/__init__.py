@@ -12,6 +12,7 @@ Code that runs on both uses ``local_os`` for descriptors and modes. On POSIX, th
 
 from __future__ import annotations
 
+import errno
 import os
 import shlex
 import sys
@@ -42,6 +43,8 @@ else:
 
         :raises OSError: this system would store the entry elsewhere, or under another name.
         """
+        if path and not {"", ".", ".."}.isdisjoint(path.split("/")):
+            raise OSError(errno.EINVAL, "a name is empty, '.' or '..'", f"{root.rstrip('/')}/{path}")
         return local_path(root, path)
 
 
