@@ -41,7 +41,7 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 ``arguments.py``         Validates paths, modes and times
 ``errors.py``            Exceptions: one class for each API error code
 ``downloads.py``         :class:`Download`: a seekable file that survives dropped connections
-``local_files.py``       Saves downloads to local files and resumes interrupted ones
+``local_files.py``       Saves and resumes downloads, and :func:`safe_local_join` for their paths
 ``resumed_uploads.py``   Uploads large files and resumes interrupted uploads
 ``piped_uploads.py``     Uploads non-seekable streams and resumes after a dropped connection
 ``bodies.py``            Request bodies, read in chunks
@@ -124,6 +124,7 @@ from callfs.client.history import (
     RollbackStep,
     WayIn,
 )
+from callfs.client.local_files import safe_local_join
 from callfs.client.moves import Moved, Reader
 from callfs.client.names import safe_join
 from callfs.client.policies import Policy, PolicyPreview, RecallBatch
@@ -252,4 +253,5 @@ __all__ = [
     "WebhookTest",
     "connect",
     "safe_join",
+    "safe_local_join",
 ]

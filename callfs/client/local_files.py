@@ -66,7 +66,28 @@ class Target:
             raise _error(errno.EISDIR, self.path)
         if self.dir_fd is not None and not stat.S_ISREG(status.st_mode):
             raise FileExistsError(errno.EEXIST, "not a regular file; it was left unchanged", str(self.path))
+        if WINDOWS and "~" in self.path.name and not self._is_listed():
+            problem = "Windows takes this name for the short alias of another file; rename one"
+            raise FileExistsError(errno.EEXIST, problem, str(self.path))
         return status
+
+    def _is_listed(self) -> bool:
+        return self.path.name.casefold() in map(str.casefold, _names(self.path.parent, self.dir_fd))
+
+
+def safe_local_join(directory: str | os.PathLike[str], *names: str) -> str:
+    """
+    Append untrusted names, such as those of a listing, to a local directory. The result is always below it.
+
+    :param directory: a trusted path, which is not checked.
+    :param names: one segment each.
+    :raises OSError: a name is empty, ``.`` or ``..``, contains a slash, or is one that this system would store
+        elsewhere or under another name.
+    """
+    for name in names:
+        if not name or "/" in name:
+            raise OSError(errno.EINVAL, "a name is empty or contains a slash", name)
+    return checked_path(os.fspath(directory) or ".", "/".join(names))
 
 
 def _error(number: int, path: Path) -> OSError:

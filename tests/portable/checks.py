@@ -21,7 +21,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from unittest import mock
 
-from callfs.client import AsyncClient, connect
+from callfs.client import AsyncClient, connect, safe_local_join
 from callfs.client.local_files import MIN_RESUMABLE_BYTES
 from callfs.runtime.portable import local_os, lock
 
@@ -238,7 +238,8 @@ class Privacy(Case):
     def test_existing_copies_become_private(self):
         self.prepare()
         create("copy/secret", "copy/closed/inner")
-        self.assertIn("2 made private", self.callfs("sync", f":{self.top}/tree", "copy"))
+        count = 3 if IS_WINE else 2  # there, the inner file has permissions of its own instead of inherited ones
+        self.assertIn(f"{count} made private", self.callfs("sync", f":{self.top}/tree", "copy"))
         self.assert_kept("copy", f"{self.top}/tree")
 
     def test_a_replaced_file_stays_private(self):
@@ -272,6 +273,35 @@ class Privacy(Case):
         with mock.patch.object(local_os, "denies_reading", return_value=True):  # Wine cannot store a denial
             self.files.download(f"{self.top}/tree/open", "file")
         self.assertTrue(is_private("file"))
+
+    @on_windows
+    def test_a_named_group_gets_no_private_content(self):
+        self.prepare()
+        self.store("tree/closed/kept")
+        local_os.mkdir("team", 0o700)
+        self.files.download(f"{self.top}/tree/closed/kept", "team/kept", private=True)
+        # Wine cannot store a rule for a named group, so one is added until an entry's list is replaced.
+        program = f"""if True:
+            import os, runpy, sys
+            from callfs.runtime.portable import windows_api as api
+            read, write = api.owner_and_acl, api.set_private_acl
+            shared = {{os.stat(each).st_ino for each in ("team", "team/kept")}}
+            def owner_and_acl(descriptor):
+                owner, acl = read(descriptor)
+                return owner, acl + "(A;OICI;FR;;;BO)" * (os.fstat(descriptor).st_ino in shared)
+            def set_private_acl(descriptor, acl):
+                shared.discard(os.fstat(descriptor).st_ino)
+                write(descriptor, acl)
+            api.owner_and_acl, api.set_private_acl = owner_and_acl, set_private_acl
+            sys.argv[1:] = ["sync", ":{self.top}/tree/closed", "team"]
+            runpy.run_module("callfs", run_name="__main__")
+        """
+        done = subprocess.run([sys.executable, "-c", program], input=b"", capture_output=True, check=False)
+        text = (done.stdout + done.stderr).decode()
+        self.assertEqual(done.returncode, 0, text)
+        self.assertRegex(text, r"team stays readable by BUILTIN.+, but its new entries are private")
+        self.assertIn("1 made private", text)
+        self.assertTrue(is_private("team/inner"))
 
     @on_real_windows
     def test_windows_itself_shows_no_other_readers(self):
@@ -333,6 +363,15 @@ class Names(Case):
         self.assertEqual(os.listdir(), [])
 
     @on_windows
+    def test_unsafe_names_are_not_joined(self):
+        for name in (*REFUSED, r"..\..\x.bat", r"\x.bat"):
+            with self.assertRaisesRegex(OSError, "Windows"):
+                safe_local_join(".", name)
+        self.store("file")
+        self.files.download(f"{self.top}/file", safe_local_join(".", "file"))
+        self.assertEqual(tree("."), {"file": CONTENT})
+
+    @on_windows
     @with_fsspec
     def test_fsspec_refuses_unsafe_names(self):
         system = importlib.import_module("fsspec").filesystem("callfs")
@@ -345,14 +384,33 @@ class Names(Case):
     @on_windows
     def test_a_short_alias_replaces_nothing(self):
         create("copy/a long name.txt")
-        buffer = (ctypes := importlib.import_module("ctypes")).create_unicode_buffer(300)
-        ctypes.windll.kernel32.GetShortPathNameW("copy\\a long name.txt", buffer, 300)
-        if "~" not in (alias := os.path.basename(buffer.value)):
-            self.skipTest("this drive has no short names")
+        alias = self.alias_of("copy\\a long name.txt")
         self.files.write(f"{self.top}/{alias}", b"other")
         self.callfs("get", f"{self.top}/{alias}", "copy", status=5)
         self.callfs("sync", f":{self.top}", "copy", status=5)
         self.assertEqual(tree("copy"), {"a long name.txt": CONTENT})
+
+    @on_windows
+    def test_a_short_alias_that_arises_during_a_download_replaces_nothing(self):
+        create("a long name.txt")
+        alias = self.alias_of("a long name.txt")
+        self.files.write(f"{self.top}/other", b"other")
+        descriptor = local_os.open(".", os.O_RDONLY | local_os.O_DIRECTORY)
+        self.addCleanup(os.close, descriptor)
+        for dir_fd in (None, descriptor):
+            os.remove("a long name.txt")
+            with self.assertRaisesRegex(FileExistsError, "short alias"):
+                self.files.download(
+                    f"{self.top}/other", alias, dir_fd=dir_fd, progress=lambda _: create("a long name.txt")
+                )
+            self.assertEqual(tree("."), {"a long name.txt": CONTENT})
+
+    def alias_of(self, path):
+        buffer = (ctypes := importlib.import_module("ctypes")).create_unicode_buffer(300)
+        ctypes.windll.kernel32.GetShortPathNameW(path, buffer, 300)
+        if "~" not in (alias := os.path.basename(buffer.value)):
+            self.skipTest("this drive has no short names")
+        return alias
 
 
 @on_windows
@@ -439,6 +497,17 @@ class RealServer(Case):
         self.store("last")
         wait_for(lambda: os.path.exists("copy/last"))
         self.assertEqual(os.listdir(), ["copy"])
+
+    @on_windows
+    def test_sync_does_not_move_a_file_into_a_private_directory(self):
+        self.store("open/pay")
+        self.files.mkdir(f"{self.top}/closed", private=True)
+        self.begin("sync", "--watch", "--delete", f":{self.top}", "copy")
+        wait_for(lambda: os.path.exists("copy/open/pay") and os.path.exists("copy/closed"))
+        before = os.stat("copy/open/pay")
+        self.files.move(f"{self.top}/open/pay", f"{self.top}/closed/pay")
+        wait_for(lambda: os.path.exists("copy/closed/pay") and not os.path.exists("copy/open/pay"))
+        self.assertFalse(os.path.samestat(before, os.stat("copy/closed/pay")))
 
     def test_a_waiting_call_is_canceled(self):
         async def run():

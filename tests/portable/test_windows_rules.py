@@ -9,7 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import callfs
-from callfs.runtime.portable.windows_rules import check_name, denies_reading, is_private, private_acl, quote
+from callfs.runtime.portable.windows_rules import (
+    check_name,
+    denies_reading,
+    is_private,
+    own_readers,
+    private_acl,
+    quote,
+)
 
 USER = "S-1-5-21-1-2-3-1001"
 OWN = f"(A;;FA;;;{USER})(A;;FA;;;SY)"
@@ -69,6 +76,22 @@ def test_private(acl):
 )
 def test_not_private(acl):
     assert not is_private(acl)
+
+
+@pytest.mark.parametrize(
+    ("rule", "is_admitted"),
+    [
+        ("A;OICI;0x1200a9", True),
+        ("A;OICIIO;GR", True),
+        ("A;ID;FR", False),
+        ("A;;0x100020", False),
+        ("D;;FR", False),
+    ],
+)
+def test_own_readers(rule, is_admitted):
+    staff = "S-1-5-21-1-2-3-1107"
+    acl = f"D:P{OWN}(A;;FA;;;BA)(A;OICIIO;GA;;;CO)({rule};;;{staff})"
+    assert own_readers(acl, [USER]) == [staff] * is_admitted
 
 
 @pytest.mark.parametrize(

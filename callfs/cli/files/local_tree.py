@@ -7,6 +7,7 @@ import hashlib
 import os
 import re
 import stat
+import sys
 import unicodedata
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -187,14 +188,35 @@ class LocalTree(Tree):
             mode = local_os.fstat(descriptor).st_mode
             if _is_shared(mode):
                 return False
-            if mode & exposing:
+            if mode & exposing or self.has_own_readers(item):
                 # Some file systems reject the change and others ignore it, so only the result counts.
                 with suppress(OSError):
                     local_os.fchmod(descriptor, stat.S_IMODE(mode) & ~0o077)
                 self.note_change(item.path)
                 if local_os.fstat(descriptor).st_mode & exposing and self._others_may_reach(item.path):
                     raise PermissionError("its mode cannot be changed, so other users can read it")
+                if self.has_own_readers(item):
+                    raise PermissionError("its permissions cannot be changed, so other users can read it")
         return True
+
+    if sys.platform == "win32":  # it checks only an entry's own access control list, and never its ancestors
+
+        def admitted_readers(self, path: str, with_owner: bool) -> Sequence[str]:
+            if with_owner and not self.stat(path).private:  # a dry run has not replaced the list
+                return ()
+            with self.open_parent(path) as (directory, name):
+                return local_os.admitted_readers(name, dir_fd=directory)
+
+        def has_own_readers(self, item: Item) -> bool:
+            return item.kind is Kind.FILE and bool(self.admitted_readers(item.path, with_owner=False))
+
+        def can_move_between(self, old: str, new: str) -> bool:
+            # A moved entry keeps the rules that it has inherited from its old directory.
+            return self._acl(old) == self._acl(new)
+
+        def _acl(self, path: str) -> str:
+            with self.open_parent(path) as (directory, name):
+                return local_os.read_acl(name, dir_fd=directory)
 
     def _others_may_reach(self, path: str) -> bool:
         """Return whether other users may traverse all ancestors of an entry."""

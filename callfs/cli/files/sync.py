@@ -316,6 +316,8 @@ class Synchronizer:
             pair = self._rename(pair, target)
         if target is None and self._options.dry_run:
             self._check_name(pair.destination)
+        if pair.target is not None and pair.target.kind is source.kind is Kind.FILE:
+            pair = replace(pair, target=self._exclude_own_readers(pair, pair.target))
         if pair.target is not None and pair.target.kind is not source.kind:
             self._plan_replacement(pair, pair.target)
         elif source.is_directory:
@@ -331,6 +333,17 @@ class Synchronizer:
         else:
             self._keep(pair)
         return []
+
+    def _exclude_own_readers(self, pair: Pair, target: Item) -> Item:
+        """Close an existing file that its mode or its directory only seems to protect. Return it as it is then."""
+        if not self._target.has_own_readers(target):
+            return target
+        if not (self._is_private(pair) or parent(pair.destination) in self._protected):
+            return target
+        if not self._restrict(target):
+            return target
+        self._report_chmod(target)
+        return replace(target, private=True, restrictable=False)
 
     def _visit_directory(self, pair: Pair, keeps_mode: bool) -> Sequence[Pair]:
         # List the source first, so that an unreadable directory does not get an empty copy.

@@ -185,6 +185,14 @@ class Tree(ABC):
         """Return the other users and groups who can read an existing directory even if it is private."""
         return ()
 
+    def has_own_readers(self, item: Item) -> bool:
+        """Return whether others can read a file even if it, or a directory above it, counts as private."""
+        return False
+
+    def can_move_between(self, old: str, new: str) -> bool:
+        """Return whether an entry that is moved between two directories gets the protection of the new one."""
+        return True
+
     def is_explicit(self, path: str, is_existing_directory: bool) -> bool:
         """Return whether explicit sharing applies to an entry, so that only the intent ``private`` closes it."""
         return False

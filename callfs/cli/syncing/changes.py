@@ -19,6 +19,7 @@ from callfs.cli.files.selection import Selection
 from callfs.cli.files.trees import Item, Tree, join, lineage, parent
 from callfs.cli.syncing.state import TakenOver
 from callfs.cli.syncing.task import Task
+from callfs.runtime.portable import WINDOWS
 
 _MAX_POSTPONED = 5000
 
@@ -111,6 +112,8 @@ class Changes:
         if not self._task.options.excludes.covers(path, is_directory):
             # A new directory's entries have changes of their own, and may be moves.
             recursive = kind not in ("created", "modified", "attributes")
+            # On Windows, making a directory private does not protect the descendants with permissions of their own.
+            recursive |= WINDOWS and is_directory and kind == "attributes"
             self.due.add(path, recursive)
             self.touched.add(path, recursive)
             if self._postponed and kind != "created":
@@ -212,7 +215,9 @@ class Changes:
         if directory not in self._prepared:
             self._prepared[directory] = self._prepare(directory)
         must_be_private = self._prepared[directory]
-        if must_be_private is None or (may_be_exposed and not self._copy_privacy(target, item, move.new)):
+        if must_be_private is None or not target.can_move_between(parent(move.old), directory):
+            return False
+        if may_be_exposed and not self._copy_privacy(target, item, move.new):
             return False
         return not must_be_private or target.restrict(item)
 

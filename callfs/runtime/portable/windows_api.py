@@ -248,6 +248,22 @@ def _trustee(token: c_void_p, kind: int) -> str:
     return _to_sddl(security, _OWNER).removeprefix("O:")
 
 
+@cache
+def account_name(trustee: str) -> str:
+    """Return the name of a trustee of SDDL, or the trustee itself if it has none."""
+    sid, kind = c_void_p(), wintypes.DWORD()
+    if not _security.ConvertStringSidToSidW(trustee, byref(sid)):
+        return trustee
+    name, domain = ctypes.create_unicode_buffer(257), ctypes.create_unicode_buffer(257)
+    output = (name, byref(wintypes.DWORD(len(name))), domain, byref(wintypes.DWORD(len(domain))), byref(kind))
+    try:
+        if not _security.LookupAccountSidW(None, sid, *output):
+            return trustee
+    finally:
+        _kernel.LocalFree(sid)
+    return f"{domain.value}\\{name.value}" if domain.value else str(name.value)
+
+
 def on_interrupt(handler: Callable[[], object]) -> None:
     """Call a function on a new thread after Ctrl-C or Ctrl-Break, or when the console is closed."""
     _console_handlers.append(ctypes.WINFUNCTYPE(wintypes.BOOL, wintypes.DWORD)(lambda _: bool(handler())))

@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from callfs.runtime.portable import windows_api as api
-from callfs.runtime.portable.windows_rules import check_name, denies_reading, is_private, private_acl
+from callfs.runtime.portable.windows_rules import check_name, denies_reading, is_private, own_readers, private_acl
 
 assert sys.platform == "win32"
 
@@ -173,6 +173,17 @@ def _owner_and_acl(descriptor: int) -> tuple[str, str]:
         return "", ""
 
 
+def read_acl(path: _Path, *, dir_fd: int | None = None) -> str:
+    """Return an entry's access control list in SDDL."""
+    with _opened(path, dir_fd, 0, 0 if dir_fd is None else api.NO_FOLLOW) as descriptor:
+        return _owner_and_acl(descriptor)[1]
+
+
+def admitted_readers(path: _Path, *, dir_fd: int | None = None) -> list[str]:
+    """Return the names of the other users and groups that an entry admits by rules of its own."""
+    return [api.account_name(each) for each in own_readers(read_acl(path, dir_fd=dir_fd), api.own_trustees())]
+
+
 def fstat(descriptor: int) -> os.stat_result:
     """See :func:`os.fstat`."""
     status = os.fstat(descriptor)
@@ -203,9 +214,11 @@ def lstat(path: _Path, *, dir_fd: int | None = None) -> os.stat_result:
 
 
 def fchmod(descriptor: int, mode: int) -> None:
-    """Make an entry private if the mode is. It is never opened to others."""
+    """Close an entry to all other users and groups if the mode is private. It is never opened to others."""
+    if mode & modes.S_IROTH:
+        return
     status = fstat(descriptor)
-    if status.st_mode & modes.S_IROTH and not mode & modes.S_IROTH:
+    if status.st_mode & modes.S_IROTH or own_readers(_owner_and_acl(descriptor)[1], api.own_trustees()):
         with _opened(".", descriptor, api.READ | api.WRITE_ACL) as writable:
             api.set_private_acl(writable, private_acl(api.own_trustees()[0], modes.S_ISDIR(status.st_mode)))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import re
+from collections.abc import Collection
 
 _NAME_PROBLEMS = (
     (r'[\x00-\x1f<>:"/\\|?*]', "Windows does not allow {!r} in a name"),
@@ -15,6 +16,8 @@ _ENTRY = re.compile(r"\((\w+);(\w*);(\w*);[^;]*;[^;]*;([\w-]+)")
 """Matches an entry of an access control list in SDDL. The groups are its type, flags, rights and trustee."""
 _ALL_USERS = re.compile(r"WD|AU|BU|BG|AN|IU|NU|DU|DG|S-1-2-[01]|S-1-5-113|S-1-5-21-[\d-]+-51[34]")
 """Matches the groups that correspond to the other users of POSIX, such as Everyone, Users and Domain Users."""
+_TRUSTED = {"SY", "BA", "CO", "OW"}
+"""The system, the administrators, and the two placeholders for an entry's owner."""
 _READ_NAMES = {"FA", "FR", "GA", "GR", "CC"}  # CC has the bit of FILE_READ_DATA
 _READ_BITS = 0x1 | 0x10000000 | 0x80000000  # FILE_READ_DATA, GENERIC_ALL and GENERIC_READ
 
@@ -48,6 +51,20 @@ def is_private(sddl: str) -> bool:
         or (kind.endswith("A") and _includes_reading(rights) and _ALL_USERS.fullmatch(trustee))
         for kind, flags, rights, trustee in _ENTRY.findall(sddl)
     )
+
+
+def own_readers(sddl: str, user: Collection[str]) -> list[str]:
+    """
+    Return the other trustees that an entry admits by rules of its own, however private its directory is.
+
+    :param user: the trustees that stand for this user.
+    """
+    readers = {
+        trustee
+        for kind, flags, rights, trustee in _ENTRY.findall(sddl)
+        if kind.endswith("A") and "ID" not in _pairs(flags) and _includes_reading(rights)
+    }
+    return sorted(readers.difference(_TRUSTED, user))
 
 
 def denies_reading(sddl: str) -> bool:

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from callfs.cli.files import selection
+from callfs.cli.files.local_tree import LocalTree
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.selection import Selection
 from callfs.cli.files.sync import Synchronizer
@@ -632,3 +633,24 @@ def test_a_source_that_changes_during_a_resumed_copy_is_reported(files, site, mo
     after_request(monkeypatch, lambda request: request.method == "POST", lambda: site.write("keep"))
     with pytest.raises(CallFSError, match="was replaced or deleted while it was being copied"):
         files.copy_from(files, f"{site.main}/keep", f"{site.copy}/keep")
+
+
+def test_a_move_that_would_keep_its_readers_is_downloaded_again(files, site, folder, monkeypatch):
+    site.write("open/pay")
+    files.mkdir(f"{site.main}/closed", private=True)
+    following = site.follow(folder / "copy")
+    monkeypatch.setattr(LocalTree, "can_move_between", lambda *_: False)  # as on NTFS
+    site.move("open/pay", "closed/pay")
+    assert following.catch_up() == ["copy closed/pay", "delete open/pay"]
+
+
+def test_a_file_with_readers_of_its_own_is_closed_with_its_directory(files, site, folder, monkeypatch):
+    site.write("closed/deep/pay")
+    following = site.follow(folder / "copy")
+    # As on NTFS, the ancestors of a file do not protect it.
+    monkeypatch.setattr("callfs.cli.syncing.changes.WINDOWS", True)
+    monkeypatch.setattr(
+        LocalTree, "has_own_readers", lambda tree, item: not (item.is_directory or tree.stat(item.path).private)
+    )
+    files.change(f"{site.main}/closed", mode=0o700)
+    assert following.catch_up() == ["chmod closed", "chmod closed/deep/pay"]
