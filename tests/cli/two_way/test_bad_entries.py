@@ -157,7 +157,8 @@ def test_a_full_disk(laptop, remote):
         remote.create("small")
         disk.fill(leave_bytes=400_000)
         ballast = ("--exclude", "ballast")
-        assert "No space left" in laptop.refusal(*ballast, status=1)
+        # A concurrent download of the small file would fail while the large one has filled the disk.
+        assert "No space left" in laptop.refusal(*ballast, "--jobs", "1", status=1)
         assert [(disk.inside / name).read_text() for name in ("file", "small")] == ["file", "small"]
         disk.fill()
         assert "state.db" in laptop.refusal(*ballast, status=1)
