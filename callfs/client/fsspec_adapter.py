@@ -409,8 +409,11 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         planner = Planner(self, self._expand)
         planner.get(*pairs, recursive, maxdepth=maxdepth)
         ancestor = cache(Client.stat)
+        spellings: dict[str, Any] = {}
 
         def get_file(source: str, target: Any, callback: Any) -> None:
+            if (first := spellings.setdefault(_local_key(target), target)) != target and _is_alias(target):
+                raise FileExistsError(errno.EEXIST, f"this disk cannot tell the name from {first}", target)
             self.get_file(source, _checked_target(lpath, target), callback=callback, _ancestor=ancestor, **options)
 
         self._transfer_all(get_file, planner.pairs, callback, _local_key)
@@ -739,6 +742,14 @@ def _checked_target(requested: Any, target: Any) -> Any:
         return target
     root = make_path_posix(requested).rstrip("/")
     return checked_path(f"{root}/", target[len(root) + 1 :]) if target.startswith(f"{root}/") else target
+
+
+def _is_alias(target: Any) -> bool:
+    """Return whether a local path leads to an entry that its directory lists under another name."""
+    if not _local_key(target) or not os.path.exists(target):
+        return False
+    directory, name = os.path.split(os.path.abspath(target))
+    return name not in os.listdir(directory)
 
 
 def _local_key(path: Any) -> str:

@@ -19,6 +19,7 @@ from callfs.cli.files.sync import Synchronizer, SyncOptions
 from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item, Kind
 from callfs.client import AuthenticationFailed, Client, ConnectionFailed
+from callfs.client.fsspec_adapter import CallFSFileSystem
 from tests.cli.files.conftest import Run, create
 from tests.cli.files.test_commands import a_tree, contents
 from tests.support.daemon import Daemon, callfs
@@ -246,6 +247,20 @@ def test_names_that_collide(run: Run, folder: Path, home: str, exfat: Path) -> N
             assert run(*arguments, status=5).stderr.count("resolves to another entry") == 2
             found = contents(Path(arguments[2]))
             assert found in [{"D": None, "D/1": "D/1", name: name} for name in ("README", "readme")]
+
+
+def test_names_that_collide_in_fsspec(daemon, files, home, folder, exfat, monkeypatch) -> None:
+    monkeypatch.setenv("CALLFS_CLIENT_URL", daemon.origin)
+    monkeypatch.setenv("CALLFS_CLIENT_KEY", daemon.keys["alice"])
+    for name in ("README", "readme"):
+        files.write(f"{home}/{name}", name.encode())
+    fs = CallFSFileSystem(skip_instance_cache=True)
+    for _ in range(2):
+        fs.get(f"default{home}/*", f"{folder}/both/")
+        assert contents(folder / "both") == {"README": "README", "readme": "readme"}
+        with pytest.raises(FileExistsError, match="cannot tell the name from"):
+            fs.get(f"default{home}/*", f"{exfat}/one/")
+        assert contents(exfat / "one") == {"README": "README"}
 
 
 @pytest.mark.parametrize(
