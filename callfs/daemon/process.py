@@ -14,7 +14,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from twisted.internet.interfaces import IReactorFromThreads
+from twisted.internet.interfaces import IReactorCore, IReactorFromThreads
 
 from callfs.config.budget import Budget, divide
 from callfs.config.schema import Config
@@ -130,8 +130,9 @@ def on_repeated_stop_signal(
         if callable(original_handler):
             signal.signal(number, handle)
 
+    # twistd starts the service before the reactor, which installs its handlers only when it starts.
     for number in (signal.SIGTERM, signal.SIGINT):
-        install(number)
+        IReactorCore(reactor).callWhenRunning(install, number)
 
 
 def remove_stale_socket(path: str) -> None:

@@ -248,6 +248,8 @@ def test_twistd(start_daemon: StartDaemon) -> None:
     # twistd, once all is stopped, ends by the signal it was stopped with
     assert daemon.terminate() in (0, -signal.SIGTERM)
     assert daemon.start().client().content("/f") == b"x"
+    daemon.signal(signal.SIGINT)
+    assert daemon.wait_ended() in (0, -signal.SIGINT)
 
 
 def test_twistd_that_cannot_start(tmp_path: Path) -> None:
