@@ -67,12 +67,12 @@ def test_replacing_the_package(machine):
     fail(machine, f"{callfs} setup --yes", 1, "belongs to a package")
     assert not machine.path(UNIT).exists()
 
-    wants = "/etc/systemd/system/timers.target.wants"
-    machine.run(f"mkdir -p {wants}; ln -s /lib/systemd/system/callfs-backup.timer {wants}")
+    wants = "/etc/systemd/system/multi-user.target.wants"
+    machine.run(f"mkdir -p {wants}; ln -s /lib/systemd/system/callfs-sync@.service {wants}/callfs-sync@a.service")
     machine.run("rm /lib/systemd/system/callfs*")
     machine.write("/var/lib/dpkg/info/callfs.postrm", f"rm {CONFIG}\n")
     machine.run(f"{on_first(machine, 'start', 'echo $2 > /run/started; exit')} {callfs} setup --install-only --yes")
-    assert (machine.read(CONFIG), machine.read("/run/started")) == (configuration, "callfs-backup.timer\n")
+    assert (machine.read(CONFIG), machine.read("/run/started")) == (configuration, "callfs-sync@a.service\n")
     assert not machine.path("/var/lib/dpkg/info/callfs.postrm").exists()
 
 
@@ -115,3 +115,6 @@ def test_from_one_command_to_removal(bare):
     assert bare.run("find /etc/systemd /opt /usr/local/bin -name 'callfs*' ! -name '*.d'") == ""
     assert "/srv/backups" in bare.read("/etc/systemd/system/callfs-backup.service.d/setup.conf")
     assert bare.read(CONFIG) == configuration
+    bare.run(f"{create_tree(bare, '1-a')} setup --install-only --yes")
+    for unit in ("callfs.service", "callfs-backup.timer"):
+        assert "UnitFileState=enabled" in bare.run(f"systemctl show --property=UnitFileState {unit}")

@@ -233,11 +233,11 @@ def _install(service: ServicePlan, options: Options) -> None:
             TERMINAL.say("The answers are checked, and the other changes are shown, after this installation.")
         return
     if service.steps:
-        _confirm(None, options.yes)
+        _confirm(None, options.yes, "the service was not changed")
         service.apply()
         TERMINAL.say(f"Installed CallFS {__version__}.")
     if options.install_only and not systemd.read_unit(systemd.SERVICE).is_running:
-        TERMINAL.say("The service is stopped. To start it, run 'systemctl enable --now callfs'.")
+        TERMINAL.say("The service is stopped. To start it, run 'systemctl start callfs'.")
 
 
 def _configure(options: Options) -> None:

@@ -19,7 +19,7 @@ from callfs.cli.setup.service import journal, program, system_files, unit_files
 from callfs.cli.setup.service.journal import Entry, Journal
 from callfs.cli.setup.service.program import CURRENT, PREVIOUS
 from callfs.cli.setup.step import Step
-from callfs.cli.setup.systemd import BACKUP, SERVICE, StillRunning, systemctl
+from callfs.cli.setup.systemd import BACKUP, SERVICE, TIMER, StillRunning, systemctl
 from callfs.offline.reporting import CommandFailed
 
 COMMAND = Path("/usr/local/bin/callfs")
@@ -59,7 +59,7 @@ class ServicePlan:
             if not self._is_new and systemd.read_unit(SERVICE).is_running:
                 switch.append(Step("Restart the service, and interrupt a running backup", self._restart))
             else:
-                switch.append(Step("Make systemd read the units", self._load))
+                switch.append(Step("Enable the service" if self._is_new else "Reload the units", self._load))
         self.steps = [*self._takeover_steps(), *system_files.steps(), *switch]
         if switch:
             self.steps += self._cleanup_steps()
@@ -130,10 +130,17 @@ class ServicePlan:
     def _load(self) -> None:
         systemctl("daemon-reload")
         systemctl("try-restart", "callfs-sync@*.service")
-        if self._is_new:  # removing an earlier installation has stopped these, but they are still enabled
-            for link in sorted(unit_files.DIRECTORY.glob("*.wants/callfs-*")):
-                systemctl("start", link.name)
+        if self._is_new:
+            self._enable()
         self._journal.finish()
+
+    def _enable(self) -> None:
+        """Start the service at boot, and resume the jobs that the removal of an installation has stopped."""
+        systemctl("enable", SERVICE)
+        if systemd.read_unit(BACKUP).environment.get("BACKUP_DIRECTORY"):
+            systemctl("enable", "--now", TIMER)
+        for link in sorted(unit_files.DIRECTORY.glob("*.wants/callfs-sync@*.service")):
+            systemctl("start", link.name)
 
     def _restart(self) -> None:
         started_at = time.time()
