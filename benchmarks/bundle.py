@@ -14,7 +14,7 @@ import callfs
 from benchmarks.figures import Figure, Scale, compare, interleave_pair
 from tests.support.forking import child_environment
 
-_STARTS = 10
+_STARTS = 3
 
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
