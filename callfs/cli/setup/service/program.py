@@ -22,7 +22,7 @@ TREES = Path("/opt/callfs")
 CURRENT, PREVIOUS = TREES / "current", TREES / "previous"
 
 _TREE_MARK = "callfs.cdx.json"
-_HIDDEN = tuple(map(Path, ("/home", "/root", "/run", "/tmp", "/var/tmp")))  # noqa: S108
+_HIDDEN = tuple(map(Path, ("/home", "/root", "/run", "/tmp", "/var/tmp")))  # noqa: S108 # nosec B108
 """The units' sandbox hides these directories, or a reboot empties them."""
 _ADVICE = "Use the self-contained file, or create a virtual environment in /opt/callfs as root, with umask 022"
 
