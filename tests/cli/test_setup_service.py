@@ -18,6 +18,7 @@ def test_order_of_versions():
     assert not is_older("0.6.0-1111", "0.6.0+test-2222")
 
 
+@pytest.mark.tools
 def test_environment_on_systemd_239(tmp_path, monkeypatch):
     """A directory with a space must not read as none, which would turn the backups off."""
     outputs = {
