@@ -115,6 +115,8 @@ def test_from_one_command_to_removal(bare):
     assert bare.run("find /etc/systemd /opt /usr/local/bin -name 'callfs*' ! -name '*.d'") == ""
     assert "/srv/backups" in bare.read("/etc/systemd/system/callfs-backup.service.d/setup.conf")
     assert bare.read(CONFIG) == configuration
-    bare.run(f"{create_tree(bare, '1-a')} setup --install-only --yes")
+    install = f"{create_tree(bare, '1-a')} setup --install-only --yes"
+    assert bare.attempt(f"{on_first(bare, 'daemon-reload', KILL)} {install}")
+    bare.run(install)
     for unit in ("callfs.service", "callfs-backup.timer"):
         assert "UnitFileState=enabled" in bare.run(f"systemctl show --property=UnitFileState {unit}")

@@ -51,6 +51,10 @@ class Journal:
         """Whether any change is recorded."""
         return bool(self._record.originals)
 
+    def has_created(self, path: Path) -> bool:
+        """Return whether an unfinished run has created a path."""
+        return self._record.originals.get(str(path)) == Entry()
+
     def replace(self, path: Path, new: Entry) -> None:
         """Replace what is at a path atomically."""
         self._record.originals.setdefault(str(path), read(path))

@@ -52,11 +52,11 @@ class ServicePlan:
                 f"this is CallFS {self._program.name}, but the newer {installed} is installed; run {COMMAND} "
                 "instead. For a downgrade, first remove the installation as the manual describes"
             )
-        self._is_new = installed is None
+        self._is_new = installed is None or self._journal.has_created(unit_files.DIRECTORY / SERVICE)
         switch = list(self._switch_steps())
         if switch or self._journal.is_unfinished:
             program.require_usable(self._program)
-            if not self._is_new and systemd.read_unit(SERVICE).is_running:
+            if installed is not None and systemd.read_unit(SERVICE).is_running:
                 switch.append(Step("Restart the service, and interrupt a running backup", self._restart))
             else:
                 switch.append(Step("Enable the service" if self._is_new else "Reload the units", self._load))
