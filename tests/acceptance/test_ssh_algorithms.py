@@ -155,11 +155,14 @@ def test_an_old_algorithm_needs_the_setting(default, legacy, uploads, option):
 
 
 def check_rsa_needs_the_setting(default, legacy, uploads, command):
-    before = len(logged(default, "sign_in_failed"))
+    def key_refusals():
+        """The server logs them when the connection ends, after the failure of the password that curl also tries."""
+        return [each["reason"] for each in logged(default, "sign_in_failed") if "is registered" in each["reason"]]
+
+    before = len(key_refusals())
     assert not uploads(default, command)
-    eventually(lambda: logged(default, "sign_in_failed")[before:], what="the log event")
-    reason = logged(default, "sign_in_failed")[-1]["reason"]
-    assert "is registered, but" in reason
+    eventually(lambda: key_refusals()[before:], what="the log event")
+    (reason,) = key_refusals()[before:]
     assert SETTING in reason
     assert uploads(legacy, command)
     assert uploads(default, command, key="ecdsa")
