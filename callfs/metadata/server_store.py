@@ -88,10 +88,13 @@ class ServerStore(StoreReads):
 
     @returns_deferred
     async def _apply_compatibly(self, command: Command[R]) -> R:
+        before = self.version
         result = await apply_compatibly(IMetadataStore(self), command, None, self._apply)
         if isinstance(command, RegisterInstance | ForgetInstance):
             await self._raise_level()
             await self._record_level(command.at)
+        if isinstance(command, RegisterInstance) and before < Feature.FORMAT_6 <= self.version:
+            await self._apply(command)  # The last node is upgraded. Under the new rules, this marks the store.
         return result
 
     async def _record_level(self, at: int) -> None:

@@ -133,17 +133,17 @@ def test_a_holder_that_loses_the_bucket_hands_over(tmp_path, settings):
 @pytest.mark.full
 @pytest.mark.parametrize("kind", ["postgres", pytest.param("redis", marks=pytest.mark.redis)])
 def test_a_rolling_upgrade_from_format_4(tmp_path, settings, kind, format_4_code):
-    def start_released():
+    def add_released():
         node = cluster.add_node()
         node.fresh, node.environment = True, {"PYTHONPATH": str(format_4_code)}
-        return node.start()
+        return node
 
     def status():
         report = json.loads(callfs("status", "--json", "-c", str(new.config_path)).stdout)
         return [(each["code"], each["subject_name"]) for each in report["findings"]]
 
     with running_cluster(tmp_path, kind, settings=settings, nodes=0) as cluster:
-        old = start_released()
+        old = add_released().start()
         new = cluster.add_node().start()
         for writer, reader in ((old, new), (new, old)):
             put(writer, "file", data := instance_of(writer).encode())
@@ -155,8 +155,9 @@ def test_a_rolling_upgrade_from_format_4(tmp_path, settings, kind, format_4_code
         with closing(old.start().client()) as client:
             assert client.get("/file").body == data
         assert "node_outdated" not in run(new, "status", "--json")
-        start_released()
-        eventually(lambda: ("node_too_old", "node-3") in status())
+        late = add_released().launch()
+        assert not late.wait_ready()
+        assert {"postgres": "created by a newer CallFS", "redis": "has format '7'"}[kind] in late.tail()
 
 
 def test_slow_statistics_leave_the_node_ready(tmp_path, settings):

@@ -3,12 +3,10 @@
 import json
 import shutil
 import signal
-import sqlite3
 import subprocess
 import sys
 from contextlib import closing
 
-import psycopg
 import pytest
 
 from tests.backends.s3.support import new_prefix
@@ -137,39 +135,6 @@ def test_a_change_of_the_scope_and_an_unused_key_are_reported(node, saved):
     assert "now also encrypts the disks" in encryption(node, *arguments)
     assert "Added key 2" in encryption(node, "keygen", str(node.folder / "encryption.keys"))
     assert "has the newer key 2" in encryption(node, "rewrite")
-
-
-def schema_version(node):
-    store = node.settings["metadata_store"]
-    if store.get("type") == "postgres":
-        with psycopg.connect(store["dsn"]) as connection:
-            return connection.execute("SELECT max(number) FROM callfs_migrations").fetchone()[0]
-    if store.get("type") == "redis":
-        host, _, port = store["redis_addr"].partition(":")
-        script = "return redis.call('HGET', redis.call('KEYS', '*store')[1], 'format')"
-        return int(subprocess.check_output(["redis-cli", "-h", host, "-p", port, "EVAL", script, "0"]))
-    with closing(sqlite3.connect(node.database)) as database:
-        return database.execute("PRAGMA user_version").fetchone()[0]
-
-
-def test_enabling_raises_the_schema_version(start_daemon, small_files, saved):
-    node = start_daemon(small_files)
-    before = schema_version(node)
-    enable(saved, node)
-    node.client().stored("/file", b"small")
-    assert node.restart().client().content("/file") == b"small"
-    assert node.terminate() == 0
-    assert schema_version(node) > before
-
-
-def test_a_sharing_policy_raises_the_schema_version_further(start_daemon, small_files, saved):
-    node = start_daemon(small_files)
-    enable(saved, node)
-    encrypted = schema_version(node)
-    assert node.client("carol").request("PATCH", "/v1/policy/", b'{"sharing": "explicit"}').status == 200
-    enable(saved, node)
-    assert node.restart().client().request("GET", "/v1/policy/").json()["sharing"] == "explicit"
-    assert schema_version(node) > encrypted
 
 
 @pytest.fixture

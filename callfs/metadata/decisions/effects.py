@@ -257,6 +257,10 @@ class MarkFormat5(msgspec.Struct, frozen=True):
     """Raise the store's schema version further, so that versions that would ignore a sharing policy refuse it."""
 
 
+class MarkFormat6(msgspec.Struct, frozen=True):
+    """Raise it again, so that versions that would purge protected history or held objects refuse the store."""
+
+
 class SetStoreId(msgspec.Struct, frozen=True):
     """Set the store's ID and clear the active import."""
 
@@ -295,6 +299,7 @@ Effect = (
     | MarkImport
     | MarkEncrypted
     | MarkFormat5
+    | MarkFormat6
     | SetStoreId
     | SetRecord
     | DropRecords

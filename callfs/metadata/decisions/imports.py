@@ -24,6 +24,7 @@ from callfs.metadata.decisions.effects import (
     Effect,
     MarkEncrypted,
     MarkFormat5,
+    MarkFormat6,
     MarkImport,
     PutInstance,
     QueueReplication,
@@ -86,7 +87,8 @@ def finish_import(command: FinishImport, facts: Facts) -> Decision:
     _check_active(command.import_id, facts)
     conversion = conversion_effects(facts, command.at) if facts.rules >= 3 else ()
     rescan = changes.record(facts, ChangeKind.RESCAN, command.at, ROOT_USER, None, (facts.chain(paths.ROOT)[0], ()))
-    return Decision(None, (*conversion, *rescan, SetStoreId(command.store_id)))
+    mark = (MarkFormat6(),) if facts.rules >= 6 else ()
+    return Decision(None, (*conversion, *rescan, *mark, SetStoreId(command.store_id)))
 
 
 def _check_active(import_id: str, facts: Facts) -> None:

@@ -7,7 +7,14 @@ import msgspec
 from callfs import paths
 from callfs.errors import Conflict
 from callfs.metadata.commands import ForgetInstance, MarkDraining, Purged, RegisterInstance
-from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, PutInstance, RemoveInstance
+from callfs.metadata.decisions.effects import (
+    ChangeInode,
+    Decision,
+    Effect,
+    MarkFormat6,
+    PutInstance,
+    RemoveInstance,
+)
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import hidden_directory_effects
 from callfs.metadata.decisions.root_values import set_root_value
@@ -34,6 +41,7 @@ def register_instance(command: RegisterInstance, facts: Facts) -> Decision:
     Decide :class:`callfs.metadata.commands.RegisterInstance`.
 
     A node that registers without a local backend keeps its recorded data directory, which may still hold files.
+    Once all nodes support format 6, a registration also makes older versions refuse the store.
     """
     if facts.unfinished_import() is not None:
         raise Conflict("the metadata store has an unfinished import; finish it, or use another store")
@@ -48,6 +56,8 @@ def register_instance(command: RegisterInstance, facts: Facts) -> Decision:
         effects += _topology_effects(command, command.zone, facts)
     if isinstance(command.report, NodeReport):
         effects += (_drop_report(command.instance_id), NODE_REPORTS.create(command.instance_id, command.report))
+    if facts.rules >= 6:
+        effects.append(MarkFormat6())
     return Decision(None, tuple(effects))
 
 

@@ -25,6 +25,7 @@ from callfs.metadata.decisions.effects import (
     Effect,
     MarkEncrypted,
     MarkFormat5,
+    MarkFormat6,
     MarkImport,
     MoveTree,
     PutInstance,
@@ -45,7 +46,7 @@ from callfs.metadata.decisions.effects import (
 from callfs.metadata.postgres import feed
 from callfs.metadata.postgres.connection import adapt_sql
 from callfs.metadata.postgres.directories import directory_statements
-from callfs.metadata.postgres.migrations import ENCRYPTED_MARK, FORMAT_5_MARK
+from callfs.metadata.postgres.migrations import ENCRYPTED_MARK, FORMAT_5_MARK, FORMAT_6_MARK
 from callfs.metadata.postgres.statements import Statement
 from callfs.metadata.records import DropRecords, SetRecord
 from callfs.metadata.sql import statements as sql
@@ -344,6 +345,7 @@ _EFFECTS: Mapping[type, Callable[[Any], Iterator[Statement]]] = MappingProxyType
         MarkImport: lambda effect: iter([Statement(adapt_sql(sql.MARK_IMPORT), (effect.import_id,))]),
         MarkEncrypted: lambda _: iter([Statement(_ADD_MARK, (ENCRYPTED_MARK,))]),
         MarkFormat5: lambda _: iter([Statement(_ADD_MARK, (FORMAT_5_MARK,))]),
+        MarkFormat6: lambda _: iter([Statement(_ADD_MARK, (FORMAT_6_MARK,))]),
         SetStoreId: _take_identity,
     }
 )

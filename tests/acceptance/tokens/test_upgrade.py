@@ -7,7 +7,6 @@ from tests.support.cluster import Cluster, metadata_server
 from tests.support.raftcluster import RaftCluster, running_raft_cluster
 from tests.support.releases import extract_release
 from tests.support.tokens import Holder, post_json
-from tests.support.tus import add, begun
 from tests.support.waiting import eventually
 
 
@@ -31,7 +30,6 @@ def check_upgrade(old, new):
     app = App(new)
     assert app.holder(via=old).put(app.own, b"new").status == 200
     assert app.holder().content(app.own) == b"new"
-    return app
 
 
 def test_raft_has_no_signing_keys_until_all_nodes_are_upgraded(tmp_path, old_code):
@@ -46,18 +44,14 @@ def test_raft_has_no_signing_keys_until_all_nodes_are_upgraded(tmp_path, old_cod
 
 
 @pytest.mark.postgres
-def test_a_node_that_is_rolled_back_refuses_tokens(tmp_path, old_code, request):
+def test_postgres_has_no_signing_keys_until_all_nodes_are_upgraded(tmp_path, old_code, request):
     server = metadata_server("postgres")
     request.addfinalizer(server.close)
     server.start()
     cluster = Cluster(tmp_path, server, SETTINGS, nodes=2)
     request.addfinalizer(cluster.close)
     old, new = install(cluster.nodes[0], old_code).start(), cluster.nodes[1].start()
-    app = check_upgrade(old, new)
-    url = begun(app.holder(via=old), 1, path=app.eve + "new")
-    install(old, old_code).restart()
-    token = app.holder().token
-    assert [Holder(old, token, in_url).get(app.own).status for in_url in (False, True)] == [401, 404]
-    bob = app.holder(sub="bob", path=app.bob)
-    eventually(lambda: add(bob, url, 0, b"x").status == 403)
-    assert Holder(old, app.key).names(app.eve) == ["own.txt"]
+    check_upgrade(old.restart(), new)  # An older node can still start while the cluster is mixed.
+    assert old.terminate() == 0
+    assert not install(old, old_code).launch().wait_ready()
+    assert "created by a newer CallFS" in old.tail()
