@@ -23,6 +23,8 @@ If a release stores something new, first add a step to ``scenario.py``. Never re
     Two backups each. The second is incremental, and has the secrets and the bucket's content. All lack ``/late``.
 ``recovery.json``
     From format 5 on, a single node's second backup has its settings. This file opens those of a plain store.
+``laptop/``
+    From format 6 on, the local side of a two-way sync, with its state and trash.
 ``export.jsonl``
     The output of ``callfs metadata export``.
 ``encryption.keys``

@@ -21,6 +21,7 @@ _LIMITS = {
     "LONG_SESSION_SECONDS": "callfs.fs.accounts.keys",
     "MAX_INVITATION_SECONDS": "callfs.fs.accounts.invitations",
     "MAX_LOCK_SECONDS": "callfs.web.webdav.locks",
+    "_TOKEN_EXPIRY_SECONDS": "callfs.fs.uploads.plan",
     "MAX_KEEP": "callfs.metadata.decisions.history.unfinished",
 }
 """The constants that no setting changes, and the modules that define them."""

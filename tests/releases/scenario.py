@@ -19,7 +19,7 @@ from PIL import Image
 from callfs.client import Client
 from tests.releases import launcher
 from tests.releases.launcher import CENTURY
-from tests.support import copies, http, sftp, tus
+from tests.support import copies, http, sftp, tokens, tus
 from tests.support.encryption import install_keys
 from tests.support.following import Following, log_in
 from tests.support.s3_api import s3_client
@@ -29,6 +29,10 @@ from tests.support.waiting import eventually
 RETAIN_UNTIL = datetime(2120, 1, 1, tzinfo=UTC)
 PASSWORD = "correct horse battery staple"
 JSON = {"Content-Type": "application/json"}
+XML = {"Content-Type": "application/xml"}
+EXCLUSIVE_LOCK = (
+    b'<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>'
+)
 IN_BUCKET = {"X-CallFS-Backend": "s3"}
 
 
@@ -156,13 +160,12 @@ class Scenario:
         (source / "file.bin").write_bytes(self.content("/docs/imported/file.bin", 10))
         os.utime(source / "file.bin", (1e9, 1e9))
         self.run("import", source, "/docs/imported", "--owner", "alice")
-        dav, xml = self.node.client(), {"Content-Type": "application/xml"}
+        dav = self.node.client()
         color = b'<set><prop><color xmlns="urn:x">green</color></prop></set>'
         update = b'<propertyupdate xmlns="DAV:">%b</propertyupdate>' % color
-        ok(dav.request("PROPPATCH", "/dav/docs/blob.bin", update, xml))
+        ok(dav.request("PROPPATCH", "/dav/docs/blob.bin", update, XML))
         self.put("/docs/locked/file.txt")
-        lock = b'<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>'
-        self.saved["lock_token"] = ok(dav.request("LOCK", "/dav/docs/locked", lock, xml))["Lock-Token"]
+        self.saved["lock_token"] = ok(dav.request("LOCK", "/dav/docs/locked", EXCLUSIVE_LOCK, XML))["Lock-Token"]
 
     def add_policies(self):
         """Add grants, quotas and storage policies."""
@@ -487,9 +490,36 @@ class Scenario:
         self.put("/sync/source/added.txt")
 
     def add_signing_key(self):
-        """Add a key that signs tokens. A token lasts at most a week, so none is saved."""
-        self.put("/tokens/file.txt")
-        self.saved["keys"]["signing"] = self.admin.create_key(user="alice", path="/tokens", signing=True).key
+        """Add a key that signs tokens, and a token's uploads. A token lasts at most a week, so none is saved."""
+        self.alice.mkdir("/tokens")
+        key = self.admin.create_key(user="alice", path="/tokens", signing=True).key
+        holder = tokens.Holder(self.node, tokens.sign(key, "/tokens/", sub="eve"))
+        ok(holder.put("/tokens/file.txt", self.content("/tokens/file.txt")))
+        upload = tus.begun(holder, 500, path="/tokens/resumed.bin")
+        ok(tus.add(holder, upload, 0, b"a" * 200))
+        self.saved["keys"]["signing"] = key
+        self.saved["token_tus"] = upload[upload.index("/v1/") :]
+
+    def add_link_uploads(self):
+        """Add two uploads through a link in several requests. One is unfinished."""
+        self.alice.mkdir("/chunks")
+        link = self.alice.share("/chunks", seconds=CENTURY, upload=True, max_uses=0).token
+        visitor, urls = self.node.client(None), {}
+        for name, content in (("finished", self.content("/chunks/finished")), ("unfinished", b"a" * 8)):
+            url = f"/download/{link}/{name}"
+            begun = ok(visitor.request("PATCH", url, b"", {"Upload-Length": "16"}))
+            urls[name] = f"{url}?upload={begun.json()['upload']}"
+            ok(visitor.request("PATCH", urls[name], content, {**tus.BYTES, "Upload-Offset": "0"}))
+        ok(visitor.request("PATCH", urls["finished"], b""))
+        self.saved["link_uploads"] = urls
+
+    def add_lock_of_a_key(self):
+        """Add a WebDAV lock that ends with its key."""
+        self.put("/key-lock/file.txt")
+        key = self.admin.create_key(user="alice", path="/key-lock")
+        with closing(http.Client(self.node.address, key.key)) as dav:
+            ok(dav.request("LOCK", "/dav/key-lock/file.txt", EXCLUSIVE_LOCK, XML))
+        self.saved["locking_key_id"] = key.id
 
     def add_authors(self):
         """Add the changes of a revoked device between those of other keys, for a rollback of only that device."""
@@ -502,11 +532,28 @@ class Scenario:
             laptop.write("/authors/overwritten.txt", self.content("/authors/overwritten.txt"))
             laptop.write("/authors/shared.txt", b"by the device")
             laptop.write("/authors/created.txt", self.content("/authors/created.txt"))
-            laptop.remove("/authors/deleted.txt")
-            laptop.move("/authors/before-move.txt", "/authors/moved.txt")
+            laptop.remove("/authors/deleted.txt", if_readable=True)
+            laptop.move_and_report("/authors/before-move.txt", "/authors/moved.txt", if_readable=True)
         self.saved["files"]["/authors/moved.txt"] = hashlib.sha256(b"before the device").hexdigest()
         self.put("/authors/shared.txt")
         self.admin.revoke_key(device.id)
+
+    def add_undone_changes(self):
+        """Add the changes of a key that are rolled back, and another key's move of one file over another."""
+        for name in ("overwritten", "before-move"):
+            self.put(f"/undone/{name}.txt")
+        self.alice.write("/undone/target.txt", b"the target")
+        self.alice.write("/undone/source.txt", self.content("/undone/target.txt"))
+        undone, moving = (self.admin.create_key(user="alice", path="/undone") for _ in range(2))
+        since = datetime.now(UTC)
+        with Client(self.node.origin, undone.key) as device:
+            for name in ("overwritten", "created"):
+                device.write(f"/undone/{name}.txt", b"by the device")
+            device.move("/undone/before-move.txt", "/undone/moved.txt")
+        assert self.admin.rollback("/undone", since, key_id=undone.id, trash_new=True).is_complete
+        with Client(self.node.origin, moving.key) as device:
+            device.move("/undone/source.txt", "/undone/target.txt", overwrite=True)
+        self.saved["undone"] = {"since": since.isoformat(), "key_id": undone.id, "moving_key_id": moving.id}
 
     def add_stranded_file(self):
         """Add a file of Zoë's in a directory that Bob has made private, changed and deleted."""

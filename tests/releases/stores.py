@@ -154,7 +154,10 @@ def fill(cluster, scenario, directory, is_encrypted):
     scenario.add_acknowledgment()
     scenario.add_sync()
     scenario.add_signing_key()
+    scenario.add_link_uploads()
+    scenario.add_lock_of_a_key()
     scenario.add_authors()
+    scenario.add_undone_changes()
     scenario.add_stranded_file()
     scenario.add_two_way_sync(directory / "laptop")
     scenario.save_responses()
@@ -162,6 +165,8 @@ def fill(cluster, scenario, directory, is_encrypted):
         add_recovery_file(scenario.node, directory / "recovery.json")
     node_options = [] if others else ["--include-settings"]
     back_up(cluster, directory / "backups", "--include-s3", "--include-secrets", node_options=node_options)
+    # This backup is not archived. It leaves a hold on the objects in the bucket.
+    scenario.run("backup", "--exclude-s3", *(["--cluster"] if others else []), directory / "without-bucket")
     # This file needs a copy on every node. The last node is down, so its copy stays queued.
     if others:
         assert others[-1].terminate() == 0

@@ -15,6 +15,7 @@ if __name__ == "__main__":
     set_limit("callfs.jobs.feed_trimming", "MAX_AGE_SECONDS", CENTURY)
     set_limit("callfs.metadata.vacancies", "LIFETIME", CENTURY * SECOND)
     set_limit("callfs.metadata.history.early_purges", "REPORT_PERIOD", CENTURY * SECOND)
+    set_limit("callfs.fs.uploads.plan", "_TOKEN_EXPIRY_SECONDS", CENTURY)
     # A node that replays the release's Raft log must reach the same expiry as the others did.
     set_limit("callfs.metadata.decisions.history.unfinished", "MAX_KEEP", CENTURY)
     sys.exit(run_server(Path(sys.argv[2])))

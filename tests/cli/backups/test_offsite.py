@@ -16,6 +16,7 @@ from callfs.encryption.keys import Keyring
 from callfs.jobs.health.offsite import OffsiteRecord, describe, write_record
 from callfs.offline.generation import About, Periods, read_manifest
 from callfs.offline.offsite import transfer
+from callfs.offline.offsite.claims import Claim
 from callfs.offline.offsite.download import fetch
 from callfs.offline.offsite.repository import Repository
 from callfs.offline.offsite.restic import Restic, ResticFailed
@@ -98,6 +99,13 @@ def snapshots(*backups):
         for n, each in enumerate(backups, 1)
     ]
     return parse_snapshots(json.dumps(foreign + made[::-1]))
+
+
+def test_the_tags_of_format_6_keep_their_meaning():
+    tags = ["callfs", "store=own", "node=node%3D1@2", "sequence=7", "at=5", "term=2", "installation=c3"]
+    (found,) = parse_snapshots(json.dumps([{"id": "id", "tags": [*tags, "replaces=a1.b2", "gap"]}]))
+    about = About(instance_id="node=1", store_id="own", at=5, sequence=7)
+    assert found == Snapshot("id", about, has_gap=True, claim=Claim(2, "c3", frozenset({"a1", "b2"})))
 
 
 def test_only_the_own_series_expires():
