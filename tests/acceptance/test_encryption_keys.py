@@ -200,5 +200,5 @@ def test_the_last_release_refuses_an_encrypted_store(start_daemon, small_files, 
             result = subprocess.run(arguments, cwd=code, capture_output=True, text=True, timeout=30, check=False)
             text = result.stdout + result.stderr
             assert result.returncode == 1, text
-            assert any(each in text for each in ("layout version 2", "newer CallFS", "has format '5'")), text
+            assert any(each in text for each in ("layout version 2", "newer CallFS", "has format '7'")), text
     assert node.blobs() == blobs

@@ -540,6 +540,8 @@ class Scenario:
 
     def add_undone_changes(self):
         """Add the changes of a key that are rolled back, and another key's move of one file over another."""
+        self.alice.mkdir("/undone")
+        self.admin.set_policy("/undone", history={"overwrites": True})
         for name in ("overwritten", "before-move"):
             self.put(f"/undone/{name}.txt")
         self.alice.write("/undone/target.txt", b"the target")
