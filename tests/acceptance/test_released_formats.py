@@ -29,6 +29,8 @@ from PIL import Image
 
 from callfs.backends.s3.labels import parse_label
 from callfs.cli.setup import recovery_file
+from callfs.cli.two_way.disk import DATABASE
+from callfs.cli.two_way.state import Database, State
 from callfs.client import (
     AuthenticationFailed,
     Client,
@@ -39,13 +41,15 @@ from callfs.client import (
     QuotaExceeded,
 )
 from callfs.encryption.key_file import load_keyring
+from callfs.jobs.health import bucket_hold
 from callfs.jobs.rewinds import witness
 from callfs.model import Inode
 from callfs.offline.saved_settings import read_recovery_key, read_settings
 from callfs.storage.content.stored_crc import crc_of, matches_crc
 from tests.acceptance.conftest import shown_on_failure
 from tests.releases.installation import STORES, Installation, archives, run, sha256
-from tests.support import sftp, tus
+from tests.support import sftp, tokens, tus
+from tests.support.daemon import callfs
 from tests.support.following import Following, local_snapshot, log_in, remote_snapshot, without_attributes
 from tests.support.pairwise import pairwise
 from tests.support.s3_api import refused, s3_client
@@ -86,12 +90,12 @@ def origins_in_ci():
     """
     Return the combinations of format, store, encryption and origin that CI runs.
 
-    They are a pairwise selection. It always includes the upgrades in place, where each store has its own migration,
-    and the newest export and backups.
+    They are a pairwise selection. It always includes the newest export and backups, and the upgrades in place from
+    the last two formats, where each store has its own migration.
     """
     cases = [(it.number, it.store, it.is_encrypted, origin) for it in archives(3) for origin in ORIGINS]
     required = [(3, "sqlite", False, "store"), (3, "raft", False, "store"), (4, "sqlite", True, "backup")]
-    required += [(number, store, True, "store") for number in range(4, NEWEST + 1) for store in STORES]
+    required += [(number, store, True, "store") for number in (NEWEST - 1, NEWEST) for store in STORES]
     required += [(NEWEST, "sqlite", False, "store"), (NEWEST, "sqlite", True, "export")]
     required += [(NEWEST, store, True, "backup") for store in ("sqlite", "raft")]
     return pairwise(cases, required)
@@ -408,7 +412,7 @@ class PreservedSinceFormat4(Preserved):
 
     def test_link_address(self, old):
         alice = old.client("alice")
-        (link,) = (each for each in alice.links() if each.is_upload)
+        (link,) = alice.links(path="/inbox")
         assert old.saved["links"]["upload"] in alice.link_address(link.id)
 
     def test_public_buckets(self, old):
@@ -603,8 +607,9 @@ def status_through_link(old, link, name):
     return old.http(None).request("GET", f"/download/{old.saved['links'][link]}/{name}").status
 
 
-@installations(since=5)
-class TestStore(PreservedSinceFormat5, PreservedInPlaceSinceFormat4):
+class PreservedInPlaceSinceFormat5(PreservedSinceFormat5, PreservedInPlaceSinceFormat4):
+    """The promises for the data that 0.5.0 introduced, and that only the original store has."""
+
     def test_unconfirmed_session(self, old):
         with pytest.raises(PermissionDenied, match="needs your password"):
             old.client("unconfirmed_session").create_key(expiry_seconds=60)
@@ -615,13 +620,124 @@ class TestStore(PreservedSinceFormat5, PreservedInPlaceSinceFormat4):
         assert "quota_purge" not in status
 
 
-@installations(since=5)
-class TestExport(PreservedSinceFormat5, PreservedWithDisks, SyncSourceRestored):
+@installations(since=5, until=5)
+class TestFormat5Store(PreservedInPlaceSinceFormat5):
+    pass
+
+
+@installations(since=5, until=5)
+class TestFormat5Export(PreservedSinceFormat5, PreservedWithDisks, SyncSourceRestored):
     origin = "export"
 
 
-@installations(since=5)
-class TestBackup(PreservedSinceFormat5, SyncSourceRestored):
+@installations(since=5, until=5)
+class TestFormat5Backup(PreservedSinceFormat5, SyncSourceRestored):
+    origin = "backup"
+
+
+class PreservedSinceFormat6(PreservedSinceFormat5):
+    """The promises for the data that 0.6.0 introduced."""
+
+    def test_signing_key(self, old):
+        holder = token_holder(old, "eve")
+        assert holder.content("/tokens/file.txt") == b"/tokens/file.txt"
+        assert holder.get("/docs/inline.txt").status == 403
+
+    def test_rollback_of_a_device(self, old):
+        """The device's key is revoked, and somebody else has changed one of its files since."""
+        damage = old.saved["device_damage"]
+        since = datetime.fromisoformat(damage["since"])
+        assert "Bob's laptop" in [each.device.label for each in old.admin.device_activity("/authors", since)]
+        old.admin.rollback("/authors", since, key_id=damage["key_id"], trash_new=True)
+        restored = dict.fromkeys(("overwritten.txt", "deleted.txt", "before-move.txt"), b"before the device")
+        assert contents(old, "/authors") == restored | {"shared.txt": b"/authors/shared.txt"}
+
+    def test_undone_changes(self, old):
+        """A repeated rollback has nothing to do, and that of a move returns both files."""
+        undone, before = old.saved["undone"], contents(old, "/undone")
+        since = datetime.fromisoformat(undone["since"])
+        assert not old.admin.rollback("/undone", since, key_id=undone["key_id"], trash_new=True).steps
+        assert old.admin.rollback("/undone", since, key_id=undone["moving_key_id"]).is_complete
+        moved_back = {"source.txt": before["target.txt"], "target.txt": b"the target"}
+        assert contents(old, "/undone") == before | moved_back
+
+    def test_stranded_file(self, old):
+        """Zoë gets the last version that she could read."""
+        zoe = old.client("zoe")
+        zoe.restore("/stranded/closed/file.txt", destination="/stranded/copy.txt")
+        assert zoe.read("/stranded/copy.txt") == b"by Bob, while she could read it"
+
+    def test_lock_of_a_key(self, old):
+        assert old.http("alice").put("/key-lock/file.txt").status == 423
+        old.admin.revoke_key(old.saved["locking_key_id"])
+        assert old.http("alice").put("/key-lock/file.txt").status == 200
+
+    def test_two_way_sync(self, old, tmp_path):
+        """The sync continues in its own store, and stops before it would change anything in another."""
+        laptop, variables = (
+            old.released / "laptop",
+            dict.fromkeys(("XDG_CONFIG_HOME", "XDG_STATE_HOME"), str(tmp_path)),
+        )
+        log_in(variables, main=(old.node.origin, old.node.keys["alice"]))
+        with closing(Database(str(laptop / DATABASE))) as database:
+            state = State(database, lambda: None)
+            # The sync would otherwise stop, because its state has been copied.
+            state.settings.put("identity", str((laptop / DATABASE).stat().st_ino))
+            state.commit()
+        done = callfs("sync", "--two-way", str(laptop), "main:/two-way", environment=variables)
+        local = {path.name: path.read_bytes() for path in laptop.iterdir() if path.is_file()}
+        both = {"kept.txt": b"/two-way/kept.txt", "added.txt": b"only on the laptop"}
+        if self.origin == "store":
+            assert (done.returncode, local, contents(old, "/two-way")) == (0, both, both), done.stderr
+        else:
+            assert done.returncode != 0
+            assert local == both | {"deleted.txt": b"/two-way/deleted.txt"}
+            assert list(contents(old, "/two-way")) == ["kept.txt"]
+
+
+def token_holder(old, sub):
+    """Return a client with a new token from the release's signing key."""
+    return tokens.Holder(old.node, tokens.sign(old.saved["keys"]["signing"], "/tokens/", sub=sub))
+
+
+def contents(old, directory):
+    """Return the content of each file in a directory, by its name."""
+    return {entry.path.rpartition("/")[2]: old.admin.read(entry.path) for entry in old.admin.list(directory)}
+
+
+class PreservedWithDisksSinceFormat6(PreservedSinceFormat6, PreservedWithDisks):
+    """The promises for the data that 0.6.0 introduced, and that need the original data directories."""
+
+    def test_upload_of_a_token(self, old):
+        upload = old.saved["token_tus"]
+        assert tus.add(token_holder(old, "mallory"), upload, 200, b"c" * 300).status in (403, 404)
+        assert tus.add(token_holder(old, "eve"), upload, 200, b"b" * 300).status == 204
+        assert old.admin.read("/tokens/resumed.bin") == b"a" * 200 + b"b" * 300
+
+    def test_upload_through_a_link(self, old):
+        visitor, url = old.http(None), old.saved["link_uploads"]["unfinished"]
+        assert visitor.request("PATCH", url, b"b" * 8, {**tus.BYTES, "Upload-Offset": "8"}).status == 200
+        assert visitor.request("PATCH", url, b"").json()["file"]["name"] == "unfinished"
+        assert old.admin.read("/chunks/unfinished") == b"a" * 8 + b"b" * 8
+
+
+@installations(since=6)
+class TestStore(PreservedWithDisksSinceFormat6, PreservedInPlaceSinceFormat5):
+    def test_cursor_with_an_epoch(self, old):
+        old.admin.write("/two-way/later.txt", b"")
+        cursor = old.saved["cursor_with_epoch"]
+        changes = old.client("alice").changes("/two-way", cursor, rescan=True, wait_seconds=10).changes
+        old.admin.remove("/two-way/later.txt")
+        assert "/two-way/later.txt" in [change.path for change in changes]
+
+
+@installations(since=6)
+class TestExport(PreservedWithDisksSinceFormat6, SyncSourceRestored):
+    origin = "export"
+
+
+@installations(since=6)
+class TestBackup(PreservedSinceFormat6, SyncSourceRestored):
     origin = "backup"
 
 
@@ -667,6 +783,12 @@ def test_crcs(archive, tmp_path):
     (file,) = (each for each in inodes if each.path == "/uploads/crc.bin")
     assert matches_crc(b"/uploads/crc.bin" * 257, file.blob, crc_of(file))
     assert [each.size for each in inodes if each.blob and not each.blob.known_sha256()] == [8 * 32_769]
+
+
+@formats(since=6, stores=["sqlite"])
+def test_bucket_holds(archive, tmp_path):
+    archive.unpack(tmp_path)
+    assert len(bucket_hold._read_file(tmp_path / "node-1/root" / bucket_hold._FILE).times) == 1
 
 
 @formats(since=5, stores=["postgres", "redis"])
