@@ -31,19 +31,19 @@ class DuplicateIdWatch:
         self._overwrites = 0
         self._quiet_checks = 0
 
-    async def check(self) -> None:
-        """Check whether another node has overwritten this node's registration. Call this before each heartbeat."""
+    async def check(self) -> bool:
+        """Return whether another node has overwritten this node's registration. Call this before each heartbeat."""
         try:
             registered = {node.id: node for node in await self._metadata.instances()}
         except CallFSError:
-            return  # the heartbeat reports the outage
+            return False  # the heartbeat reports the outage
         found = registered.get(self._instance_id)
         if found is None or found.api_endpoint == self._endpoint or found == self._last_overwrite:
             self._quiet_checks += 1
             if self._quiet_checks == _QUIET_CHECKS_TO_CLEAR:
                 self._overwrites = 0
                 self._alarms.set("duplicate_id", None)
-            return
+            return False
         self._last_overwrite, self._quiet_checks = found, 0
         self._overwrites += 1
         if self._overwrites >= _OVERWRITES_TO_RAISE:
@@ -51,3 +51,4 @@ class DuplicateIdWatch:
             text = f"the nodes at {first} and {second} both run as {self._instance_id}"
             step = "stop one of them, and give it its own instance_discovery.instance_id"
             self._alarms.set("duplicate_id", warning(Code.NODE_DUPLICATE_ID, about(Kind.INSTANCE_ID), text, step))
+        return True

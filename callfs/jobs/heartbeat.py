@@ -68,7 +68,8 @@ class Heartbeat(Service):
     :param on_displaced: called with a message for the operator if another data directory has taken this node's ID.
     :param on_return: called after a heartbeat that ends a long silence, during which the node may have been
         forgotten. It is called again until it succeeds.
-    :param before_beat: called before a heartbeat replaces the registration.
+    :param before_beat: called before a heartbeat replaces the registration. It returns whether another node has
+        overwritten that.
     """
 
     def __init__(
@@ -92,7 +93,7 @@ class Heartbeat(Service):
         commit_count: Callable[[], int] | None = None,
         on_omitted: Callable[[int], None] = lambda _: None,
         on_return: Callable[[], Awaitable[None]] | None = None,
-        before_beat: Callable[[], Awaitable[None]] | None = None,
+        before_beat: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
         self._before_beat = before_beat
         self._commit_count = commit_count
@@ -183,8 +184,9 @@ class Heartbeat(Service):
             self._has_omitted = True
             self._on_omitted(self._now())
             return
-        if self._before_beat is not None:
-            await self._before_beat()
+        if self._before_beat is not None and await self._before_beat():
+            # Of two nodes that send their heartbeats at the same time, only one would see the other's.
+            self._job.align(1)
         try:
             await self.register()
         except Conflict as error:

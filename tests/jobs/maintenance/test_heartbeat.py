@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
 from callfs.errors import Conflict, MetadataUnavailable, ServiceUnavailable
@@ -67,6 +69,19 @@ class TestPresence(EngineCase):
             assert await alarms_after(False, False, True, True) == []
         assert await alarms_after(True, False) == [f"the nodes at {ENDPOINT} and other both run as {NODE}"]
         assert await alarms_after(False) == []
+
+    async def test_an_overwritten_node_moves_its_heartbeats(self) -> None:
+        """They would otherwise stay simultaneous with those of a twin that has started in the same second."""
+        began, checks = self.clock.seconds(), []
+
+        async def is_overwritten() -> bool:
+            checks.append(round(self.clock.seconds() - began))
+            return len(checks) == 2
+
+        self.presence(None, before_beat=is_overwritten).startService()
+        while len(checks) < 4:
+            await self.advance(1)
+        assert [later - earlier for earlier, later in pairwise(checks[1:])] == [9, 10]
 
     async def test_an_idle_node_that_is_alone_stores_only_news(self) -> None:
         state, omitted = {"commits": 0, "free": 1000}, []
