@@ -352,6 +352,6 @@ endif
 # uv finds compatible versions of the test tools in seconds, where pip would backtrack through hundreds of boto3
 # releases. The file .unlocked tells tests/test_packaging.py that the versions differ on purpose.
 $(VENV)/.variant-installed: setup.cfg $(LOCK) | $(BIN)/uv
-	$(UV_INSTALL) -e '.[test,test-system,docs]' $(VERSIONS)
+	$(UV_INSTALL) -e '.[test,test-system,lint,docs]' $(VERSIONS)
 	@$(if $(LOWEST)$(NEWEST),touch,rm -f) $(VENV)/.unlocked
 	@touch $@
