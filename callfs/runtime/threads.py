@@ -90,7 +90,18 @@ class ResilientThreadPool(ThreadPool):
             super().callInThreadWithCallback(onResult, func, *args, **kw)
             self.max = maximum
         else:
-            self.is_starved = self.is_starved and self.q.qsize() > 0
+            self.retry_growth()
+
+    def retry_growth(self) -> None:
+        """Start threads for the work that waits because the system refused them, if it now allows them."""
+        if not self.is_starved:
+            return
+        try:
+            for _ in range(min(self.q.qsize(), self.max - self.workers)):
+                self.startAWorker()
+        except RuntimeError:
+            self._forget_unstarted()
+        self.is_starved = self.q.qsize() > 0
 
     def _forget_unstarted(self) -> None:
         """Drop a thread that failed to start, because :meth:`stop` could not join it."""
@@ -142,6 +153,9 @@ class ThreadRunner:
         if self._in_flight > self._threads and self._threads < self._pool.max:
             self._threads += 1
             self._pool.callInThread(self._work)
+        elif isinstance(self._pool, ResilientThreadPool):
+            # The threads that this runner counts on may still be waiting in the pool.
+            self._pool.retry_growth()
         return result
 
     def _wake(self) -> None:

@@ -39,6 +39,13 @@ class ThreadLimitTests(TestCase):
         barrier = threading.Barrier(THREADS, timeout=10)
         await gatherResults([jobs.run(barrier.wait) for _ in range(THREADS)])
 
+    async def test_waiting_jobs_get_threads_when_the_limit_lifts(self) -> None:
+        jobs, barrier = ThreadRunner(reactor, self.pool), threading.Barrier(THREADS, timeout=10)
+        with no_threads():
+            work = [jobs.run(barrier.wait) for _ in range(THREADS)]
+        await gatherResults([*work, jobs.run(int, "1")], consumeErrors=True)
+        assert not self.pool.is_starved
+
     async def test_a_busy_runner_shares_the_only_thread(self) -> None:
         busy, order, gate = ThreadRunner(reactor, self.pool), [], threading.Event()
         with no_threads():
