@@ -15,6 +15,14 @@ OVERSIZED = (64 << 20) + 1
 """The size of a file that has no thumbnail."""
 SVG = b'<svg xmlns="http://www.w3.org/2000/svg" width="70" height="70"/>'
 CENTER = "(canvas) => [...canvas.getContext('2d').getImageData(160, 160, 1, 1).data]"
+LATE_FRAMES = """
+const { drawImage } = CanvasRenderingContext2D.prototype;
+CanvasRenderingContext2D.prototype.drawImage = function (source, ...area) {
+  if (source instanceof HTMLVideoElement && (source.draws = (source.draws ?? 0) + 1) < 3) return;
+  drawImage.call(this, source, ...area);
+};
+"""
+"""On a busy machine, Chromium reports a seek before it has the frame, and draws nothing until then."""
 
 
 def truncated_png():
@@ -88,6 +96,7 @@ def test_a_refused_tile_loads_later(blank, alice, home, open_tiles, status):
 
 
 def test_posters(blank, alice, home, video, open_tiles):
+    blank.add_init_script(LATE_FRAMES)
     alice.stored(f"{home}/a.webm", video)
     alice.stored(f"{home}/damaged.mp4", b"damaged")
     tile = open_tiles()

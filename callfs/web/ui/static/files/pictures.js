@@ -8,6 +8,8 @@ const MAX_LOADING_VIDEOS = 2;
 // The browser cancels up to three requests to take one frame from a video.
 const MIN_POSTER_MS = 700;
 const MAX_POSTER_MS = 20_000;
+const MAX_FRAME_MS = 3000;
+const FRAME_POLL_MS = 50;
 const MAX_POSTERS = 2000;
 const POSTER_PIXELS = 320;
 const FIRST_RETRY_MS = 1000;
@@ -80,6 +82,22 @@ export async function loadTile(image, { thumbnail, original }, options = {}) {
   return Boolean(result || (status === NO_THUMBNAIL && original && (await load(original)).result));
 }
 
+/**
+ * Draw the middle of a video's current frame on an empty canvas. Return whether there was a frame.
+ * On a busy machine, a browser reports a seek before it has the frame, and draws nothing until then.
+ */
+async function drawFrame(video, canvas) {
+  const context = canvas.getContext("2d", { willReadFrequently: true });
+  const scale = POSTER_PIXELS / Math.min(video.videoWidth, video.videoHeight);
+  const [width, height] = [video.videoWidth * scale, video.videoHeight * scale];
+  for (let waited = 0; waited < MAX_FRAME_MS; waited += FRAME_POLL_MS) {
+    context.drawImage(video, (POSTER_PIXELS - width) / 2, (POSTER_PIXELS - height) / 2, width, height);
+    if (context.getImageData(0, 0, POSTER_PIXELS, POSTER_PIXELS).data.some(Boolean)) return true;
+    await sleep(FRAME_POLL_MS);
+  }
+  return false;
+}
+
 /** Return the middle of an early frame as a JPEG blob. The browser requests only the ranges that it needs. */
 async function captureFrame(src) {
   const video = Object.assign(document.createElement("video"), { muted: true, playsInline: true, preload: "metadata", src });
@@ -89,9 +107,7 @@ async function captureFrame(src) {
   try {
     if (!(await Promise.race([succeeds(video, "seeked"), sleep(MAX_POSTER_MS)])) || !video.videoWidth) return null;
     const canvas = Object.assign(document.createElement("canvas"), { width: POSTER_PIXELS, height: POSTER_PIXELS });
-    const scale = POSTER_PIXELS / Math.min(video.videoWidth, video.videoHeight);
-    const [width, height] = [video.videoWidth * scale, video.videoHeight * scale];
-    canvas.getContext("2d").drawImage(video, (POSTER_PIXELS - width) / 2, (POSTER_PIXELS - height) / 2, width, height);
+    if (!(await drawFrame(video, canvas))) return null;
     return await new Promise((resolve) => canvas.toBlob(resolve, "image/jpeg"));
   } finally {
     // A player that is only dropped continues to download.
