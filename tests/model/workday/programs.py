@@ -129,6 +129,7 @@ def _note_result(office, replay, file, effect):
             office.dav(replay.user, "DELETE", path)
         if replay.linked_content() is None:
             office.links = [link for link in office.links if link[0] is not file]
+            office.unlinked.add(file)
         if not replay.keeps_versions(effect):
             oracle.delete(file)
         # Depending on the trace, the old file is left under a temporary name, or its history ends with it.

@@ -29,6 +29,8 @@ def _restore(office, user, command, path, *options):
     result = office.cli(user, *command.split(), path, *options, check=False)
     # A file that returns without its deleted directory lacks the links to that directory.
     leaves_links = any(not target.is_live and path.startswith(f"{target.path}/") for target, _, _ in office.links)
+    # A version returns without the links that ended when its file was recreated.
+    leaves_links |= any(file.is_live and file.path == path for file in office.unlinked)
     is_restored = _has_recovered(office, result) or (leaves_links and _reports_only(result, _LOST_LINK))
     assert is_restored, f"rule 4: {user} cannot restore"
 
