@@ -322,10 +322,11 @@ def restore_beyond_the_quota(office):
     user, path = office.users[3], f"/{office.group}-{office.new_name()}"
     office.http(ADMIN, "POST", f"/v1/files{path}/", b"")
     office.cli(ADMIN, "grant", path, user, "write")
-    quota = office.get(user, "/v1/me/usage").json()["bytes"] + LARGE
-    warning = office.cli(ADMIN, "user", "set", user, "--quota", f"{quota}B").stderr
+    usage = office.get(user, "/v1/me/usage").json()
+    quota = usage["bytes"] + LARGE
+    office.cli(ADMIN, "user", "set", user, "--quota", f"{quota}B")
     # If the history from an earlier step exceeds the new quota, the manual adds that usage instead.
-    ceiling = quota + max([quota, *map(int, re.findall(r"with the history \((\d+) of", warning))])
+    ceiling = quota + max(quota, usage["bytes"] + usage["history"]["bytes"])
     for number in range(4):
         if office.http(user, "PUT", f"/v1/files{path}/{number}", bytes(LARGE), check=False).status < 300:
             office.http(user, "DELETE", f"/v1/files{path}/{number}")
