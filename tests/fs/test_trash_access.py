@@ -239,6 +239,21 @@ class TestWaysIn(TeamCase):
                 wrong.append((sharing, first, second, renames, problems, losses, is_broken))
         assert not wrong, "\n".join(map(str, wrong))
 
+    async def test_a_link_that_stayed_with_a_predecessor_is_lost_only_for_earlier_versions(self):
+        await self.put(path := "/team/document")
+        token, linked = await self.link(path), await self.moment()
+        await self.save(path, b"saved", "word")
+        await self.advance(1)
+        await self.put(path + ".new", b"private", mode=0o600)
+        await self.rename(path + ".new", path)
+        assert await self.target_of(token) is None
+        unlinked = await self.moment()
+        await self.put(path, b"damaged")
+        assert await self.changes(unlinked, principal=ALICE) == (set(), set())
+        assert await self.content(path) == b"private"
+        await self.chmod(path, 0o644)
+        assert await self.changes(linked, principal=ALICE) == (set(), {("link", path)})
+
     async def end_an_acl(self):
         """Create ``/team/b/f`` with an ACL that the move of its directory has ended."""
         await self.put("/team/a/f")

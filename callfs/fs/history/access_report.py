@@ -23,7 +23,7 @@ from callfs.fs.links.creator import creator_of, is_lasting, is_newly_private
 from callfs.grants import ANYONE, GROUP, USER, without_grant
 from callfs.metadata.buckets.publishing import has_public_acl, is_public, seal_of
 from callfs.metadata.decisions.namespace.grants import blocking_flag
-from callfs.metadata.history.items import Kind
+from callfs.metadata.history.items import Kind, retained_of
 from callfs.metadata.history.lineage import document_id, was_in_place
 from callfs.metadata.history.periods import NEVER
 from callfs.metadata.system_attributes import PUBLIC, RETAINED, with_attribute
@@ -136,8 +136,17 @@ class AccessReport:
         passed = [link for each in sorted({file_id, document}) for link in self._links.by_origin.get(each, ())]
         if (occupant := await self._context.metadata.get(entry.path)) is not None:
             passed += [link for link in self._links.by_target.get(occupant.id, ()) if link.terms.issued_for]
-        found += [link for link in passed if link.created_at <= entry.retained.at]
+        for link in passed:
+            if link.created_at <= entry.retained.at and not await self._stayed_with_predecessor(link, entry):
+                found.append(link)
         return [link for link in found if link.inode_id != entry.inode.id]
+
+    async def _stayed_with_predecessor(self, link: Link, entry: FoundItem) -> bool:
+        """Return whether a link went to the history with an earlier file, so that it never led to the entry."""
+        target = await self._context.metadata.get_by_id(link.inode_id)
+        if target is None or RETAINED not in (target.headers or ()):
+            return False
+        return target.created_at < entry.inode.created_at and retained_of(target).at < entry.retained.at
 
     async def _holders_below(self, directory: Inode, may_have_acls: bool) -> AsyncIterator[str]:
         """Yield the relative paths of the descendants that may carry a way in."""
