@@ -118,7 +118,7 @@ def copy(office):
         name = office.new_name(".txt" * is_file) if entry is source else entry.name
         copies[entry] = oracle.add(copies.get(entry.parent, source.parent), name)
         if entry.content is not None:
-            copies[entry].content = Content(entry.content.size, copies[entry], {user})
+            copies[entry].content = Content(entry.content.size, copies[entry], {user}, writer=user)
             entry.content.copies.append(copies[entry].content)
     path = copies[source].path
     # The manual gives an S3 copy the permissions of its destination.
@@ -157,7 +157,7 @@ def copy_into_the_share(office):
     if user not in oracle.writers(office.share):
         raise NotPossible
     new = oracle.add(office.share, office.new_name(".txt"))
-    new.content = Content(source.content.size, new, {user})
+    new.content = Content(source.content.size, new, {user}, writer=user)
     source.content.copies.append(new.content)
     options = ["--share"] * (not source.private_to and office.random.random() < 0.5)
     output = office.cli(user, "cp", *options, source.path, new.path).output
