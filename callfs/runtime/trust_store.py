@@ -16,6 +16,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from callfs.runtime.shared_memory import shared_memory
+
 _CERTIFICATE = re.compile(rb"-----BEGIN ((?:TRUSTED )?CERTIFICATE)-----[^-]+-----END \1-----")
 _HASHED_NAME = "[0-9a-f]" * 8 + ".[0-9]*"
 """OpenSSL ignores the other files in its directory."""
@@ -52,8 +54,9 @@ def bundle_file() -> str | None:
 
 @cache
 def _in_memory(content: bytes) -> str:
-    descriptor = os.memfd_create("trusted-cas")
+    descriptor = shared_memory("trusted-cas", len(content))
     with open(descriptor, "wb", closefd=False) as file:
+        file.seek(0)
         file.write(content)
     return f"/proc/self/fd/{descriptor}"
 

@@ -88,6 +88,13 @@ def test_a_file_with_one_private_ca_does_not_cut_off_public_services(tmp_path, m
     assert "ISRG Root" not in str(ssl.create_default_context(cafile=bundle_file()).get_ca_certs())
 
 
+def test_a_python_without_memfd_create(tmp_path, monkeypatch):
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "own.pem"))
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    with HttpReceiver(new_certificate(tmp_path / "own.pem")) as server:
+        assert requests.get(f"https://{server.address}", verify=bundle_file(), timeout=30).status_code == 200
+
+
 def test_acme_still_trusts_the_bundle_of_requests(tmp_path, monkeypatch):
     monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(tmp_path / "own.pem"))
     with HttpReceiver(new_certificate(tmp_path / "own.pem")) as authority, requests.Session() as session:
