@@ -37,6 +37,8 @@ MAX_WAITING = 512
 MAX_WAITING_PER_VISITOR = 64
 """The same for a visitor, who needs no credentials to occupy connections."""
 _RETRY_SECONDS = 5
+_TCP_NOTSENT_LOWAT: int = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+"""Builds of Python for old C libraries, such as the self-contained file's, lack Linux's constant."""
 
 _BUFFER_SHARE = 16
 """The sum of the transfers' buffer sizes is the limit divided by this. Each has up to four such buffers."""
@@ -145,7 +147,7 @@ class TransferMemory:
         """
         if connection is not None and self.buffer_bytes < MAX_BUFFER_BYTES:
             with suppress(OSError):  # the connection has just been closed
-                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 2 * self.buffer_bytes)
+                connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, 2 * self.buffer_bytes)
 
     def take_spare(self, count: int, may_idle: bool = False) -> int:
         """

@@ -1,5 +1,7 @@
 """The memory that a process may use, and its division among transfers."""
 
+import runpy
+import socket
 from contextlib import ExitStack
 
 import pytest
@@ -8,6 +10,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.errors import ServiceUnavailable
+from callfs.runtime import transfer_memory
 from callfs.runtime.heap import TRIM_AFTER_BYTES, TRIM_DELAY_SECONDS, HeapTrimmer
 from callfs.runtime.memory import usable_memory
 from callfs.runtime.transfer_memory import (
@@ -72,6 +75,15 @@ def test_heap_is_trimmed_after_the_last_transfer_of_a_burst():
     with memory.stream():
         pass
     assert freed[-2] >= TRIM_AFTER_BYTES > freed[-1]
+
+
+def test_unsent_data_is_limited_by_a_python_without_the_constant(monkeypatch):
+    option = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+    monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
+    memory = runpy.run_path(transfer_memory.__file__)["TransferMemory"](MIB)
+    with socket.socket() as connection:
+        memory.limit_unsent(connection)
+        assert connection.getsockopt(socket.IPPROTO_TCP, option) == 2 * memory.buffer_bytes
 
 
 class TestTransferMemory(SynchronousTestCase):
