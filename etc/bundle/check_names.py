@@ -14,8 +14,6 @@ import callfs
 
 MODULES = {"errno", "fcntl", "mmap", "os", "resource", "select", "signal", "socket", "stat", "termios", "time"}
 OPTIONAL = {
-    "backends/localfs/reader.py: os.RWF_NOWAIT",
-    "backends/localfs/staged_file.py: os.copy_file_range",
     "runtime/portable/windows_api.py: os.O_NOINHERIT",
     "runtime/shared_memory.py: os.MFD_CLOEXEC",
     "runtime/shared_memory.py: os.memfd_create",

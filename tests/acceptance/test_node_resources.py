@@ -23,7 +23,7 @@ from tests.support.waiting import eventually
 MIB = 1 << 20
 RESTRICTED = """
 import os, runpy, sys, threading
-for name in ("memfd_create", "MFD_CLOEXEC", "splice", "RWF_NOWAIT"):
+for name in ("memfd_create", "MFD_CLOEXEC", "splice", "RWF_NOWAIT", "copy_file_range"):
     vars(os).pop(name, None)
 start, allowed = threading.Thread.start, [int(sys.argv.pop(1))]
 def limited(thread):

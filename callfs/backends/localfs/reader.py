@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import mmap
 import os
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -10,14 +9,14 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import ICachedReader
 from callfs.backends.localfs.disk import translate_read_error
+from callfs.backends.localfs.system_calls import CachedReader
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
 
 INLINE_BYTES = 276 * 1024
 """The largest read on the reactor thread. It covers any 256 KiB of an encrypted blob, with their tags."""
 
-_buffer = memoryview(mmap.mmap(-1, INLINE_BYTES, mmap.MAP_PRIVATE))
-"""The buffer for reads on the reactor thread. It is page-aligned, which speeds up the kernel's copy."""
+_page_cache = CachedReader(INLINE_BYTES)
 
 
 @implementer(ICachedReader)
@@ -37,7 +36,7 @@ class LocalBlobReader:
         self._jobs = jobs
         self._active_reads = 0
         self._closed = False
-        self._inline = inline and hasattr(os, "preadv") and hasattr(os, "RWF_NOWAIT")
+        self._inline = inline
 
     def read(self, offset: int, length: int) -> Deferred[bytes]:
         if self._closed:
@@ -73,13 +72,12 @@ class LocalBlobReader:
         if not self._inline or length > INLINE_BYTES or self._closed:
             return b""
         try:
-            count = os.preadv(self._fd, [_buffer[:length]], offset, os.RWF_NOWAIT)
+            return _page_cache.read(self._fd, offset, length)
         except BlockingIOError:
             return b""
         except OSError:
             self._inline = False  # unsupported file system or disk error; the threaded read will tell which
             return b""
-        return bytes(_buffer[:count])
 
     @returns_deferred
     async def _read(self, offset: int, length: int, head: bytes) -> bytes:

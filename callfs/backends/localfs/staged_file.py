@@ -12,7 +12,7 @@ from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.labels import current_file, write_label
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.sidecar_files import write_sidecar
-from callfs.backends.localfs.system_calls import Allocator
+from callfs.backends.localfs.system_calls import Allocator, copy_file_range
 from callfs.backends.shared_digest import SharedDigest, new_sha256
 from callfs.backends.sidecars import BlobHasher, Checksums
 from callfs.encryption.keys import Keyring
@@ -183,7 +183,7 @@ class StagedFile:
         self._make_room(end - start)
         while start < end:
             if may_share:
-                count = os.copy_file_range(source, self.fd, end - start, start)
+                count = copy_file_range(source, self.fd, end - start, start)
             else:
                 count = os.sendfile(self.fd, source, start, end - start)
             if not count:

@@ -1,5 +1,6 @@
 """
-Linux system calls that Python does not wrap: ``openat2``, ``fallocate``, ``sync_file_range`` and ``syncfs``.
+Linux system calls that Python does not wrap: ``openat2``, ``fallocate``, ``sync_file_range`` and ``syncfs``. The
+Python of the self-contained file is built for an old C library, and also lacks ``preadv2`` and ``copy_file_range``.
 
 If the kernel or the file system does not support a call, its wrapper reports that and the caller falls back.
 """
@@ -8,13 +9,17 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import mmap
 import os
 import sys
-from typing import Any
+from collections.abc import Callable
+from ctypes import c_int, c_int64, c_size_t, c_uint, c_void_p
+from typing import Any, cast
 
 _AT_FDCWD = -100
 _SYS_OPENAT2 = 437  # the same number on every architecture but Alpha
 _RESOLVE_CACHED = 0x20
+_RWF_NOWAIT = 8
 _FALLOC_FL_KEEP_SIZE = 1
 _SYNC_FILE_RANGE_WRITE = 2
 _SYNC_FILE_RANGE_WRITE_AND_WAIT = 7
@@ -31,11 +36,50 @@ class _OpenHow(ctypes.Structure):
     _fields_ = [("flags", ctypes.c_uint64), ("mode", ctypes.c_uint64), ("resolve", ctypes.c_uint64)]
 
 
+class _IoVector(ctypes.Structure):
+    """``struct iovec`` of ``readv(2)``."""
+
+    _fields_ = [("base", c_void_p), ("length", c_size_t)]
+
+
 def _libc_function(name: str) -> Any:
     """Return a function from the C library, or ``None`` if it is unavailable."""
     if not sys.platform.startswith("linux"):
         return None  # type: ignore[unreachable, unused-ignore]
     return getattr(ctypes.CDLL(None, use_errno=True), name, None)
+
+
+def _transfer_function(name: str, *argument_types: Any) -> Callable[..., int]:
+    """Return a C library function that returns a byte count, or a substitute that fails with ``ENOSYS``."""
+
+    def missing(*_arguments: object) -> int:
+        ctypes.set_errno(errno.ENOSYS)
+        return -1
+
+    if (function := _libc_function(name)) is None:
+        return missing
+    function.argtypes, function.restype = argument_types, ctypes.c_ssize_t
+    return cast("Callable[..., int]", function)
+
+
+def _checked(count: int) -> int:
+    if count < 0:
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
+    return count
+
+
+_preadv2 = _transfer_function("preadv64v2", c_int, c_void_p, c_int, c_int64, c_int)
+_copy_file_range = _transfer_function("copy_file_range", c_int, c_void_p, c_int, c_void_p, c_size_t, c_uint)
+
+
+def copy_file_range(source: int, target: int, count: int, offset: int) -> int:
+    """
+    Copy up to ``count`` bytes from ``offset`` in the source to the target's position, and return their number.
+
+    :raises OSError: a disk is full or failed, or the system cannot copy between these files.
+    """
+    return _checked(_copy_file_range(source, ctypes.byref(c_int64(offset)), target, None, count, 0))
 
 
 def open_blob(path: str) -> int:
@@ -78,6 +122,32 @@ class CachedOpener:
         if code in _NOT_SUPPORTED and code != errno.EPERM:  # that may concern only this file; see open_blob
             self._syscall = None
         return None
+
+
+class CachedReader:
+    """
+    Reads from the page cache, using ``preadv2`` with ``RWF_NOWAIT`` (Linux 4.14). Only one thread may use it.
+
+    :param size: the largest read.
+    """
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._buffer = mmap.mmap(-1, size, mmap.MAP_PRIVATE)  # page-aligned, which speeds up the kernel's copy
+        self._vector = _IoVector(ctypes.addressof(ctypes.c_char.from_buffer(self._buffer)))
+        self._vectors = ctypes.byref(self._vector)
+
+    def read(self, fd: int, offset: int, length: int) -> bytes:
+        """
+        Return the cached bytes at the start of a range.
+
+        :raises BlockingIOError: the first byte is not in the page cache.
+        :raises OSError: the disk failed, or the system does not support such reads.
+        """
+        if not 0 <= length <= self._size:
+            raise ValueError(f"cannot read {length} bytes into a buffer of {self._size}")
+        self._vector.length = length
+        return self._buffer[: _checked(_preadv2(fd, self._vectors, 1, offset, _RWF_NOWAIT))]
 
 
 class Allocator:

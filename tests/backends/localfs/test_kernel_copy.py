@@ -1,6 +1,5 @@
 """Appending blobs to a staged blob in the kernel."""
 
-import ctypes
 import errno
 import hashlib
 import os
@@ -11,6 +10,7 @@ from twisted.internet.defer import CancelledError
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.localfs import kernel_copy
+from callfs.backends.localfs.system_calls import copy_file_range
 from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, parse_sidecar
 from callfs.errors import InsufficientStorage
 from tests.backends.localfs.test_files import files
@@ -20,21 +20,11 @@ from tests.support.damage import blob_path
 
 DATA = content(3 * MIB + 17)
 SHA256 = hashlib.sha256(DATA).digest()
-
-
-def copy_file_range(source, target, count, offset):
-    """Call the C library, for builds of Python that lack this function, such as conda's."""
-    call = ctypes.CDLL(None, use_errno=True).copy_file_range
-    copied = call(source, ctypes.byref(ctypes.c_int64(offset)), target, None, ctypes.c_size_t(count), 0)
-    if copied < 0:
-        raise OSError(ctypes.get_errno(), "copy_file_range failed")
-    return copied
+COPY = "callfs.backends.localfs.staged_file.copy_file_range"
 
 
 class TestKernelCopy(TestCase):
     async def setUp(self):
-        if not hasattr(os, "copy_file_range"):
-            self.enterContext(mock.patch("os.copy_file_range", copy_file_range, create=True))
         self.patch(kernel_copy, "STEP_BYTES", MIB)
         self.root = new_folder(self)
         self.backend = make_local(self, self.root)
@@ -92,27 +82,20 @@ class TestKernelCopy(TestCase):
         assert await self.copy() == 0
 
     async def test_short_copies_are_continued(self):
-        real = os.copy_file_range
-        with mock.patch(
-            "os.copy_file_range", lambda source, to, count, at: real(source, to, min(count, 99_999), at)
-        ):
+        with mock.patch(COPY, lambda source, to, count, at: copy_file_range(source, to, min(count, 99_999), at)):
             assert await self.join() == [len(DATA)] * 2
 
     async def test_a_step_that_fails_halfway_is_undone(self):
-        real = os.copy_file_range
-
         def failing(source, to, count, at):
             if at > MIB:
                 raise OSError(errno.EIO, "Input/output error")
-            return real(source, to, min(count, MIB // 2), at)
+            return copy_file_range(source, to, min(count, MIB // 2), at)
 
-        with mock.patch("os.copy_file_range", failing):
+        with mock.patch(COPY, failing):
             assert await self.join() == [MIB, 0]
 
     async def test_a_kernel_without_the_call(self):
-        with mock.patch(
-            "os.copy_file_range", side_effect=OSError(errno.ENOSYS, "Function not implemented")
-        ) as call:
+        with mock.patch(COPY, side_effect=OSError(errno.ENOSYS, "Function not implemented")) as call:
             assert await self.join() == [0, 0]
         assert call.call_count == 1
 
@@ -145,7 +128,7 @@ class TestKernelCopy(TestCase):
     async def test_the_rest_is_reserved_again_after_a_failure(self):
         staged = await self.backend.stage(new_id(), len(DATA))
         self.backend.space.min_free_bytes = 1 << 62
-        with mock.patch("os.copy_file_range", side_effect=OSError(errno.ENOSYS, "")):
+        with mock.patch(COPY, side_effect=OSError(errno.ENOSYS, "")):
             await self.append(staged)
         with pytest.raises(InsufficientStorage):
             await staged.commit()
