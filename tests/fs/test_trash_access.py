@@ -254,6 +254,34 @@ class TestWaysIn(TeamCase):
         await self.chmod(path, 0o644)
         assert await self.changes(linked, principal=ALICE) == (set(), {("link", path)})
 
+    async def check_no_loss_after_a_private_save(self, path, token):
+        assert await self.target_of(token) != path
+        unlinked = await self.moment()
+        await self.put(path, b"damaged")
+        assert await self.changes(unlinked, principal=ALICE) == (set(), set())
+        assert await self.content(path) == b"private"
+
+    async def test_a_link_that_stayed_with_an_editors_backup_is_not_lost(self):
+        await self.put(path := "/team/document")
+        token = await self.link(path)
+        await self.save(path, b"saved", "word")
+        await self.advance(1)
+        await self.put(path + ".new", b"private", mode=0o600)
+        await self.rename(path, path + "~")
+        await self.advance(1)
+        await self.rename(path + ".new", path)
+        await self.check_no_loss_after_a_private_save(path, token)
+
+    async def test_a_link_that_stayed_with_a_younger_predecessor_is_not_lost(self):
+        await self.put(path := "/team/document")
+        token = await self.link(path)
+        await self.put(path + ".new", b"private", mode=0o600)
+        await self.advance(1)
+        await self.save(path, b"saved", "word")
+        await self.advance(1)
+        await self.rename(path + ".new", path)
+        await self.check_no_loss_after_a_private_save(path, token)
+
     async def end_an_acl(self):
         """Create ``/team/b/f`` with an ACL that the move of its directory has ended."""
         await self.put("/team/a/f")

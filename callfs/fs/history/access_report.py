@@ -24,7 +24,7 @@ from callfs.grants import ANYONE, GROUP, USER, without_grant
 from callfs.metadata.buckets.publishing import has_public_acl, is_public, seal_of
 from callfs.metadata.decisions.namespace.grants import blocking_flag
 from callfs.metadata.history.items import Kind, retained_of
-from callfs.metadata.history.lineage import document_id, was_in_place
+from callfs.metadata.history.lineage import document_id, stay_of, was_in_place
 from callfs.metadata.history.periods import NEVER
 from callfs.metadata.system_attributes import PUBLIC, RETAINED, with_attribute
 from callfs.model import Inode, Level, Link, Principal
@@ -142,11 +142,16 @@ class AccessReport:
         return [link for link in found if link.inode_id != entry.inode.id]
 
     async def _stayed_with_predecessor(self, link: Link, entry: FoundItem) -> bool:
-        """Return whether a link went to the history with an earlier file, so that it never led to the entry."""
+        """Return whether a link left the name with an earlier file, so that it never led to the entry."""
         target = await self._context.metadata.get_by_id(link.inode_id)
-        if target is None or RETAINED not in (target.headers or ()):
+        if target is None or target.id == entry.retained.file_id:
             return False
-        return target.created_at < entry.inode.created_at and retained_of(target).at < entry.retained.at
+        # A link passes only to a file that arrives later. A deleted or moved entry may be older than its last name.
+        arrived_at = stay_of(entry.inode).since if entry.retained.kind is Kind.OVERWRITTEN else 0
+        if RETAINED not in (target.headers or ()):
+            return paths.name(target.path) != paths.name(entry.path) and stay_of(target).since < arrived_at
+        left_at = retained_of(target).at
+        return left_at < entry.retained.at and (target.created_at < entry.inode.created_at or left_at <= arrived_at)
 
     async def _holders_below(self, directory: Inode, may_have_acls: bool) -> AsyncIterator[str]:
         """Yield the relative paths of the descendants that may carry a way in."""
