@@ -95,6 +95,14 @@ def test_a_python_without_memfd_create(tmp_path, monkeypatch):
         assert requests.get(f"https://{server.address}", verify=bundle_file(), timeout=30).status_code == 200
 
 
+def test_no_space_for_the_bundle(tmp_path, monkeypatch):
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "own.pem"))
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    monkeypatch.setattr("tempfile.TemporaryFile", lambda **_: open("/dev/full", "wb"))  # noqa: SIM115
+    with HttpReceiver(new_certificate(tmp_path / "own.pem")) as server:
+        assert requests.get(f"https://{server.address}", verify=bundle_file(), timeout=30).status_code == 200
+
+
 def test_acme_still_trusts_the_bundle_of_requests(tmp_path, monkeypatch):
     monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(tmp_path / "own.pem"))
     with HttpReceiver(new_certificate(tmp_path / "own.pem")) as authority, requests.Session() as session:
