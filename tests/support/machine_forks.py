@@ -30,12 +30,20 @@ _MAX_DESCRIPTORS = 64
 _LIMITS = {value for name, value in vars(resource).items() if name.startswith("RLIMIT_")}
 _PR_SET_DUMPABLE, _PR_SET_KEEPCAPS, _PR_SET_NO_NEW_PRIVS = 4, 8, 38
 _CAPABILITY_VERSION = 0x20080522
+_SYS_PIDFD_OPEN = 434
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def _check(result):
     if result != 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def _pidfd_open(pid):
+    """Like ``os.pidfd_open``, which conda-forge's Python lacks."""
+    descriptor = _libc.syscall(_SYS_PIDFD_OPEN, pid, 0)
+    _check(min(descriptor, 0))
+    return descriptor
 
 
 def enter(pid, *kinds):
@@ -94,7 +102,7 @@ def serve(listener):
                 other.close()
                 os.close(pidfd)
             return connection, request, received
-        processes[connection] = pid, os.pidfd_open(pid)
+        processes[connection] = pid, _pidfd_open(pid)
         for descriptor in received:
             os.close(descriptor)
 
