@@ -185,7 +185,8 @@ _TREE = """WITH RECURSIVE tree (id, is_directory) AS (
 IN_TREE = "inode_id IN (SELECT id FROM tree)"
 REMOVE_TREE = f"{_TREE} DELETE FROM inodes WHERE id IN (SELECT id FROM tree)"
 OWNERS_IN_TREE = f"""{_TREE} SELECT count(*), count(*) FILTER (WHERE i.owner <> ?)
-    FROM tree JOIN inodes i ON i.id = tree.id"""
+    FROM tree CROSS JOIN inodes i ON i.id = tree.id"""
+"""``CROSS JOIN`` fixes the join order. Otherwise, newer versions of SQLite scan all inodes."""
 LONGEST_PATH = """WITH RECURSIVE tree (id, size) AS (
     SELECT id, ? + length(CAST(name AS BLOB)) FROM inodes WHERE parent_id = ? AND name > ''
     UNION ALL SELECT i.id, tree.size + 1 + length(CAST(i.name AS BLOB)) FROM tree
@@ -198,7 +199,7 @@ WITHOUT_REMOVED = f"""{removed_trees(_REMOVED)},
     replications AS (SELECT * FROM main.replications WHERE inode_id NOT IN (SELECT id FROM removed)),
     garbage AS (SELECT * FROM main.garbage UNION ALL
     SELECT {_MAX_ROWID}, b.blob_id, p.kind, p.instance_id, b.size, b.sha256, 0
-    FROM removed JOIN blobs b ON b.inode_id = removed.id JOIN places p ON p.number = b.place
+    FROM removed CROSS JOIN blobs b ON b.inode_id = removed.id JOIN places p ON p.number = b.place
     WHERE b.place NOT IN {_INLINE_DATA_PLACES})"""
 """
 A ``WITH`` clause that presents the queues as they will be once all removed trees are purged.

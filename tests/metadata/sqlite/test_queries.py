@@ -90,6 +90,11 @@ def test_a_page_is_read_in_order(connection: sqlite3.Connection, name: str) -> N
     assert [step for step in plan(connection, REQUESTS[name]) if "TEMP B-TREE" in step] == []
 
 
+def test_the_garbage_in_removed_trees_is_found_without_reading_all_blobs(connection):
+    steps = plan(connection, f"{statements.WITHOUT_REMOVED} SELECT * FROM garbage")
+    assert [step.split()[0] for step in steps if step.split()[1:2] == ["b"]] == ["SEARCH"]
+
+
 def test_a_full_database_works_without_the_indexes_for_lists() -> None:
     """They are added once there is space."""
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
