@@ -87,9 +87,10 @@ test-full: programs $(VENV)/.dev-installed check ## all transports, stores and s
 	done; \
 	[ -z "$$missing" ] || { echo "Not tested: Python$$missing. Install them, or set OTHER_PYTHONS." >&2; exit 1; }
 
-# Other versions of the dependencies get all tests of CI. Another Python gets the core and the libraries' interfaces.
+# Other versions of the dependencies, and the bundled Python, get all tests of CI. Another Python gets the core and
+# the libraries' interfaces.
 test-variant: $(VENV)/.variant-installed servers
-	$(PYTEST) -n $(WORKERS) $(if $(LOWEST)$(NEWEST),-m 'not full',--tier libraries)
+	$(PYTEST) -n $(WORKERS) $(if $(LOWEST)$(NEWEST)$(BUNDLED),-m 'not full',--tier libraries)
 
 costs: compile-system-tests ## record the CPU time of each system test file in tests/costs.json; needs root: [ONLY=path]
 	$(PYTEST) -q -n $(WORKERS) --tier system -p tests.costs $(ONLY)
@@ -233,7 +234,7 @@ $(TOOLS)/.installed: etc/dev/release-requirements.txt
 	$(TOOLS)/bin/pip install --quiet -r $<
 	@touch $@
 
-.PHONY: bundle lock-bundle test-bundle
+.PHONY: bundle lock-bundle test-bundle test-bundled-python
 bundle: $(TOOLS)/.installed ## build the self-contained file for this architecture in dist/; needs micromamba
 	@etc/dev/require gcc libc6-dev:/usr/include/stdio.h binutils:objdump
 	$(TOOLS)/bin/python etc/bundle/build.py dist
@@ -244,6 +245,14 @@ lock-bundle: ## update the locked interpreter and native libraries of the self-c
 test-bundle: $(TOOLS)/.installed container-tools ## set up and upgrade that file in a Debian without Python; needs root
 	@etc/dev/require gcc libc6-dev:/usr/include/stdio.h binutils:objdump
 	etc/bundle/test $(DEV)/deb $(TOOLS)/bin/python
+
+BUNDLED_PYTHON := $(abspath $(DEV)/bundled-python)
+
+test-bundled-python: ## run the tests of CI on that file's Python, SQLite and OpenSSL; needs micromamba and root
+	rm -rf $(BUNDLED_PYTHON)
+	micromamba create --yes --quiet --prefix $(BUNDLED_PYTHON) --override-channels --channel conda-forge \
+	  $$(cut -d ' ' -f 1-3 --output-delimiter = etc/bundle/runtime-$$(uname -m).txt)
+	$(MAKE) test-variant VENV=.venv-bundled PYTHON=$(BUNDLED_PYTHON)/bin/python BUNDLED=yes
 
 .PHONY: light-wheel
 light-wheel: | $(VENV)/bin/python ## build the wheel with only the clients' requirements in dist/

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ssl
+
 import pytest
 
 from tests.manual.test_quick_starts import follow
@@ -26,7 +28,7 @@ def test_the_main_server_is_lost_and_work_continues_on_the_copy(new_machine):
     main, offsite = machines = [set_up(new_machine, host) for host in HOSTS]
     trusted = "".join(each.read("/etc/callfs/self-signed.crt") for each in machines)
     offsite.write("/usr/lib/ssl/trusted.pem", trusted)  # as if they were from a public CA
-    offsite.run("ln -sf trusted.pem /usr/lib/ssl/cert.pem")
+    offsite.run(f"ln -sf /usr/lib/ssl/trusted.pem {ssl.get_default_verify_paths().openssl_cafile}")
     member = main.run("callfs user add alice --group team").strip()
     main.run(
         "callfs mkdir /projects --share-with group:team\n"
