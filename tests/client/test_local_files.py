@@ -263,3 +263,15 @@ def test_download_with_short_writes(files, home, tmp_path):
     with short_io():
         files.download(f"{home}/f", tmp_path / "f")
     assert (tmp_path / "f").read_bytes() == b"0123456789"
+
+
+def test_a_short_alias_on_windows_is_not_overwritten(tmp_path, monkeypatch):
+    """Windows finds a file under its 8.3 alias, but does not list that name."""
+    monkeypatch.setattr(local_files, "WINDOWS", True)
+    (tmp_path / "long name.txt").write_text("kept")
+    os.link(tmp_path / "long name.txt", alias := tmp_path / "LONGNA~1.TXT")
+    target = local_files.Target(alias, None, overwrite=True, private=None)
+    assert target.status().st_size == 4
+    monkeypatch.setattr(local_files, "_names", lambda *_: ["long name.txt"])
+    with pytest.raises(FileExistsError, match="short alias"):
+        target.status()
