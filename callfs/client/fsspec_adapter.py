@@ -409,12 +409,17 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         planner = Planner(self, self._expand)
         planner.get(*pairs, recursive, maxdepth=maxdepth)
         ancestor = cache(Client.stat)
+        root = lpath if isinstance(lpath, str) else None  # the caller may choose an alias
         spellings: dict[str, Any] = {}
 
         def get_file(source: str, target: Any, callback: Any) -> None:
             if (first := spellings.setdefault(_local_key(target), target)) != target and _is_alias(target):
                 raise FileExistsError(errno.EEXIST, f"this disk cannot tell the name from {first}", target)
             self.get_file(source, _checked_target(lpath, target), callback=callback, _ancestor=ancestor, **options)
+            # A download checks the name of a file. The entries of a directory wait for this check.
+            if WINDOWS and _local_key(target) != _local_key(root) and _is_short_alias_of_directory(target):
+                problem = "Windows takes this name for the short alias of another directory; rename one"
+                raise FileExistsError(errno.EEXIST, problem, target)
 
         self._transfer_all(get_file, planner.pairs, callback, _local_key)
 
@@ -750,6 +755,13 @@ def _is_alias(target: Any) -> bool:
         return False
     directory, name = os.path.split(os.path.abspath(target))
     return name not in os.listdir(directory)
+
+
+def _is_short_alias_of_directory(target: Any) -> bool:
+    if not _local_key(target) or not os.path.isdir(target):
+        return False
+    directory, name = os.path.split(os.path.abspath(target))
+    return "~" in name and name.casefold() not in map(str.casefold, os.listdir(directory))
 
 
 def _local_key(path: Any) -> str:

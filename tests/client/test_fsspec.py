@@ -4,6 +4,7 @@ import errno
 import gc
 import gzip
 import multiprocessing
+import os
 import pickle
 import posixpath
 import random
@@ -589,3 +590,22 @@ def test_a_listing_cannot_direct_a_download_elsewhere(fs, files, home, top, tmp_
     with pytest.raises(ValueError, match="empty name"):
         fs.get(top, str(tmp_path / "target"), recursive=True)
     assert not outside.exists()
+
+
+def test_a_short_alias_on_windows_merges_no_directories(fs, files, home, top, tmp_path, monkeypatch):
+    """Windows finds a directory under its 8.3 alias, but does not list that name."""
+    files.write(f"{home}/LONGNA~1/f", b"from the server")
+    (target := tmp_path / "OWN~1").mkdir()
+    (target / "long name").mkdir()
+    (target / "long name/f").write_text("kept")
+    (target / "LONGNA~1").symlink_to("long name")
+    monkeypatch.setattr("callfs.client.fsspec_adapter.WINDOWS", True)
+    with monkeypatch.context() as patch:
+        listdir = os.listdir
+        patch.setattr(os, "listdir", lambda path: [name for name in listdir(path) if "~" not in name])
+        with pytest.raises(FileExistsError, match=r"short alias.*LONGNA~1"):
+            fs.get(f"{top}/", f"{target}/", recursive=True)
+    assert (target / "long name/f").read_text() == "kept"
+    (target / "LONGNA~1").unlink()
+    fs.get(f"{top}/", f"{target}/", recursive=True)
+    assert (target / "LONGNA~1/f").read_text() == "from the server"
