@@ -124,7 +124,7 @@ def test_s3(node):
         assert is_private(s3.send("GET", target))
 
 
-def test_released_client_reads_stored_headers(node, released_code):
+def test_released_client_reads_stored_headers(node, format_5_code):
     script = """if True:
         import json, ssl, sys
         from callfs.client import Client
@@ -132,7 +132,7 @@ def test_released_client_reads_stored_headers(node, released_code):
         print(json.dumps([dict(client.stat(f"/photos/{name}").headers) for name in ("a.jpg", "fresh")]))
     """
     command = [sys.executable, "-c", script, node.origin, node.keys["alice"], node.cert_path]
-    assert json.loads(subprocess.check_output(command, cwd=released_code)) == [{}, {"cache-control": "max-age=60"}]
+    assert json.loads(subprocess.check_output(command, cwd=format_5_code)) == [{}, {"cache-control": "max-age=60"}]
 
 
 @pytest.fixture(params=["", "proxy_ignore_headers Cache-Control Expires;"], ids=["obeying", "ignoring"])

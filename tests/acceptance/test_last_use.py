@@ -64,8 +64,8 @@ def test_an_ssh_key(daemon, owner, alice):
     assert eventually(lambda: listed(owner, key_id).last_used_at)
 
 
-def test_the_command_line_after_an_upgrade(start_daemon, released_code):
-    daemon = start_daemon(environment={"PYTHONPATH": str(released_code)})
+def test_the_command_line_after_an_upgrade(start_daemon, format_5_code):
+    daemon = start_daemon(environment={"PYTHONPATH": str(format_5_code)})
 
     def key_list(*options):
         return callfs("key", "-c", str(daemon.config_path), "list", "--user", "alice", *options).stdout.splitlines()
