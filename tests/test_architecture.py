@@ -157,6 +157,11 @@ KNOW_THE_UPGRADE_LEVEL = {
 }
 """The modules that may ask for the level of a rolling upgrade, by reason. All others just apply their commands."""
 
+GUARD_NAME = re.compile(r"(may|is|has|check)_\w+|now|earliest|lower_bound|credential_clock|held_from")
+"""The names of the functions that a component asks before it deletes, accepts or expires something."""
+NOT_GUARDS = (":is_urgent", ":is_wanted")
+"""The functions with such a name that only schedule or select work."""
+
 IMPURE_MODULES = {
     "twisted",
     "time",
@@ -189,12 +194,25 @@ def level(module: str) -> int:
     return next(number for number, row in enumerate(LEVELS) if name in row)
 
 
+def with_defaults(nodes):
+    """Yield the name and the annotation of each parameter and field that has a default."""
+    for node in nodes:
+        if isinstance(node, ast.arguments):
+            positional = [*node.posonlyargs, *node.args][::-1][: len(node.defaults)]
+            keywords = [each for each, default in zip(node.kwonlyargs, node.kw_defaults, strict=True) if default]
+            yield from ((each.arg, each.annotation) for each in (*positional, *keywords))
+        elif isinstance(node, ast.ClassDef):
+            fields = (each for each in node.body if isinstance(each, ast.AnnAssign) and each.value)
+            yield from ((each.target.id, each.annotation) for each in fields)
+
+
 @cache
-def read(path: Path) -> tuple[frozenset[str], tuple[ast.Import | ast.ImportFrom, ...]]:
-    """The plain names that a file calls, and its imports, wherever in the file; read once for all rules."""
+def read(path: Path) -> tuple[frozenset[str], tuple[ast.Import | ast.ImportFrom, ...], tuple]:
+    """The plain names that a file calls, its imports and its defaults; read once for all rules."""
     nodes = list(ast.walk(ast.parse(path.read_text())))
     calls = {node.func.id for node in nodes if isinstance(node, ast.Call) and isinstance(node.func, ast.Name)}
-    return frozenset(calls), tuple(node for node in nodes if isinstance(node, ast.Import | ast.ImportFrom))
+    imported = tuple(node for node in nodes if isinstance(node, ast.Import | ast.ImportFrom))
+    return frozenset(calls), imported, tuple(with_defaults(nodes))
 
 
 def imports(module: str) -> Iterator[str]:
@@ -265,14 +283,21 @@ def test_adapters_are_known_by_their_interfaces() -> None:
 
 
 def test_content_is_reached_only_through_the_encrypting_wrapper() -> None:
-    """One module constructs the raw backends, and every user of the bucket passes its keys."""
+    """One module constructs the raw backends."""
     assert {module for module, path in MODULES.items() if read(path)[0] & {"LocalBackend", "S3Backend"}} == {
         "callfs.daemon.storage"
     }
-    for module, path in MODULES.items():
-        for node in ast.walk(ast.parse(path.read_text())) if "build_shared_bucket" in read(path)[0] else ():
-            if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "build_shared_bucket":
-                assert "keys" in {each.arg for each in node.keywords} or len(node.args) == 7, module
+
+
+def test_no_guard_has_a_default() -> None:
+    """A caller that omitted one would lose its protection silently. Tests use ``tests.support.unguarded``."""
+    found = {
+        f"{module}:{name}"
+        for module, path in MODULES.items()
+        for name, annotation in read(path)[2]
+        if GUARD_NAME.fullmatch(name) and re.search("Callable|HeldFrom", ast.unparse(annotation))
+    }
+    assert {each for each in found if not each.endswith(NOT_GUARDS)} == set()
 
 
 def test_no_method_is_reassigned() -> None:

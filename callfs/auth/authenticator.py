@@ -143,7 +143,7 @@ class Authenticator:
 
     :param keys: the accepted keys, updated in place when the configuration is reloaded.
     :param now: returns the current wall-clock timestamp.
-    :param users: the accounts in the metadata store. Without them, only ``keys`` are accepted.
+    :param users: the accounts in the metadata store.
     :param lookups: reads the keys that ``users`` has not cached.
     :param limit: the rate limit on invalid keys, per client address.
     :param seconds: a monotonic clock for the rate limit.
@@ -154,22 +154,22 @@ class Authenticator:
     def __init__(
         self,
         keys: ApiKeys,
-        now: Callable[[], int] = lambda: 0,
+        now: Callable[[], int],
         *,
-        users: Users | None = None,
-        lookups: KeyLookups | None = None,
-        limit: RateLimiter | None = None,
-        seconds: Callable[[], float] = lambda: 0.0,
+        users: Users,
+        lookups: KeyLookups,
+        limit: RateLimiter,
+        seconds: Callable[[], float],
+        root: RootPassword,
         metrics: FailureMetrics | None = None,
-        root: RootPassword | None = None,
         note_use: Callable[[Principal], None] = lambda _: None,
     ) -> None:
         self._keys = keys
         self._root = root
         self.note_use = note_use
         self._now = now
-        self._users = users or Users()
-        self._lookups = lookups or KeyLookups(self._users, None)
+        self._users = users
+        self._lookups = lookups
         self._limit = limit
         self._seconds = seconds
         self._metrics = metrics
@@ -322,8 +322,7 @@ class Authenticator:
 
         :param user: the key's user, or any S3 access key ID.
         """
-        root = self._root
-        return root is None or user != root.user or root.is_open_to(client_address)
+        return user != self._root.user or self._root.is_open_to(client_address)
 
     def count_failure(self, client_address: str, internal: bool = False) -> None:
         """
@@ -334,7 +333,7 @@ class Authenticator:
         if self._metrics is not None:
             self._metrics.auth_failure()
         # Peers are never rate-limited: they must always learn that the internal secrets differ.
-        if self._limit is None or internal:
+        if internal:
             return
         wait_seconds = self._limit.take(client_address, self._seconds())
         if wait_seconds:

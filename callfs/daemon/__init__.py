@@ -6,6 +6,7 @@ The server process, which builds a node from the configuration, starts it and st
 ``reloading.py``          Applies a reloaded configuration in each process
 ``twistd.py``             The same service, adapted to ``twistd``
 ``node.py``               The composition root, which builds a node from its components
+``node_jobs.py``          The background jobs, as the other layers know them
 ``settings.py``           Derives the file system's settings from the configuration
 ``storage.py``            Builds the storage backends and the clients for other nodes
 ``encryption.py``         Loads and confirms the encryption keys
@@ -27,6 +28,7 @@ The server process, which builds a node from the configuration, starts it and st
 ``process.py``            Process setup: file limit, clocks and signals
 ``process_model.py``      The state that a node's processes share, and its single-process default
 ``foreign_files.py``      Reports files that CallFS did not write in the data directory or bucket
+``layers/``               The steps of ``node.py``, one for each layer
 ``tls/``                  Loads, reloads and monitors certificates
 ``workers/``              Worker processes that serve clients
 ========================  =====================================================================

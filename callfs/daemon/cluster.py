@@ -22,6 +22,7 @@ from callfs.config.schema import Config, RaftConfig
 from callfs.daemon.process import dual_stack
 from callfs.daemon.settings import local_node
 from callfs.daemon.tls.certificate_watch import RAFT, CertificateWatch
+from callfs.encryption.keys import Keyring
 from callfs.errors import CannotTakePart
 from callfs.locks.raft.service import LOCKS
 from callfs.locks.raft.table import LockTable
@@ -81,6 +82,8 @@ def build_membership(
     now: Callable[[], int],
     internal_secrets: Callable[[], Sequence[bytes]],
     failed: Callable[[str], None],
+    keys: Keyring,
+    on_damaged_content: Callable[[Sequence[str]], None],
 ) -> Membership:
     """
     Build the Raft member that the configuration describes, without opening anything.
@@ -88,6 +91,7 @@ def build_membership(
     :param pool: the threads for the state and the log, separate from those for long queries.
     :param internal_secrets: returns the current secrets. It is called for every handshake.
     :param failed: called with a message for the operator if the running member cannot continue.
+    :param on_damaged_content: see :class:`MetadataState`, also for ``keys``.
     :raises callfs.errors.CannotTakePart: the ``raft.tls_*`` files are unusable.
     """
     raft = config.raft
@@ -103,6 +107,8 @@ def build_membership(
         token_bytes=secrets.token_bytes,
         op_timeout_seconds=raft.apply_timeout,
         observer=metrics,
+        keys=keys,
+        on_damaged_content=on_damaged_content,
         retained_snapshots=raft.retain_snapshot_count,
         parts={LOCKS: table},
     )

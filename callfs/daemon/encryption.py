@@ -32,7 +32,7 @@ class NodeKeys:
     A key becomes usable only after the store has recorded it and the data directory has been marked with it.
 
     :param jobs: threads that stay available while the disk is busy.
-    :ivar listeners: awaited whenever ``callfs encryption`` may have changed the key for new content.
+    :param on_key_change: awaited whenever ``callfs encryption`` may have changed the key for new content.
     """
 
     def __init__(
@@ -43,9 +43,10 @@ class NodeKeys:
         bucket: SharedBucket | None,
         jobs: JobRunner,
         processes: ProcessModel,
+        on_key_change: Callable[[], Awaitable[object]],
     ) -> None:
         self.keys = context.keys
-        self.listeners: list[Callable[[], Awaitable[object]]] = []
+        self._on_key_change = on_key_change
         self._server = config.server
         self._context = context
         self._disk = disk
@@ -114,9 +115,8 @@ class NodeKeys:
 
     @returns_deferred
     async def notify(self) -> None:
-        """Run the listeners. Call this at startup too, because the key may have changed while the node was down."""
-        for listener in self.listeners:
-            await listener()
+        """Call ``on_key_change``. Do so at startup too: the key may have changed while the node was down."""
+        await self._on_key_change()
 
     async def _mark_disk(self, recorded: Fingerprints, candidate: Fingerprints | None = None) -> None:
         if (disk := self._disk) is None:

@@ -18,8 +18,8 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.config.schema import Config, DlmConfig, MetadataStoreConfig
 from callfs.daemon.process import wall_clock
+from callfs.encryption.keys import Keyring
 from callfs.errors import CannotTakePart
-from callfs.fs.context import always_true
 from callfs.locks.instrumented import InstrumentedLocks
 from callfs.locks.interfaces import ILockService
 from callfs.locks.local import LocalLocks
@@ -66,6 +66,8 @@ def tool_store(config: Config, reactor: Any, pool: ThreadPool, read_only: bool) 
             now=wall_clock,
             internal_secrets=lambda: [secret.reveal().encode() for secret in config.auth.internal_proxy_secret],
             failed=lambda message: None,
+            keys=Keyring(),
+            on_damaged_content=lambda blob_ids: None,
         )
 
     return StandaloneRaftStore(membership)
@@ -154,7 +156,7 @@ def inline_space_check(
     """Return a function that reports whether the disk or the database has free space for inline content."""
     path = config.metadata_path
     if path is None:
-        return always_true
+        return lambda: True
     gauge = FreeSpaceGauge(path, config.server.min_free_bytes, now_seconds)
     if isinstance(store, SqliteStore):
         return lambda: gauge.has_space() or store.has_free_pages()

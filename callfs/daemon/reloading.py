@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from callfs.config.schema import Config
-from callfs.daemon.node import Node, site_settings
+from callfs.daemon.layers.protocols import site_settings
+from callfs.daemon.node import Node
 from callfs.daemon.settings import configured_users, encode_secrets, load_keys, load_root_password, master_secrets
 from callfs.web.links.guard import embedded_limit
 

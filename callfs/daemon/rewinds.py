@@ -43,7 +43,7 @@ def build_rewind_watch(
     keepers = {}
     if disk is not None:
         file = WitnessFile(disk.root.path, context.jobs, disk.root.fingerprints)
-        keepers[LOCAL_BACKEND] = Keeper(file, context.has_disk, check_content)
+        keepers[LOCAL_BACKEND] = Keeper(file, context.has_disk, check_content, may_write=lambda: True)
     if bucket is not None:
         keepers[S3_BACKEND] = Keeper(bucket.bucket, lambda: succeed(bucket.gate.is_open), check_content, is_sole)
     watch = RewindWatch(context, store.receipts, lambda: store.connections_opened, keepers, on_alarm)

@@ -195,14 +195,15 @@ def build_shared_bucket(
     metrics: Metrics,
     now: Callable[[], int],
     on_recovered: Callable[[], None] = lambda: None,
-    keys: Keyring | None = None,
+    *,
+    keys: Keyring,
     part_memory: PartMemory | None = None,
 ) -> SharedBucket | None:
     """
     Build the S3 backend, or return ``None`` if ``backend.s3_bucket_name`` is not set.
 
     :param on_recovered: called when S3 responds again after an outage, provided the bucket has been verified.
-    :param keys: the encryption keys. Without them, encrypted blobs can be listed but not read.
+    :param keys: the encryption keys. A blob whose key is missing can be listed but not read.
     """
     if config.backend.s3_bucket_name is None:
         return None
@@ -227,7 +228,7 @@ def build_shared_bucket(
         part_memory=part_memory,
     )
     gate = StartupGate(bucket)
-    encrypted = encrypted_backend(gate.blobs, keys or Keyring(), ThreadRunner(reactor, pool))
+    encrypted = encrypted_backend(gate.blobs, keys, ThreadRunner(reactor, pool))
     blobs = instrumented_backend(encrypted, metrics.backend_operation, time.monotonic)
     return SharedBucket(bucket=bucket, gate=gate, blobs=blobs)
 

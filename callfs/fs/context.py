@@ -32,7 +32,7 @@ class LinkLifetime:
     :param max_seconds: replaced when the configuration is reloaded.
     """
 
-    max_seconds: int = MAX_LINK_SECONDS
+    max_seconds: int
 
     def check(self, expiry_seconds: int) -> None:
         """Raise :class:`callfs.errors.BadRequest` unless a new link may have this lifetime."""
@@ -44,11 +44,6 @@ class LinkLifetime:
         if self.max_seconds == MAX_LINK_SECONDS:
             return link.expires_at
         return min(link.expires_at, link.created_at + self.max_seconds * MICROSECONDS)
-
-
-def always_true() -> bool:
-    """Return ``True``. This is the default for free space checks."""
-    return True
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,11 +59,11 @@ class FileContext(StorageContext):
     """
 
     locks: ILockService
-    usage: UsageReader = field(default_factory=UsageReader)
-    users: Users = field(default_factory=Users)
-    link_lifetime: LinkLifetime = field(default_factory=LinkLifetime)
+    users: Users
+    link_lifetime: LinkLifetime
+    has_inline_space: Callable[[], bool]
     on_garbage_queued: Callable[[], None]
-    has_inline_space: Callable[[], bool] = always_true
+    usage: UsageReader = field(default_factory=UsageReader)
     free_inline_space: Callable[[], Awaitable[bool]] | None = None
     free_allowance: Callable[[Shortfall], Awaitable[bool]] | None = None
 

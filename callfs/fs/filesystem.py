@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
 from callfs.backends.interfaces import IBlobReader, IPartialUploadStore
-from callfs.fs import read, write_locks
+from callfs.fs import write_locks
 from callfs.fs.accounts.registry import Accounts
 from callfs.fs.buckets.service import Buckets
 from callfs.fs.changes.feed import ChangeFeed
@@ -41,6 +41,7 @@ from callfs.fs.webhooks.registry import Webhooks
 from callfs.fs.write.publisher import Recheck
 from callfs.metadata.commands import WriteLock
 from callfs.model import Inode, Principal, Shard
+from callfs.runtime.ipc import Procedure
 from callfs.storage.content.shard import open_shard
 
 T = TypeVar("T")
@@ -54,6 +55,13 @@ class Filesystem:
     :param link_secrets: the link secrets. The first signs new links, and all are accepted for verification.
     :param upload_store: the storage for resumable uploads on this node's disk.
     :param upload_expiry_seconds: see :class:`callfs.fs.uploads.unfinished.UnfinishedUploads`.
+    :param max_keep_seconds: the value of ``limits.max_retention``.
+    :param restricts_new_users: the value of ``auth.restrict_new_users``.
+    :param in_main_process: see :meth:`callfs.daemon.process_model.ProcessModel.procedure`.
+    :param changes: the change feed.
+    :param webhooks: the registry of webhooks.
+    :param handles: the sessions that have open files.
+    :param thumbnails: the thumbnails of images, or ``None`` if they are disabled.
     :ivar accounts: the management of users, groups and keys.
     :ivar uploads: the resumable uploads on this node's disk.
     :ivar shared_uploads: the resumable uploads that nodes without a disk have created.
@@ -68,23 +76,23 @@ class Filesystem:
     :ivar trash_access: the grants and links of deleted entries.
     :ivar usage: the usage of directories and users.
     :ivar policies: the storage policies, history policies and quotas of directories.
-    :ivar changes: the change feed.
     :ivar sync_targets: the progress of the directories that ``callfs sync`` keeps up to date.
-    :ivar webhooks: the registry of webhooks. The daemon sets it, because it depends on the delivery job.
-    :ivar handles: the sessions that have open files. The daemon sets it, because it depends on a disk.
-    :ivar thumbnails: the thumbnails of images. The daemon sets it if they are enabled.
     """
-
-    webhooks: Webhooks
-    handles: Handles
-    thumbnails: Thumbnails | None = None
 
     def __init__(
         self,
         context: FileContext,
+        *,
         link_secrets: Sequence[bytes],
-        upload_store: IPartialUploadStore | None = None,
-        upload_expiry_seconds: float = 7 * 24 * 3600.0,
+        upload_store: IPartialUploadStore | None,
+        upload_expiry_seconds: float,
+        max_keep_seconds: int,
+        restricts_new_users: bool,
+        in_main_process: Callable[[str, Procedure], Procedure],
+        changes: ChangeFeed,
+        webhooks: Webhooks,
+        handles: Handles,
+        thumbnails: Thumbnails | None,
     ) -> None:
         tokens = self._tokens = LinkTokens(link_secrets)
         self.context = context
@@ -92,7 +100,7 @@ class Filesystem:
         self.users = context.users
         self.uploads = UnfinishedUploads(context, upload_store, upload_expiry_seconds)
         self.imports = Imports(context, upload_store)
-        self.links = SharedLinks(context, tokens)
+        self.links = SharedLinks(context, tokens, in_main_process)
         self.copies = BackgroundCopies(context)
         self.failed_replacements = FailedReplacements(context)
         self.grants = Grants(context)
@@ -104,10 +112,13 @@ class Filesystem:
         self.history = History(context, self.links, lambda: tokens.derived_key(b"history cursors"))
         self.trash_access = TrashAccess(context, self.links)
         self.usage = UsageReports(context, self.history)
-        self.policies = Policies(context)
-        self.changes = ChangeFeed(context.metadata, context.clock)
+        self.policies = Policies(context, max_keep_seconds)
+        self.changes = changes
+        self.webhooks = webhooks
+        self.handles = handles
+        self.thumbnails = thumbnails
         self.sync_targets = SyncTargets(context)
-        self.accounts = Accounts(context, self._forget_user, self.uploads.remove_expired_soon)
+        self.accounts = Accounts(context, self._forget_user, self.uploads.remove_expired_soon, restricts_new_users)
 
     async def _forget_user(self, user: str) -> None:
         await self.links.revoke_of(user)
@@ -168,10 +179,6 @@ class Filesystem:
             return known[instance_id] or None
         endpoints = {instance.id: instance.api_endpoint for instance in await self.context.metadata.instances()}
         return endpoints.get(instance_id)
-
-    async def open_by_id(self, inode_id: str) -> OpenFile:
-        """Open the file with an inode ID. The caller must have checked read access to the file."""
-        return await read.open_by_id(self.context, inode_id)
 
     async def open_shard(self, inode: Inode, shard: Shard) -> IBlobReader:
         """

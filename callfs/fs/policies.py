@@ -13,7 +13,7 @@ from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDen
 from callfs.grants import settings_of
 from callfs.metadata.commands import SetDirectory
 from callfs.metadata.features import Feature, require
-from callfs.metadata.history.policy import FIELDS, MAX_KEEP, NO_HISTORY, HistoryPolicy, firm_keep, own_history
+from callfs.metadata.history.policy import FIELDS, NO_HISTORY, HistoryPolicy, firm_keep, own_history
 from callfs.metadata.quotas import NO_QUOTA, changed_quota, own_quota, quotas_along, with_quota
 from callfs.metadata.search import Criteria, Search
 from callfs.metadata.selections import Selection
@@ -139,7 +139,7 @@ class Policies:
     :ivar max_keep: the current value of ``limits.max_retention``, in seconds.
     """
 
-    def __init__(self, context: StorageContext, max_keep: int = MAX_KEEP) -> None:
+    def __init__(self, context: StorageContext, max_keep: int) -> None:
         self._context = context
         self.max_keep = max_keep
 

@@ -58,20 +58,21 @@ class Users:
     :param metadata: the store, or ``None`` if only those users exist.
     :param now: returns the current wall-clock timestamp.
     :param seconds: a monotonic clock.
-    :ivar managers_may_publish: the value of ``s3.managers_may_publish``.
+    :param managers_may_publish: the value of ``s3.managers_may_publish``.
     :ivar root_tags: the valid values of :attr:`Key.root_tag`. Call :meth:`replace` after a change.
     """
 
-    managers_may_publish = False
     root_tags: Sequence[bytes] = ()
 
     def __init__(
         self,
-        principals: Iterable[Principal] = (),
-        metadata: IMetadataStore | None = None,
-        now: Callable[[], int] = lambda: 0,
+        principals: Iterable[Principal],
+        metadata: IMetadataStore | None,
+        now: Callable[[], int],
         seconds: Callable[[], float] = time.monotonic,
+        managers_may_publish: bool = False,
     ) -> None:
+        self.managers_may_publish = managers_may_publish
         self._configured = {principal.user: principal for principal in principals}
         self._metadata = metadata
         self._now = now

@@ -1,7 +1,7 @@
 """
 The work that a node does on its own behalf: repair, cleanup, accounting, delivery and health checks.
 
-Each job is a Twisted service that only the main process runs. :func:`callfs.daemon.node.build` adds them all to one
+Each job is a Twisted service that only the main process runs. :mod:`callfs.daemon.layers.jobs` adds them all to one
 :class:`~callfs.jobs.services.BackgroundJobs`.
 
 - ``services``: that parent service, and the factory for periodic work

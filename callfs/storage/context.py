@@ -128,24 +128,19 @@ class QuotaSettings:
 
 
 def never_rewound() -> Deferred[bool]:
-    """Return ``False``. This is the check for rewinds in a context in which nothing expires."""
+    """Return ``False``. This is the check for rewinds in work that a rewind must not pause."""
     return succeed(False)
 
 
-def bucket_is_own() -> Deferred[bool]:
-    """Return ``True``. This is the default for the check before objects are deleted."""
-    return succeed(True)
-
-
 def disk_is_present() -> Deferred[bool]:
-    """Return ``True``. This is the default for the check of the data directory."""
+    """Return ``True``. This replaces the check of the data directory on a diskless node, and in a backup."""
     return succeed(True)
 
 
 @dataclass(frozen=True, kw_only=True)
 class StorageContext:
     """
-    The dependencies of all code that reads or copies blobs.
+    The dependencies of all code that reads or copies blobs. Those that protect data have no default.
 
     :param backends: this node's backends, keyed by the names used in requests and in ``X-CallFS-Backend``.
     :param peers: the other nodes.
@@ -177,24 +172,24 @@ class StorageContext:
     token_bytes: TokenBytes
     metrics: Metrics
     is_rewound: Callable[[], Awaitable[bool]]
-    may_delete_objects: Callable[[], Awaitable[bool]] = bucket_is_own
-    lower_bound: Callable[[], int] | None = None
-    credential_clock: Callable[[], int] | None = None
+    may_delete_objects: Callable[[], Awaitable[bool]]
+    has_disk: Callable[[], Deferred[bool]]
+    lower_bound: Callable[[], int] | None
+    credential_clock: Callable[[], int] | None
+    quotas: QuotaSettings
+    keys: Keyring
+    maintenance: LeaseState
+    memory: TransferMemory
     recent_metadata: IMetadataStore | None = None
     failpoint: Failpoint = no_failpoint
     background: BackgroundTasks = field(default_factory=BackgroundTasks)
     jobs: JobRunner = field(default_factory=SynchronousRunner)
     s3_upload_slots: Semaphore = field(default_factory=lambda: DeferredSemaphore(MAX_S3_CODED_UPLOADS))
-    memory: TransferMemory = field(default_factory=TransferMemory)
     damage_reports: DamageReports = field(default_factory=DamageReports)
     on_replication_queued: Callable[[], None] = do_nothing
-    has_disk: Callable[[], Deferred[bool]] = disk_is_present
     cache: ClusterCache = field(default_factory=ClusterCache)
     alarms: Alarms = field(default_factory=Alarms)
     omitted_heartbeat: OmittedHeartbeat = field(default_factory=OmittedHeartbeat)
-    quotas: QuotaSettings = field(default_factory=QuotaSettings)
-    keys: Keyring = field(default_factory=Keyring)
-    maintenance: LeaseState = field(default_factory=LeaseState)
 
     @cached_property
     def recent(self) -> StorageContext:

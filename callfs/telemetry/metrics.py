@@ -36,12 +36,12 @@ class Metrics(MetricRegistry):
     """
     All metrics of a node. The methods are safe to call from any thread.
 
-    :ivar error_listeners: the function to call when an error is counted, by error type.
+    :param error_listeners: the function to call when an error is counted, by error type.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, error_listeners: Mapping[str, Callable[[], object]] | None = None) -> None:
         super().__init__()
-        self.error_listeners: dict[str, Callable[[], object]] = {}
+        self._error_listeners = error_listeners or {}
         self._create_request_metrics()
         self._create_storage_metrics()
         self._create_maintenance_metrics()
@@ -388,7 +388,7 @@ class Metrics(MetricRegistry):
         :param error_type: an error code or the name of an exception class, never a message.
         """
         self._errors[component, error_type].inc()
-        if listener := self.error_listeners.get(error_type):
+        if listener := self._error_listeners.get(error_type):
             listener()
 
     # Garbage collection and the orphan sweep

@@ -259,7 +259,7 @@ class TestInvitations(SignInCase):
             await self.invitations.find(token)
             await end()
             await self.refused(AuthenticationFailed, self.invitations.find(token))
-        await self.done(self.accounts.add("dora"))
+        await self.done(self.accounts.add("dora", may_reuse=True))
         for refused in (token, "", ".", "dora.", "\0/.x"):
             await self.refused(AuthenticationFailed, self.accept(refused))
 
@@ -271,7 +271,7 @@ class TestInvitations(SignInCase):
             await self.done(self.accounts.change("ada", partial(replace, **changes)))
             await self.refused(AuthenticationFailed, self.invitations.find(token))
         await self.done(self.accounts.remove("ada"))
-        await self.done(self.accounts.add("ada", lambda user: replace(user, is_admin=True)))
+        await self.done(self.accounts.add("ada", lambda user: replace(user, is_admin=True), may_reuse=True))
         await self.refused(AuthenticationFailed, self.invitations.find(token))
 
     async def test_a_disabled_user_is_not_invited(self):

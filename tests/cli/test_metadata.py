@@ -395,7 +395,9 @@ def test_the_locks_of_many_users() -> None:
         for number in range(30)
     ]
     root = msgspec.structs.replace(ROOT_INODE, headers={LOCKS: msgspec.json.encode(locks).decode()})
-    assert validate_export(io.BytesIO(b"".join(lines([InodeRecord(inode=root)])))).counts.inodes == 1
+    assert (
+        validate_export(io.BytesIO(b"".join(lines([InodeRecord(inode=root)]))), lambda _: None).counts.inodes == 1
+    )
 
 
 def test_find(tmp_path: Path) -> None:

@@ -31,7 +31,7 @@ class AccountContract(StoreTests):
         self.addCleanup(patch.stop)
         context = SimpleNamespace(
             metadata=self.store,
-            users=Users([Principal("alice")], self.store),
+            users=Users([Principal("alice")], self.store, lambda: 0),
             settings=EngineSettings(instance_id="node"),
             now=self.make.tick,
             earliest=self.make.tick,
@@ -39,11 +39,13 @@ class AccountContract(StoreTests):
             clock=reactor,
             token_bytes=secrets.token_bytes,
         )
-        return Accounts(context, lambda user: succeed(None), lambda: None)
+        return Accounts(context, lambda user: succeed(None), lambda: None, restricts_new_users=False)
 
     async def test_another_client_notices_each_change_to_an_account(self):
         accounts, skipped = self.accounts(), [0]
-        other = Users([Principal("alice")], await self.open_other(), seconds=lambda: time.monotonic() + skipped[0])
+        other = Users(
+            [Principal("alice")], await self.open_other(), lambda: 0, seconds=lambda: time.monotonic() + skipped[0]
+        )
         new = await accounts.keys.create("alice")
         assert (await other.resolve("alice", new.id)).groups == ()
         await accounts.groups.add("team", ["alice"])

@@ -23,7 +23,6 @@ from callfs.metadata.commands import (
     SetDirectory,
 )
 from callfs.metadata.decisions.namespace.grants import SetAccess
-from callfs.metadata.export.copy_store import export_metadata
 from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.export_format import InodeRecord, feature_of
 from callfs.metadata.features import Feature
@@ -42,6 +41,7 @@ from callfs.storage.context import QuotaSettings
 from tests.contract.history_model import OTHER, SECOND, Run, all_inodes, check_indexes, purge, restore, set_history
 from tests.contract.metadata_base import StoreTests
 from tests.contract.metadata_keys import filesystem_over
+from tests.support import unguarded
 from tests.support.commands import ADMIN, NODE
 from tests.tiers import sized
 
@@ -285,7 +285,7 @@ class HistoryContract(StoreTests):
             await self.apply(self.make.put(path, **self.make.small(path.encode())))
         await self.apply(self.make.create("/d/of-bob", "bob"))
         item, chunks, reader = await self.deleted("/d"), [], ExportReader()
-        await export_metadata(self.store, chunks.append, 0, lambda _: None)
+        await unguarded.export_metadata(self.store, chunks.append, 0, lambda _: None)
         records = list(filter(None, map(reader.line, b"".join(chunks).splitlines(keepends=True))))
         target = await self.open_store()
         await target.apply(BeginImport(at=0, import_id="import"))

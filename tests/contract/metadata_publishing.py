@@ -3,7 +3,6 @@
 from callfs.errors import Conflict, FileNotFound, NotAFile, PermissionDenied
 from callfs.metadata.buckets.publishing import REQUEST, CreateAclToken, SetObjectAcl, SetPublication
 from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords
-from callfs.metadata.export.copy_store import export_metadata
 from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.export_format import feature_of
 from callfs.metadata.features import Feature
@@ -12,6 +11,7 @@ from callfs.model import Principal
 from callfs.publishing import AccessBlock, PublicPolicy, Publishers
 from tests.contract.metadata_base import StoreTests
 from tests.contract.metadata_keys import filesystem_over
+from tests.support import unguarded
 from tests.support.commands import ADMIN
 
 ALICE, BOB = Principal("alice"), Principal("bob")
@@ -45,7 +45,7 @@ class PublishingContract(StoreTests):
         await self.apply_all(self.object_acl("/b/acl"), self.acl_token())
         assert await self.public_files() == ["/b/acl", "/b/d/policy"]
         chunks, reader = [], ExportReader()
-        await export_metadata(self.store, chunks.append, 0, lambda _: None)
+        await unguarded.export_metadata(self.store, chunks.append, 0, lambda _: None)
         records = tuple(filter(None, map(reader.line, b"".join(chunks).splitlines(keepends=True))))
         assert [each.inode.path for each in records if feature_of(each) is Feature.FORMAT_4] == ["/b", "/b/acl"]
         self.store = await self.open_store()

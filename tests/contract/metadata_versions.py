@@ -32,7 +32,6 @@ from callfs.metadata.buckets.versioning import (
 from callfs.metadata.buckets.versions import DeleteObject, SetVersionAttributes, SetVersioning, fingerprint
 from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords, PurgeReason
 from callfs.metadata.decisions.namespace.grants import SetAccess
-from callfs.metadata.export.copy_store import export_metadata
 from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.history.items import Kind, index_name, retained_of
 from callfs.metadata.postgres.store import PostgresStore
@@ -43,6 +42,7 @@ from callfs.model import FIRM_ID, HISTORY_ID, Level, Principal, Quota
 from tests.contract.history_model import purge, restore, set_history
 from tests.contract.metadata_base import StoreTests, failure
 from tests.contract.metadata_keys import filesystem_over
+from tests.support import unguarded
 from tests.support.commands import ADMIN, HOUR
 from tests.support.engine import started
 from tests.tiers import sized
@@ -218,7 +218,7 @@ class VersionContract(StoreTests):
         await self.apply(self.versioning(is_suspended=False))
         await self.apply_all(self.make.put("/b/k"), self.deletion("/b/k"))
         before, chunks, reader = await self.versions_of("/b/k"), [], ExportReader()
-        await export_metadata(self.store, chunks.append, 0, lambda _: None)
+        await unguarded.export_metadata(self.store, chunks.append, 0, lambda _: None)
         records = tuple(filter(None, map(reader.line, b"".join(chunks).splitlines(keepends=True))))
         self.store = await self.open_store()
         await self.apply(BeginImport(at=0, import_id="import"))

@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import fail
 
-from callfs.auth.authenticator import ApiKeys, Authenticator
+from callfs.auth.authenticator import ApiKeys
 from callfs.auth.browser_session import LIFETIME_SECONDS
 from callfs.auth.rate_limit import RateLimiter
-from callfs.daemon.node import needs_account
+from callfs.daemon.layers.auth import needs_account
 from callfs.errors import (
     AuthenticationFailed,
     BadRequest,
@@ -41,6 +41,7 @@ from callfs.web.credentials import RequestAuthenticator, cookie_name
 from callfs.web.routing import Access
 from callfs.web.server.http.request_head import RequestHead
 from tests.backends.support import make_local
+from tests.support import unguarded
 from tests.support.engine import ADMIN, ALICE, BOB, USERS, EngineCase, Feed, outcome, settled, started
 from tests.support.routes import MemoryBody
 from tests.support.ssh_keys import public_line
@@ -58,7 +59,7 @@ class AccountCase(EngineCase):
         self.other = self.make_filesystem()
         self.keys = ApiKeys(b"p" * 32, {})
         self.keys.replace({"alice": [ALICES_KEY]}, session_secrets=[b"secret"])
-        self.authenticator = Authenticator(
+        self.authenticator = unguarded.authenticator(
             self.keys,
             self.now,
             users=self.other.users,
@@ -159,7 +160,7 @@ class TestRevocation(AccountCase):
         assert await read_locks_of_user(self.store, "dora") == []
         assert await KEYS.read_page(self.store) == []
         assert await self.accounts.find(Identity("issuer", "1")) is None
-        new = await self.sign_in((await self.accounts.add("dora")).token)
+        new = await self.sign_in((await self.accounts.add("dora", may_reuse=True)).token)
         assert [await self.is_accepted(each) for each in (old.token, session.token)] == [False, False]
         assert new.groups == ()
         assert await self.content(inode.path, new) == b"content"
@@ -389,7 +390,7 @@ class TestSshKeys(AccountCase):
         new = await self.register("dora")
         assert (await self.find("dora")).key_id == new.id != old.id
         await self.done(self.accounts.remove("dora"))
-        await self.accounts.add("dora")
+        await self.accounts.add("dora", may_reuse=True)
         assert await self.find("dora") is None
 
     async def test_a_user_has_a_public_key_once_until_it_expires(self):
@@ -440,7 +441,7 @@ class TestNames(AccountCase):
             await self.refused(BadRequest, self.accounts.add(name))
         await self.accounts.add("dora")
         for name in ("alice", "dora"):
-            await self.refused(Conflict, self.accounts.add(name))
+            await self.refused(Conflict, self.accounts.add(name, may_reuse=True))
 
     async def test_the_configuration_decides_the_role_of_its_users(self):
         for field in ("is_admin", "is_disabled", "is_restricted"):
@@ -521,7 +522,7 @@ class TestHomes(AccountCase):
 
     async def test_no_home_that_belongs_to_someone_else(self):
         await self.filesystem.session(ADMIN).create_directory("/home/dora")
-        new = await self.accounts.add("dora")
+        new = await self.accounts.add("dora", may_reuse=True)
         assert "/home/dora belongs to root" in new.warning
         await self.refused(PermissionDenied, self.put("/home/dora/f", principal=await self.sign_in(new.token)))
 
@@ -578,7 +579,7 @@ class TestResumableUploads(AccountCase):
         await self.accounts.add("erin")
         kept = await self.begin(await self.key(Level.WRITE, user="erin"), "/g")
         await self.done(self.accounts.remove("dora"))
-        dora = await self.sign_in((await self.accounts.add("dora")).token)
+        dora = await self.sign_in((await self.accounts.add("dora", may_reuse=True)).token)
         await self.refused(FileNotFound, self.uploads.progress(dora, upload))
         await self.uploads.start()
         self.addCleanup(self.uploads.stop)

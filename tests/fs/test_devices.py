@@ -54,5 +54,5 @@ class TestLabels(AccountCase):
         await self.accounts.add("dora")
         key = await self.done(self.accounts.keys.create("dora", label="laptop"))
         await self.done(self.accounts.remove("dora"))
-        await self.done(self.accounts.add("dora"))
+        await self.done(self.accounts.add("dora", may_reuse=True))
         assert [(await self.device(key.id, each)).label for each in (ADMIN, Principal("dora"))] == ["laptop", ""]

@@ -14,9 +14,8 @@ from callfs.fs.usage.records import STATE_NAME, STATES
 from callfs.ids import new_blob_id
 from callfs.jobs.feed_trimming import FeedTrimmer
 from callfs.jobs.purge import candidates, collector, disk_purge, store_purge
-from callfs.jobs.purge.early_purge import EarlyPurge
 from callfs.jobs.purge.quota_purge import QuotaPurge
-from callfs.jobs.purge.space_requests import Resource, SpaceRequests
+from callfs.jobs.purge.space_requests import Resource
 from callfs.jobs.purge.store_purge import StoreSpace, StoreTools
 from callfs.jobs.redundancy.rebalancing import excess_bytes
 from callfs.metadata.commands import AbandonBlobs, ConsumeLink, SetDirectory, WriteRecords
@@ -32,6 +31,7 @@ from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_history_usage import HistoryCase
 from tests.metadata.postgres.binding import PostgresBinding
+from tests.support import unguarded
 from tests.support.engine import ADMIN, ALICE, BOB, NODE, SECOND, EngineCase
 from tests.support.nodes import NodesCase
 
@@ -78,8 +78,8 @@ class PurgeCase(HistoryCase):
         trimmer = FeedTrimmer(self.store, 1000, GIB, self.now, reactor, Metrics())
         tools = StoreTools(measure=self.measure_store, vacuum=lambda: succeed(None), trim_feed=trimmer.trim)
         self.patch(PeriodicJob, "should_stop", lambda job: False)  # the tests run the job themselves
-        self.purge = EarlyPurge(self.context, self.filesystem.users, self.disk, tools)
-        self.requests = SpaceRequests(self.purge.handle, reactor, 60)
+        self.purge = unguarded.early_purge(self.context, self.filesystem.users, self.disk, tools)
+        self.requests = unguarded.space_requests(self.purge.handle, reactor, 60)
 
     async def discard(self, path, size=FILE):
         await self.write(path, size)
@@ -181,13 +181,13 @@ class TestWithoutHistory(PostgresBinding, EngineCase):
         self.patch(collector, "_MIN_COUNTED_ROWS", 1)
         versions = [(await self.put("/f", bytes(FILE))).inode.blob.id for _ in range(4)]
         disk, context = Disk(self.backend), replace(self.filesystem.context, clock=reactor, metrics=Metrics())
-        purge = EarlyPurge(
+        purge = unguarded.early_purge(
             context, self.filesystem.users, disk, StoreTools(measure=None, vacuum=None, trim_feed=None)
         )
         await disk.leave(MIB)
         await purge._run()
         assert purge.reclaimable_bytes == 3 * FILE
-        self.requests = SpaceRequests(purge.handle, reactor, 60)
+        self.requests = unguarded.space_requests(purge.handle, reactor, 60)
         assert await self.requests.should_reserve_in_steps(2 * FILE)
         assert not await PurgeCase.ask(self, Resource.DISK, 4 * FILE)
         assert set(await self.blob_ids()) == set(versions)
@@ -254,7 +254,7 @@ class TestDisk(PurgeCase):
         assert await self.ask(Resource.DISK, FILE)
 
     def test_a_write_gives_up_before_its_sender(self):
-        requests = SpaceRequests(lambda request: Deferred(), self.clock, 10)
+        requests = unguarded.space_requests(lambda request: Deferred(), self.clock, 10)
         waiting = Deferred.fromCoroutine(requests.free_inline_space())
         self.clock.advance(5)
         assert self.successResultOf(waiting) is False
@@ -279,7 +279,7 @@ class TestCluster(NodesCase):
         self.patch(PeriodicJob, "should_stop", lambda job: False)
         tools = StoreTools(measure=lambda: succeed(None), vacuum=None, trim_feed=None)
         context = self.context_of(clock=reactor, metrics=Metrics())
-        self.purge = EarlyPurge(context, self.filesystem.users, self.disk, tools)
+        self.purge = unguarded.early_purge(context, self.filesystem.users, self.disk, tools)
         await self.purge._run()
         return await self.layouts()
 
@@ -289,7 +289,7 @@ class TestCluster(NodesCase):
     async def test_copies_move_instead(self):
         layouts = await self.fill_and_purge()
         assert ([len(each) for each in layouts], sum(NODE in each for each in layouts)) == ([2] * 6, 4)
-        async for _ in SpaceRequests(self.purge.handle, reactor, 60).attempts(Resource.DISK, MIB + FILE):
+        async for _ in unguarded.space_requests(self.purge.handle, reactor, 60).attempts(Resource.DISK, MIB + FILE):
             break
         assert sorted(NODE in each for each in await self.layouts()) == [False] * 3 + [True] * 3
 

@@ -11,9 +11,9 @@ from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable,
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.redundancy.drain import drain_batch
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.storage.context import never_rewound
 from callfs.storage.placement.rules import lacks_replica
 from callfs.storage.settings import JanitorSettings
+from tests.support import unguarded
 from tests.support.engine import ADMIN, ALICE, settled, started
 from tests.support.nodes import NODES, S3, NodesCase
 
@@ -49,7 +49,7 @@ class TestTogether(NodesCase):
 
     def make_janitor(self, name: str) -> Janitor:
         """The janitor of a node."""
-        return Janitor(
+        return unguarded.janitor(
             metadata=self.store,
             backends={"localfs": self.disks[name], "s3": self.s3},
             settings=JanitorSettings(instance_id=name),
@@ -57,7 +57,6 @@ class TestTogether(NodesCase):
             clock=self.clock,
             metrics=self.counts[name],
             locks=self.locks,
-            is_rewound=never_rewound,
         )
 
     def actor(self, number: int) -> Deferred[None]:

@@ -15,7 +15,7 @@ from callfs.config.schema import Config, NotificationsConfig, ServerConfig
 from callfs.config.secret import Secret
 from callfs.daemon.health import NodeReports
 from callfs.errors import MetadataUnavailable
-from callfs.fs.policies import Policies, PolicyChange
+from callfs.fs.policies import PolicyChange
 from callfs.jobs.health import machine
 from callfs.jobs.health import store as store_checks
 from callfs.jobs.health.backups import check_backups
@@ -35,6 +35,7 @@ from callfs.storage.findings import Finding, Verdict, verdict_of
 from callfs.storage.placement.assessment import FINDINGS
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
+from tests.support import unguarded
 from tests.support.advice import follows_advice
 from tests.support.engine import NODE
 from tests.support.full_quota import full_quota
@@ -247,7 +248,7 @@ class TestWatch(CodedCase):
         self.patch(store_checks, "PAGE_SIZE", 2)
         for path in ("/a", "/b", "/z/file"):
             await self.put_at(NODE, path, b"content")
-        policies, watch = Policies(self.context_of()), store_checks.RetentionWatch(self.context_of())
+        policies, watch = unguarded.policies(self.context_of()), store_checks.RetentionWatch(self.context_of())
         for firm, expected in ((True, [0, 0]), (False, [0, 1, 1, 1]), (True, [0])):
             change = PolicyChange(history=HistoryPolicy(keep=3600, firm=firm))
             await policies.change(Principal("root", is_admin=True), "/z", change)

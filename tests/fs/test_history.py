@@ -13,7 +13,6 @@ from callfs.fs.feed_entries import latest_cursor
 from callfs.fs.grants import change_grants
 from callfs.fs.history import service
 from callfs.fs.types import MoveRequest, Replacement
-from callfs.jobs.maintenance.janitor import Janitor
 from callfs.metadata.commands import AttributeChanges, SetDirectory
 from callfs.metadata.history.items import Kind
 from callfs.metadata.history.policy import HistoryPolicy
@@ -21,6 +20,7 @@ from callfs.model import Level, Preconditions, Principal
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
 from callfs.storage.settings import JanitorSettings
 from tests.contract.history_model import Run, check_indexes
+from tests.support import unguarded
 from tests.support.commands import Commands
 from tests.support.engine import ADMIN, ALICE, BOB, DAY_SECONDS, NODE, EngineCase, read_all
 from tests.tiers import sized
@@ -291,13 +291,13 @@ class TestExpiry(HistoryCase):
         await self.run_once()
 
     async def run_once(self, earliest=None):
-        janitor = Janitor(
+        janitor = unguarded.janitor(
             is_rewound=lambda: succeed(self.is_rewound),
             metadata=self.store,
             backends={"localfs": self.backend},
             settings=JanitorSettings(instance_id=NODE),
             now=self.now,
-            earliest=earliest,
+            earliest=earliest or self.now,
             clock=self.clock,
             metrics=self.metrics,
         )

@@ -23,6 +23,7 @@ from tests.fs.test_early_purge import FILE, GIB, MIB, PurgeCase
 from tests.fs.test_history_allowance import DAY, AllowanceCase
 from tests.fs.test_quotas import DAVE
 from tests.fs.test_trace_purge import LIMIT, TraceCase
+from tests.support import unguarded
 from tests.support.engine import NODE, SECOND
 from tests.support.nodes import NodesCase
 
@@ -148,7 +149,7 @@ class TestTraces(TraceCase):
         size, self.capacity = await self.trace_bytes(), LIMIT
         await self.job._run()
         with pytest.raises(HistoryProtected):
-            await anext(SpaceRequests(self.job.handle, reactor, 60).attempts(Resource.METADATA))
+            await anext(unguarded.space_requests(self.job.handle, reactor, 60).attempts(Resource.METADATA))
         assert await self.problems("/dave", self.before, DAVE) == []
         await self.advance(DAY + 1)
         await self.job._run()
@@ -173,5 +174,5 @@ class TestNodes(NodesCase):
     async def test_protected_history_moves_to_make_room_for_a_write(self):
         await self.announce(next(each for each in self.nodes if each != NODE), DAY)
         await self.fill_and_purge()
-        await anext(SpaceRequests(self.purge.handle, reactor, 60).attempts(Resource.DISK, MIB + FILE))
+        await anext(unguarded.space_requests(self.purge.handle, reactor, 60).attempts(Resource.DISK, MIB + FILE))
         assert sorted(NODE in each for each in await self.layouts()) == [False] * 3 + [True] * 3

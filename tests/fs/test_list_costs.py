@@ -12,12 +12,12 @@ from callfs.errors import CallFSError
 from callfs.fs import history_items, history_shortlist, subtree_ids
 from callfs.fs.history import ways_in
 from callfs.fs.links import shared
-from callfs.fs.policies import Policies
 from callfs.metadata.features import Feature
 from callfs.metadata.history import lineage
 from callfs.metadata.history.items import Kind
 from callfs.model import Level
 from tests.fs.test_history import CARL, HistoryCase
+from tests.support import unguarded
 from tests.support.engine import ADMIN, ALICE, BOB
 from tests.tiers import sized
 
@@ -212,7 +212,7 @@ class TestListCosts(HistoryCase):
         await self.remove("/gone")
 
         async def listing():
-            found, after = await Policies(self.filesystem.context).find()
+            found, after = await unguarded.policies(self.filesystem.context).find()
             return list(found), after
 
         await self.check(self.put, listing, (["/", "/d"], None))

@@ -1,7 +1,6 @@
 """Quotas are exact for sequential writes, copies, moves and resumable uploads."""
 
 from callfs.errors import PermissionDenied, QuotaExceeded
-from callfs.fs.policies import Policies
 from callfs.fs.types import MoveRequest
 from callfs.fs.uploads.plan import Part, UploadPlan
 from callfs.fs.usage import ledger
@@ -11,6 +10,7 @@ from callfs.metadata.storage.walks import WALKS
 from callfs.model import Level, Principal, Quota
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
+from tests.support import unguarded
 from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, as_write, chunks, upload
 from tests.support.routes import MemoryBody
 
@@ -111,7 +111,7 @@ class TestQuotas(QuotaCase):
         assert not any(character.isdigit() for character in error.message)
         assert await self.filesystem.usage.space(BOB, "/q/inbox") is None
         assert await self.filesystem.usage.space(ALICE, "/q/inbox") == (100, 0)
-        policies = Policies(self.filesystem.uploads.context)
+        policies = unguarded.policies(self.filesystem.uploads.context)
         assert (await policies.read(BOB, "/q/inbox")).quotas == {}
         assert (await policies.read(ALICE, "/q/inbox")).quotas == {"/q": Quota(bytes=100)}
 

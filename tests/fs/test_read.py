@@ -9,13 +9,12 @@ from zope.interface import alsoProvides
 from callfs.backends.interfaces import IRangeBackend
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import ContentLost, FileNotFound, NotADirectory, NotAFile, PeerUnavailable
-from callfs.fs.context import FileContext
 from callfs.fs.read import MAX_LOOKUP_ATTEMPTS, open_with_retry
 from callfs.metadata.commands import CreateFile
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import BlobRef, LocalPlacement
-from callfs.storage.context import never_rewound
 from callfs.storage.settings import EngineSettings
+from tests.support import unguarded
 from tests.support.engine import ALICE, BOB, NODE, EngineCase, NoPeers, read_all, settled, started
 from tests.support.nodes import NodesCase
 
@@ -136,7 +135,7 @@ class TestOpen(EngineCase):
             await self.put("/f", b"again")
             return StoredFile(inode)
 
-        ports = FileContext(
+        ports = unguarded.file_context(
             metadata=self.store,
             backends={"localfs": self.backend},
             peers=NoPeers(NODE),
@@ -147,7 +146,6 @@ class TestOpen(EngineCase):
             token_bytes=bytes,
             metrics=self.metrics,
             on_garbage_queued=lambda: None,
-            is_rewound=never_rewound,
         )
         await self.refused(PeerUnavailable, open_with_retry(ports, find))
         assert self.backend.steps.passed["open"] == MAX_LOOKUP_ATTEMPTS

@@ -35,6 +35,7 @@ from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature
 from callfs.metadata.quotas import with_quota
 from callfs.model import Level, Quota
+from callfs.storage.context import never_rewound
 from callfs.storage.display import former_path
 from tests.fs.test_early_refusal import DAVE, EarlyCase
 from tests.support.engine import ADMIN, ALICE, BOB, DAY_SECONDS, EngineCase, Feed, started
@@ -207,7 +208,7 @@ class TestSharedUploads(EngineCase):
     async def test_uploads_and_results_expire(self):
         idle = await self.uploads.create(ALICE, plan(5, "/idle"))
         await self.add(0, bytes(10))
-        expiry = Expiry(self.store, self.now, self.now, self.clock, 0, lambda: None, lambda: False)
+        expiry = Expiry(self.store, self.now, self.now, self.clock, 0, lambda: None, lambda: False, never_rewound)
 
         async def clean_up_after(days):
             await self.advance(days * DAY_SECONDS)

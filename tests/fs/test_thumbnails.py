@@ -15,6 +15,7 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.interfaces import ContentReader
 from callfs.errors import ServiceUnavailable, UnsupportedMediaType
+from callfs.fs.read import open_by_id
 from callfs.fs.thumbnails import decoder, generator
 from callfs.fs.thumbnails.cache import FILE_NAME, MAX_MEMORY_BYTES, Cache
 from callfs.fs.thumbnails.service import Thumbnails, order_for
@@ -48,7 +49,7 @@ class TestGenerator(EngineCase):
     async def open_file(self, inode_id):
         if self.gate is not None:
             await shielded(self.gate)
-        opened = await self.filesystem.open_by_id(inode_id)
+        opened = await open_by_id(self.filesystem.context, inode_id)
         self.opened.append(opened.inode.path)
         reader = ContentReader(await opened.reader.read(0, opened.inode.size))
         opened.reader.close()

@@ -7,8 +7,7 @@ from callfs.errors import Conflict
 from callfs.fs.history.timeline import UNKNOWN_CHANGES
 from callfs.jobs.purge import store_purge, trace_purge
 from callfs.jobs.purge.collector import purge_expired
-from callfs.jobs.purge.early_purge import EarlyPurge
-from callfs.jobs.purge.space_requests import Resource, SpaceRequests
+from callfs.jobs.purge.space_requests import Resource
 from callfs.jobs.purge.store_purge import StoreSpace, StoreTools
 from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason
 from callfs.metadata.history.items import MAX_ANCESTORS
@@ -17,6 +16,7 @@ from callfs.model import Level
 from callfs.runtime.periodic_job import PeriodicJob
 from tests.fs.test_history_allowance import DAY, AllowanceCase
 from tests.fs.test_quotas import DAVE
+from tests.support import unguarded
 from tests.support.engine import ADMIN, ALICE, BOB
 
 GIB = 1 << 30
@@ -34,7 +34,7 @@ class TraceCase(AllowanceCase):
         self.patch(trace_purge, "_IDLE_PER_BUSY_SECOND", 0)
         self.capacity, self.is_shared = GIB, False
         tools = StoreTools(measure=self.measure, vacuum=lambda: succeed(None), trim_feed=lambda *_: succeed(None))
-        self.job = EarlyPurge(self.context, self.filesystem.users, None, tools)
+        self.job = unguarded.early_purge(self.context, self.filesystem.users, None, tools)
         for path in ("/bob/deleted", "/bob/a", "/bob/b", "/shared/other/f"):
             await self.write(path, 1, BOB)
         await self.write("/dave/0", 1, DAVE)
@@ -236,7 +236,7 @@ class TestFullStore(TraceCase):
         self.capacity = await self.trace_bytes() // 3
 
     async def ask(self, resource=Resource.METADATA):
-        async for _ in SpaceRequests(self.job.handle, reactor, 60).attempts(resource, 0):
+        async for _ in unguarded.space_requests(self.job.handle, reactor, 60).attempts(resource, 0):
             return True
         return False
 

@@ -9,12 +9,13 @@ from twisted.internet import reactor
 from twisted.internet.defer import fail, succeed
 
 from callfs.errors import InsufficientStorage, PermissionDenied, QuotaExceeded
-from callfs.jobs.purge.space_requests import Resource, SpaceRequests, Verdict
+from callfs.jobs.purge.space_requests import Resource, Verdict
 from callfs.model import INLINE, Quota
 from callfs.runtime.unadmitted import Unadmitted, may_reclaim
 from callfs.storage.settings import EngineSettings
 from tests.backends.support import make_local
 from tests.fs.test_history_usage import HistoryCase
+from tests.support import unguarded
 from tests.support.engine import ALICE, BOB, NODE, as_write
 
 
@@ -22,7 +23,7 @@ class TestFullStorage(HistoryCase):
     async def setUp(self):
         await super().setUp()
         self.disk, self.purges = make_local(self), 0
-        self.requests = SpaceRequests(self.purge, reactor, 30)
+        self.requests = unguarded.space_requests(self.purge, reactor, 30)
         self.filesystem = self.make_filesystem(
             backends={"localfs": self.disk}, settings=EngineSettings(instance_id=NODE, inline_max_size=16)
         )

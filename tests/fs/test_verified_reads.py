@@ -18,9 +18,9 @@ from callfs.storage.content import verified
 from callfs.storage.content.copy_blob import copy_blob
 from callfs.storage.content.read import AllCopiesMissing, open_blob
 from callfs.storage.content.verified import verify_blob
-from callfs.storage.context import StorageContext
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import content, put
+from tests.support import unguarded
 from tests.support.damage import blob_path, flip, sidecar_path
 from tests.support.engine import NODE, SteppedBackend, settled, started
 from tests.support.nodes import NodesCase
@@ -48,7 +48,7 @@ class CopiesCase(NodesCase):
     def context_for(self, **settings):
         backends = dict(zip(("localfs", "s3"), self.places, strict=True))
         parts = self.parts_of(NODE) | {"backends": backends, "settings": self.settings(NODE, **settings)}
-        return StorageContext(**parts, metrics=self.metrics)
+        return unguarded.storage_context(**parts, metrics=self.metrics)
 
     async def open(self, marked: tuple[str, ...] = (), **settings: bool) -> IBlobReader:
         reader = await open_blob(self.context_for(**settings), "/f", self.blob, marked)

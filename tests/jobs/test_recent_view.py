@@ -7,7 +7,6 @@ from dataclasses import replace
 from twisted.internet.defer import succeed
 
 from callfs.jobs.feed_trimming import FeedTrimmer
-from callfs.jobs.purge.early_purge import EarlyPurge
 from callfs.jobs.purge.store_purge import StoreSpace, StoreTools
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.interfaces import IMetadataStore
@@ -17,6 +16,7 @@ from callfs.storage.cluster_state import read_cluster
 from callfs.storage.marks import mark
 from tests.fs import test_early_purge
 from tests.fs.test_early_purge import GIB, MIB, ROW
+from tests.support import unguarded
 from tests.support.engine import NODE
 from tests.support.nodes import NodesCase
 
@@ -39,7 +39,7 @@ class TestPurge(test_early_purge.PurgeCase):
             measure=self.measure_store, vacuum=lambda: succeed(None), trim_feed=lambda *_: succeed(None)
         )
         self.space = StoreSpace(20 * MIB - 3 * ROW, 0, 20 * MIB, MIB)
-        await EarlyPurge(context, self.filesystem.users, self.disk, tools)._run()
+        await unguarded.early_purge(context, self.filesystem.users, self.disk, tools)._run()
         assert (await self.items(), calls) == (7, [("get_by_id", HISTORY_ID)])
 
     async def test_excess_in_the_view_starts_the_trimming_of_the_feed(self):

@@ -41,7 +41,6 @@ from callfs.offline.salvage.bucket import BucketBlobs
 from callfs.offline.salvage.survey import FoundBlob
 from callfs.offline.salvage.unclaimed import adopt_unclaimed
 from callfs.runtime.threads import SynchronousRunner
-from callfs.storage.context import StorageContext, never_rewound
 from callfs.storage.discard import is_condemned
 from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
@@ -49,6 +48,7 @@ from tests.backends.s3.support import FaultyServer
 from tests.contract.history_model import set_history
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.metadata.redis.binding import RedisBinding
+from tests.support import unguarded
 from tests.support.advice import follows_advice
 from tests.support.commands import ADMIN, Commands
 from tests.support.disk_calls import DiskCalls
@@ -62,7 +62,7 @@ class Rewinds:
     async def setUp(self):
         self.store, self.make = await self.open_store(), Commands()
         self.place, self.inventories = MemoryWitness(), []
-        self.context = StorageContext(
+        self.context = unguarded.storage_context(
             metadata=self.store,
             backends={},
             peers=None,
@@ -71,14 +71,15 @@ class Rewinds:
             clock=Clock(),
             token_bytes=secrets.token_bytes,
             metrics=Metrics(),
-            is_rewound=never_rewound,
         )
         self.file = await self.create("/old")
 
     def watch(self, place=None, is_writer=False, backend="localfs"):
         """Return the watch of a new process, or of the one that has applied the commands."""
         store = self.store
-        keeper = Keeper(place or self.place, lambda: succeed(True), lambda: self.inventories.append(place))
+        keeper = Keeper(
+            place or self.place, lambda: succeed(True), lambda: self.inventories.append(place), lambda: True
+        )
         own = store.receipts if is_writer else receipts.Receipts(None)
         return RewindWatch(self.context, own, lambda: store.connections_opened, {backend: keeper}, lambda: None)
 

@@ -9,7 +9,7 @@ from twisted.trial.unittest import TestCase
 
 from callfs.errors import Conflict
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.export.copy_store import Import, ImportMismatch, export_metadata
+from callfs.metadata.export.copy_store import Import, ImportMismatch
 from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.export_format import LinkRecord, Record, TableRecord, Tally
 from callfs.metadata.feed import CHANGES, ChangeKind
@@ -18,6 +18,7 @@ from callfs.metadata.records import SetRecord
 from callfs.model import Link
 from tests.contract.metadata_base import failure
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
+from tests.support import unguarded
 from tests.support.commands import TO_S3, Commands
 
 
@@ -51,7 +52,7 @@ class MovingTests(SqliteBinding, TestCase):
         """A store's export, read."""
         written: list[bytes] = []
         done: list[int] = []
-        counts = await export_metadata(store, written.append, self.make.tick(), done.append)
+        counts = await unguarded.export_metadata(store, written.append, self.make.tick(), done.append)
         assert sum(done) == counts.all
         reading = ExportReader()
         lines = b"".join(written).splitlines(keepends=True)

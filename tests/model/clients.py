@@ -36,12 +36,12 @@ from callfs.offline.backup.rotation import prune_backups
 from callfs.offline.backup.search import BackupSearch
 from callfs.offline.generation import CLUSTER, MANIFEST, Periods, generations, name_for, read_manifest
 from callfs.storage.cluster_state import CACHE_SECONDS, HEARTBEAT_SECONDS
-from callfs.storage.context import StorageContext
 from callfs.tokens import TokenLimits
 from tests.model.cluster import PROFILES, THRESHOLD, Process
 from tests.model.oracle import UNREADABLE, holder_of, is_coded, pieces_of
 from tests.model.properties import describe, digests_of, goal_of
 from tests.model.scheduler import State
+from tests.support import unguarded
 from tests.support.engine import ADMIN, MAX_SIZE, as_write, chunks, outcome, read_all
 from tests.support.routes import MemoryBody
 
@@ -412,7 +412,7 @@ class Clients:
         process, outages = Process(cluster, self._node()), cluster.outages
         was_bucket_up = not cluster.is_bucket_down
         cluster.log(f"back up through {process.node.id}")
-        backup = ClusterBackup(StorageContext(**process.parts), self._directory / "backups")
+        backup = ClusterBackup(unguarded.storage_context(**process.parts), self._directory / "backups")
         backup.verify_every = VERIFY_EVERY
         properties.exported = None
         task = _start(backup.create())
@@ -438,14 +438,16 @@ class Clients:
         if self._random.random() < 0.5:
             cluster.log("back up another store into the same directory")
             process.parts["metadata"].store_id = "f" * 32
-            other = ClusterBackup(StorageContext(**process.parts), generation.parent)
+            other = ClusterBackup(unguarded.storage_context(**process.parts), generation.parent)
             self._rotate(await self._result(_start(other.create())), set())
             assert generation.exists(), "the backup of another store displaced this one"
 
     async def rot_and_repair(self):
         """Destroy all pieces of some files after a backup, and repair them as ``callfs repair --deep`` does."""
         cluster, properties, directory = self._cluster, self._properties, self._directory / "repair"
-        backup = ClusterBackup(StorageContext(**Process(cluster, self._node()).parts), directory, includes_s3=True)
+        backup = ClusterBackup(
+            unguarded.storage_context(**Process(cluster, self._node()).parts), directory, includes_s3=True
+        )
         await self.run(backup.create())
         saved = [each for each in await properties.stored_files() if each.size and each.path not in backup.lost]
         properties.check_restore_into_a_bucket(generations(directory)[-1], backup.lost)
@@ -475,7 +477,7 @@ class Clients:
         async def back_up():
             process = Process(cluster, self._node())
             at = random.randrange(10**15)
-            backup = ClusterBackup(StorageContext(**process.parts), directory)
+            backup = ClusterBackup(unguarded.storage_context(**process.parts), directory)
             backup.verify_every, publish = VERIFY_EVERY, backup._publish
             backup._publish = lambda store_id, _at: publish(store_id, at)  # the clock is never right
             generation = await self._result(_start(backup.create()))
@@ -501,7 +503,7 @@ class Clients:
         first = random.randrange(25, 39)
         wrong, error = range(first, first + random.randint(1, 2)), random.choice((-1, 1)) * random.randint(99, 9999)
         self._cluster.log(f"keep {periods}; the clock is off by {error} days for backups {list(wrong)}")
-        backup = ClusterBackup(StorageContext(**Process(self._cluster, self._node()).parts), directory)
+        backup = ClusterBackup(unguarded.storage_context(**Process(self._cluster, self._node()).parts), directory)
         backup.periods = periods
         template = (await self._result(_start(backup.create()))).rename(directory / "template")
         about, made = read_manifest(template), []

@@ -15,11 +15,9 @@ from callfs.backends.interfaces import IBlobReader, IPartialUpload, IPeers, ISta
 from callfs.encryption.keys import Keyring
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.guarded_store import guarded_store
-from callfs.jobs.heartbeat import Heartbeat
-from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.maintenance_lease import MaintenanceLease
 from callfs.jobs.purge.held_retention import RetentionGuard
-from callfs.jobs.purge.space_requests import SpaceRequests, Verdict
+from callfs.jobs.purge.space_requests import Verdict
 from callfs.jobs.redundancy.reconciler import Reconciler
 from callfs.jobs.redundancy.scrubber import Scrubber
 from callfs.jobs.rewinds.watch import Keeper, RewindGuard, RewindWatch
@@ -31,10 +29,10 @@ from callfs.metadata.storage.topology import NodeReport
 from callfs.runtime.clock import NodeClock
 from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import SynchronousRunner
-from callfs.storage.context import StorageContext, never_rewound
 from callfs.storage.settings import EngineSettings, ErasureSettings, JanitorSettings
 from tests.model.disks import Disk, PartialUploads
 from tests.model.scheduler import Scheduler, State
+from tests.support import unguarded
 from tests.support.encryption import confirmed_keyring
 from tests.support.engine import START_AT, USERS, build_filesystem
 from tests.support.nodes import FAST_SCRUB
@@ -193,7 +191,9 @@ class Daemon(Process):
         store = guarded_store(
             parts["metadata"],
             retention=RetentionGuard(clock),
-            space=SpaceRequests(self._free_space, cluster.clock, parts["settings"].file_op_timeout_seconds),
+            space=unguarded.space_requests(
+                self._free_space, cluster.clock, parts["settings"].file_op_timeout_seconds
+            ),
             rewinds=rewinds,
         )
         parts |= {"now": clock.now, "lower_bound": clock.earliest}
@@ -202,7 +202,7 @@ class Daemon(Process):
             "is_rewound": rewinds.is_rewound,
             "may_delete_objects": rewinds.may_delete_objects,
         }
-        self.context = context = StorageContext(
+        self.context = context = unguarded.storage_context(
             **parts, maintenance=LeaseState(isinstance(cluster.store, ServerStore))
         )
         self.clock_watch = ClockWatch(context, clock)
@@ -210,12 +210,14 @@ class Daemon(Process):
         self.scrubber = Scrubber(context, cluster.scrub_settings)
         self.rewind_watch = None
         if isinstance(cluster.store, ServerStore):
-            keepers = {"localfs": Keeper(node.witness, lambda: succeed(True), self.scrubber.inventory_soon)}
+            keepers = {
+                "localfs": Keeper(node.witness, lambda: succeed(True), self.scrubber.inventory_soon, lambda: True)
+            }
             self.rewind_watch = RewindWatch(
                 context, Receipts(None), lambda: cluster.failovers, keepers, lambda: None
             )
         common = {name: parts[name] for name in ("metadata", "now", "clock", "metrics")}
-        self.heartbeat = Heartbeat(
+        self.heartbeat = unguarded.heartbeat(
             instance_id=node.id,
             root_id=f"root of {node.id}",
             api_endpoint=f"https://{node.id}.example",
@@ -231,7 +233,7 @@ class Daemon(Process):
             copies_interval_seconds=3600.0,
             link_purge_interval_seconds=30.0,
         )
-        self.janitor = Janitor(
+        self.janitor = unguarded.janitor(
             backends=context.backends,
             settings=settings,
             earliest=clock.earliest,
@@ -372,14 +374,13 @@ class Cluster:
             "token_bytes": self._ids.randbytes,
             "metrics": _NoMetrics(),
             "keys": self.keys,
-            "is_rewound": never_rewound,
         }
 
     def inspector(self):
         """Return the context of a running node, in which nothing waits for the scheduler."""
         node = self.up_nodes()[0]
         peers = _InstantProbes(self, None)
-        return StorageContext(
+        return unguarded.storage_context(
             metadata=self.store, backends=self.backends_of(node), peers=peers, **self.parts_of(node)
         )
 

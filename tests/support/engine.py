@@ -29,26 +29,27 @@ from callfs.backends.interfaces import (
 )
 from callfs.backends.shared_digest import SharedDigest
 from callfs.errors import PeerUnavailable
-from callfs.fs.context import FileContext
+from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.types import OpenFile
 from callfs.fs.users import Users
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.jobs.guarded_store import guarded_store
 from callfs.jobs.purge.held_retention import RetentionGuard
-from callfs.jobs.purge.space_requests import SpaceRequests, Verdict
+from callfs.jobs.purge.space_requests import Verdict
 from callfs.jobs.rewinds.watch import RewindGuard
 from callfs.locks.interfaces import ILease, ILockService
 from callfs.locks.local import LocalLocks
 from callfs.metadata.commands import Command
+from callfs.metadata.history.policy import MAX_KEEP
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.rolling_upgrade import LocalNode, apply_compatibly
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.model import Inode, Instance, Principal
 from callfs.runtime.clock import NodeClock
 from callfs.runtime.deferreds import returns_deferred
-from callfs.storage.context import never_rewound
 from callfs.storage.settings import EngineSettings
+from tests.support import unguarded
 from tests.support.clock import IdleClock
 from tests.support.memory_backend import MemoryBackend
 
@@ -108,14 +109,22 @@ class NoPeers:
 
 
 def build_filesystem(*, link_secrets=(b"a secret of the links",), users=(), upload_store=None, **parts):
-    """Return a file system over the parts of a context, by default without peers."""
-    defaults = {
-        "peers": NoPeers(parts["settings"].instance_id),
-        "on_garbage_queued": lambda: None,
-        "is_rewound": never_rewound,
-    }
+    """Return a file system over the parts of a context, by default without peers and guards."""
+    defaults = {"peers": NoPeers(parts["settings"].instance_id), "on_garbage_queued": lambda: None}
     users = Users(users, parts["metadata"], parts["now"], parts["clock"].seconds)
-    return Filesystem(FileContext(users=users, **defaults | parts), link_secrets, upload_store)
+    return Filesystem(
+        unguarded.file_context(users=users, **defaults | parts),
+        link_secrets=link_secrets,
+        upload_store=upload_store,
+        upload_expiry_seconds=7 * DAY_SECONDS,
+        max_keep_seconds=MAX_KEEP,
+        restricts_new_users=False,
+        in_main_process=lambda name, handler: handler,
+        changes=ChangeFeed(parts["metadata"], parts["clock"]),
+        webhooks=None,
+        handles=None,
+        thumbnails=None,
+    )
 
 
 class Steps:
@@ -607,7 +616,7 @@ class EngineCase(TestCase):
         return guarded_store(
             store,
             retention=RetentionGuard(NodeClock(self.now)),
-            space=SpaceRequests(lambda _: succeed(Verdict.REFUSED.value), self.clock, HOUR_SECONDS),
+            space=unguarded.space_requests(lambda _: succeed(Verdict.REFUSED.value), self.clock, HOUR_SECONDS),
             rewinds=RewindGuard(lambda: None, lambda: succeed(True), self.now),
         )
 

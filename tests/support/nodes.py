@@ -33,8 +33,9 @@ from callfs.metadata.storage.topology import NodeReport
 from callfs.model import BlobRef, Inode, LocalPlacement, Placement, Principal, S3Placement
 from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.content.executor import layout_of
-from callfs.storage.context import StorageContext, never_rewound
+from callfs.storage.context import StorageContext
 from callfs.storage.settings import EngineSettings
+from tests.support import unguarded
 from tests.support.engine import (
     ALICE,
     NODE,
@@ -271,7 +272,7 @@ class NodesCase(EngineCase):
 
     def context_of(self, name: str = NODE, **changes: Any) -> StorageContext:
         """The context of a node's background jobs."""
-        return StorageContext(**{**self.parts_of(name), "metrics": self.counts[name], **changes})
+        return unguarded.storage_context(**{**self.parts_of(name), "metrics": self.counts[name], **changes})
 
     def make_reconciler(self, name: str = NODE, repair_delay_seconds: float = 900.0, **changes: Any) -> Reconciler:
         """A node's reconciler, not yet started."""
@@ -344,7 +345,6 @@ class NodesCase(EngineCase):
             "clock": self.clock,
             "token_bytes": secrets.token_bytes,
             "failpoint": self._reached,
-            "is_rewound": never_rewound,
         }
 
     def settings(self, name: str, **changes: Any) -> EngineSettings:

@@ -13,10 +13,11 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IListeningPort
 from twisted.internet.threads import deferToThread
 
-from callfs.auth.authenticator import ApiKeys, Authenticator
+from callfs.auth.authenticator import ApiKeys
 from callfs.jobs.redundancy.monitor import Monitor
 from callfs.jobs.redundancy.walker import Walker
 from callfs.metadata.commands import RegisterInstance
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.storage.cluster_state import read_cluster
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
@@ -24,6 +25,7 @@ from callfs.web.internal.nodes import NodeResource
 from callfs.web.internal.redundancy import RedundancyResource
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.site import CallFSSite
+from tests.support import unguarded
 from tests.support.engine import NODE
 from tests.support.http import Answer, Client
 from tests.support.nodes import NODES, NodesCase
@@ -68,13 +70,14 @@ class NodeSiteCase(NodesCase):
         self.site = CallFSSite(
             list(resources),
             settings=SiteSettings(),
-            authenticate=RequestAuthenticator(Authenticator(keys)).authenticate,
+            authenticate=RequestAuthenticator(unguarded.authenticator(keys)).authenticate,
             metrics=Counted(),
             reactor=reactor,
             now=lambda: time.time_ns() // 1000,
             pool=None,
             token_bytes=secrets.token_bytes,
             front_ends=[RestFrontEnd()],
+            memory=TransferMemory(),
         )
         self.site.ready = True
         port: IListeningPort = reactor.listenTCP(0, self.site, interface="127.0.0.1")

@@ -17,8 +17,9 @@ from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.protocol import Protocol
 from twisted.logger import LogEvent, Logger
 
-from callfs.auth.authenticator import ApiKeys, Authenticator
+from callfs.auth.authenticator import ApiKeys
 from callfs.runtime.tcp import unacked_bytes, underlying_transport
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
@@ -28,6 +29,7 @@ from callfs.web.server.site import CallFSSite
 from callfs.web.websocket.connection import ConnectionLimits, TransferConnection
 from callfs.web.websocket.front_end import WebSocketFrontEnd
 from callfs.web.websocket.transfers import WebSocketTransfers
+from tests.support import unguarded
 from tests.support.engine import EngineCase, settled
 from tests.support.websocket import BINARY, CLOSE, PING, TEXT, Frame, frame, websocket_target
 
@@ -149,11 +151,12 @@ class WebSocketCase(EngineCase):
             clock=self.clock,
             metrics=self.counted,
             max_transfers=lambda: MOST_OPEN,
+            memory=TransferMemory(),
         )
         self.site = CallFSSite(
             [FileResource(self.filesystem, MAX_UPLOAD_BYTES)],
             settings=SiteSettings(),
-            authenticate=RequestAuthenticator(Authenticator(keys)).authenticate,
+            authenticate=RequestAuthenticator(unguarded.authenticator(keys)).authenticate,
             metrics=self.counted,
             reactor=reactor,
             now=lambda: time.time_ns() // 1000,
@@ -161,6 +164,7 @@ class WebSocketCase(EngineCase):
             token_bytes=secrets.token_bytes,
             front_ends=[WebSocketFrontEnd(self.transfers.upgrade), RestFrontEnd()],
             log=Logger(namespace="access", observer=self.events.append),
+            memory=TransferMemory(),
         )
         self.site.ready = True
         self.port = reactor.listenTCP(0, self.site, interface="127.0.0.1")  # type: ignore[attr-defined]

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from callfs.auth.authenticator import ApiKeys, Authenticator
+from callfs.auth.authenticator import ApiKeys
 from callfs.auth.rate_limit import RateLimiter
 from callfs.errors import AuthenticationFailed, CallFSError
 from callfs.model import Principal
 from callfs.web.credentials import RequestAuthenticator, cookie_name
 from callfs.web.routing import Access
 from callfs.web.server.http.request_head import RequestHead
+from tests.support import unguarded
 from tests.support.waiting import completed
 
 SECRET = "internal-secret-of-the-peers"
@@ -36,7 +37,9 @@ def whose(authorization: str | None, access: Access = Access.USER, known: ApiKey
     """Who sends this header."""
     headers = {} if authorization is None else {"authorization": authorization}
     head = RequestHead(method="GET", path="/", query="", host="x", headers=headers, body_length=0)
-    return completed(RequestAuthenticator(Authenticator(known or keys())).authenticate(head, "", False, access))
+    return completed(
+        RequestAuthenticator(unguarded.authenticator(known or keys())).authenticate(head, "", False, access)
+    )
 
 
 class TestUsers:
@@ -155,7 +158,9 @@ class TestWrongKeys:
     def setup_method(self) -> None:
         """Two a minute."""
         self.seconds = 0.0
-        self.authenticator = Authenticator(keys(), limit=RateLimiter(2 / 60, 2), seconds=lambda: self.seconds)
+        self.authenticator = unguarded.authenticator(
+            keys(), limit=RateLimiter(2 / 60, 2), seconds=lambda: self.seconds
+        )
 
     def test_too_many(self) -> None:
         """After the allowed ones there is 429 for a while; the right key is let in all the same."""
@@ -187,7 +192,9 @@ class TestCookies:
         headers = {"cookie": f"{cookie_name('x', True)}={known.sessions.cookie(Principal('alice'), 'key', 0)}"}
         head = RequestHead(method=method, path="/v1/files/a", query="", host="x", headers=headers, body_length=0)
         return completed(
-            RequestAuthenticator(Authenticator(known, now=lambda: 0)).authenticate(head, "192.0.2.1", True, access)
+            RequestAuthenticator(unguarded.authenticator(known, now=lambda: 0)).authenticate(
+                head, "192.0.2.1", True, access
+            )
         )
 
     def test_reads_with_the_role_of_its_user(self):

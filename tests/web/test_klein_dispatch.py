@@ -19,18 +19,19 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.threads import deferToThread
 from twisted.logger import Logger
 
-from callfs.auth.authenticator import ApiKeys, Authenticator
+from callfs.auth.authenticator import ApiKeys
 from callfs.errors import BadRequest
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry import tracing
 from callfs.web.application import Application, Match
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
-from callfs.web.internal.blobs import InternalBlobResource
 from callfs.web.messages import Request, Response
 from callfs.web.routing import route, route_table
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.site import CallFSSite
 from callfs.web.webdav.front_end import WebdavFrontEnd
+from tests.support import unguarded
 from tests.support.engine import NODE
 from tests.support.http import Wire
 from tests.support.routes import file_target
@@ -215,9 +216,9 @@ class ShortcutTests(WebdavCase):
             assert (await self.send("DELETE", file_target("/" + entry["name"], "recursive=true"))).status == 204
         await self.backend.delete(BLOB_ID)
         await self.upload("/dir/a")
-        keys = Authenticator(ApiKeys(b"pepper", {"alice": ["alice-key"]}, internal_secrets=["secret"]))
+        keys = unguarded.authenticator(ApiKeys(b"pepper", {"alice": ["alice-key"]}, internal_secrets=["secret"]))
         front_ends = [WebdavFrontEnd(keys), RestFrontEnd()]
-        resources = [*self.resources, InternalBlobResource(self.backend, NODE)]
+        resources = [*self.resources, unguarded.blob_resource(self.backend, NODE)]
         for front_end in front_ends:
             assert set(front_end.shortcuts) <= {entry.pattern for entry in route_table(resources)}
             if not shortcuts:
@@ -234,6 +235,7 @@ class ShortcutTests(WebdavCase):
             token_bytes=bytes,
             front_ends=front_ends,
             log=Logger(observer=events.append),
+            memory=TransferMemory(),
         )
         site.ready = True
         port = reactor.listenTCP(0, site, interface="127.0.0.1")

@@ -18,7 +18,6 @@ from callfs.backends.sidecars import BlobHasher, Checksums
 from callfs.encryption.keys import Keyring
 from callfs.errors import BlobTaken, InsufficientStorage
 from callfs.ids import key_number
-from callfs.runtime.clock import system_clock
 from callfs.runtime.failpoints import Failpoint
 
 _CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -44,7 +43,7 @@ class Disk:
         space: FreeSpace,
         allocator: Allocator,
         failpoint: Failpoint,
-        now: Callable[[], int] = system_clock,
+        now: Callable[[], int],
         keys: Keyring | None = None,
     ) -> None:
         self.keys = keys or Keyring()

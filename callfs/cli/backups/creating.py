@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from twisted.internet.defer import succeed
 from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
@@ -50,8 +51,10 @@ from callfs.offline.keys import confirm_directory
 from callfs.offline.lineage import read_lineage
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.saved_secrets import omitted_secrets_note
+from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import ThreadRunner
-from callfs.storage.context import StorageContext, never_rewound
+from callfs.runtime.transfer_memory import TransferMemory
+from callfs.storage.context import QuotaSettings, StorageContext, disk_is_present, never_rewound
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.storage.settings import EngineSettings
 from callfs.telemetry.metrics import Metrics
@@ -274,7 +277,15 @@ async def _back_up_cluster(
         metrics=metrics,
         jobs=jobs,
         keys=order.keys,
+        # A backup only reads, so nothing expires and nothing is deleted.
         is_rewound=never_rewound,
+        may_delete_objects=lambda: succeed(False),
+        has_disk=disk_is_present,
+        lower_bound=None,
+        credential_clock=None,
+        quotas=QuotaSettings(),
+        maintenance=LeaseState(is_contested=True),
+        memory=TransferMemory(),
     )
     builder = ClusterBackup(context, order.directory, set_lease, bool(order.include_s3))
     builder.shares_node_backup = is_on_other_disk(order.directory, config.data_paths())

@@ -34,7 +34,7 @@ async def begin_offline_changes(store: IMetadataStore) -> None:
 
 
 async def notice_rewind(
-    store: IMetadataStore, root: Path | None, bucket: S3Backend | None, may_record: bool = True
+    store: IMetadataStore, root: Path | None, bucket: S3Backend | None, may_record: bool
 ) -> bool:
     """
     Report a rewind that the store has not recorded, record it if allowed, and return whether there was one.

@@ -61,7 +61,10 @@ def discard_blobs(config: Config, keys: Keyring) -> None:
             bucket = build_shared_bucket(config, reactor, pool, Metrics(), wall_clock, keys=keys)
             try:
                 if await notice_rewind(
-                    store, config.backend.localfs_root_path, None if bucket is None else bucket.bucket
+                    store,
+                    config.backend.localfs_root_path,
+                    None if bucket is None else bucket.bucket,
+                    may_record=True,
                 ):
                     raise CommandFailed("nothing was discarded. To give up these files too, run the command again")
             finally:
@@ -158,7 +161,10 @@ class _Adoption:
         store = self._store
         bucket = self._bucket
         await notice_rewind(
-            store, self._config.backend.localfs_root_path, None if bucket is None else bucket.bucket
+            store,
+            self._config.backend.localfs_root_path,
+            None if bucket is None else bucket.bucket,
+            may_record=True,
         )
         await begin_offline_changes(store)
         timeline = await read_timeline(store)

@@ -278,7 +278,7 @@ def open_input(name: str) -> Iterator[BinaryIO]:
         yield file
 
 
-def validate_export(stream: BinaryIO, check: Callable[[Record], None] = lambda _: None) -> ExportReader:
+def validate_export(stream: BinaryIO, check: Callable[[Record], None]) -> ExportReader:
     """
     Validate a whole export before it is used, then rewind the stream. This call blocks.
 

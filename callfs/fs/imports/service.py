@@ -61,7 +61,7 @@ class Imports:
 
     def __init__(self, context: FileContext, staged: IPartialUploadStore | None) -> None:
         # Writes act for a file's owner. Without accounts, a long one is not reduced to that user's own permissions.
-        self._context = dataclasses.replace(context, users=Users())
+        self._context = dataclasses.replace(context, users=Users((), None, context.credential_time))
         self._staged = staged
 
     async def inspect(self, targets: Sequence[str]) -> list[Existing | None]:

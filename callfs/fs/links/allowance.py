@@ -60,18 +60,19 @@ class LinkAllowance:
 
     :param read_expiries: yields the expiries of a user's lasting links from the store.
     :param now: returns the time by which links expire.
+    :param in_main_process: see :meth:`callfs.daemon.process_model.ProcessModel.procedure`.
     """
 
-    def __init__(self, read_expiries: Callable[[str], AsyncIterator[int]], now: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        read_expiries: Callable[[str], AsyncIterator[int]],
+        now: Callable[[], int],
+        in_main_process: Callable[[str, Procedure], Procedure],
+    ) -> None:
         self._read_expiries = read_expiries
         self._now = now
         self._counts: dict[str, _Count] = {}
         self._locks: defaultdict[str, Mutex] = defaultdict(Mutex)
-        self._take: Procedure = self._handle_take
-        self._release: Procedure = self._handle_release
-
-    def share(self, in_main_process: Callable[[str, Procedure], Procedure]) -> None:
-        """Use the main process's counts. See :meth:`callfs.daemon.process_model.ProcessModel.procedure`."""
         self._take = in_main_process("take_link", self._handle_take)
         self._release = in_main_process("release_link", self._handle_release)
 

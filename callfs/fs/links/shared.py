@@ -42,6 +42,7 @@ from callfs.model import (
 from callfs.permissions import Access
 from callfs.runtime.deferreds import Mutex, returns_deferred
 from callfs.runtime.in_flight import map_in_order
+from callfs.runtime.ipc import Procedure
 from callfs.storage.context import microseconds
 from callfs.storage.placement.rules import backend_type
 
@@ -74,15 +75,18 @@ class SharedLinks:
     A service that issues, finds, lists and revokes links, and counts their uses.
 
     :param tokens: the token signer, shared with this node's single-use links.
+    :param in_main_process: see :class:`LinkAllowance`.
     :ivar lifetime: the limit on the lifetime of links.
     :ivar allowance: the limit on their number.
     """
 
-    def __init__(self, context: FileContext, tokens: LinkTokens) -> None:
+    def __init__(
+        self, context: FileContext, tokens: LinkTokens, in_main_process: Callable[[str, Procedure], Procedure]
+    ) -> None:
         self._context = context
         self._tokens = tokens
         self.lifetime = context.link_lifetime
-        self.allowance = LinkAllowance(self._lasting_expiries, context.credential_time)
+        self.allowance = LinkAllowance(self._lasting_expiries, context.credential_time, in_main_process)
         # Hash one password at a time, so that the other threads stay free for disk I/O.
         self._hashing = Mutex()
         self._sorting = Mutex()

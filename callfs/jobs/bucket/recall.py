@@ -38,7 +38,7 @@ from callfs.metadata.storage.walks import TIERING
 from callfs.model import INLINE, Inode, S3Placement, encrypted_size
 from callfs.runtime.deferreds import gather_all, returns_deferred
 from callfs.storage.cluster_state import read_cluster, read_policy
-from callfs.storage.content.executor import Change, change_layout, layout_of
+from callfs.storage.content.executor import ROOT, Change, change_layout, layout_of
 from callfs.storage.content.read import Unreadable
 from callfs.storage.display import display_path
 from callfs.storage.placement.cluster import Cluster, slot_of
@@ -225,7 +225,7 @@ class _Batch:
     async def _move(self, file: Inode, policy: StoragePolicy) -> int | None:
         """Return the size of the file's new pieces, or ``None`` if it needs no change."""
         if not self._is_dry_run:
-            changed = await change_layout(self._context, file, partial(self._plan, policy))
+            changed = await change_layout(self._context, file, partial(self._plan, policy), ROOT)
             return None if changed is None else changed.bytes
         if (change := self._plan(policy, file, ())) is None:
             return None

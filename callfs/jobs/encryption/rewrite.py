@@ -27,7 +27,7 @@ from callfs.model import INLINE, BlobRef, Inode, S3Placement, encrypted_size
 from callfs.paths import ELLIPSIS
 from callfs.runtime.deferreds import gather_all, returns_deferred
 from callfs.storage.cluster_state import read_cluster, read_root
-from callfs.storage.content.executor import Change, Changed, change_layout, layout_of
+from callfs.storage.content.executor import ROOT, Change, Changed, change_layout, layout_of
 from callfs.storage.content.inline import decrypt_inline, encrypt_inline
 from callfs.storage.content.inline_repair import is_intact
 from callfs.storage.content.read import Unreadable, require_blob
@@ -163,10 +163,12 @@ class _Batch:
 
     async def _replace_pieces(self, inode: Inode) -> list[Changed]:
         """Replace a file's outdated pieces. Those in the bucket can need a second change."""
-        first = await change_layout(self._context, inode, self._plan)
+        first = await change_layout(self._context, inode, self._plan, ROOT)
         if first is None:
             return []
-        second = await change_layout(self._context, first.inode, self._plan) if self._spares_bucket(inode) else None
+        if not self._spares_bucket(inode):
+            return [first]
+        second = await change_layout(self._context, first.inode, self._plan, ROOT)
         return [first] if second is None else [first, second]
 
     def _spares_bucket(self, inode: Inode) -> bool:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 
-from twisted.internet.defer import succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -44,7 +43,7 @@ class Expiry:
         garbage_delay: int,
         on_purged: Callable[[], None],
         stopping: Callable[[], bool],
-        is_paused: Callable[[], Awaitable[bool]] = lambda: succeed(False),
+        is_paused: Callable[[], Awaitable[bool]],
     ) -> None:
         self._metadata = metadata
         self._now = now

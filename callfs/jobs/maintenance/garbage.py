@@ -73,7 +73,7 @@ class GarbageQueue:
         clock: IReactorTime,
         metrics: Metrics,
         stopping: Callable[[], bool],
-        held_from: HeldFrom | None = None,
+        held_from: HeldFrom | None,
     ) -> None:
         self._held_from = held_from
         self._name = name

@@ -42,7 +42,7 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import HandledByAnotherNode, LeaseState, PeriodicJob, RetryPostponed, RunSkipped
 from callfs.storage.alarms import Alarms
-from callfs.storage.context import bucket_is_own, microseconds
+from callfs.storage.context import microseconds
 from callfs.storage.placement.rules import LOCAL_BACKEND
 from callfs.storage.settings import JanitorSettings
 from callfs.telemetry.metrics import Metrics
@@ -74,7 +74,7 @@ class Janitor(Service):
     :param locks: the lock service that serializes sweeps of shared storage. If ``None``, shared storage is not
         swept.
     :param now: a function that returns the current wall-clock timestamp.
-    :param earliest: see :meth:`callfs.storage.context.StorageContext.earliest`. It defaults to ``now``.
+    :param earliest: see :meth:`callfs.storage.context.StorageContext.earliest`.
     :param clock: the clock that schedules the jobs.
     :param is_rewound: see :class:`callfs.storage.context.StorageContext`. No history expires while it holds.
     :param held_from: limits the garbage collection in the bucket.
@@ -93,17 +93,17 @@ class Janitor(Service):
         clock: IReactorTime,
         metrics: Metrics,
         is_rewound: Callable[[], Awaitable[bool]],
-        may_delete_objects: Callable[[], Awaitable[bool]] = bucket_is_own,
+        may_delete_objects: Callable[[], Awaitable[bool]],
+        held_from: HeldFrom | None,
+        earliest: Callable[[], int],
+        alarms: Alarms,
+        lease: LeaseState,
         locks: ILockService | None = None,
-        earliest: Callable[[], int] | None = None,
-        alarms: Alarms | None = None,
-        lease: LeaseState | None = None,
         slow_reader: SlowReader | None = None,
-        held_from: HeldFrom | None = None,
     ) -> None:
         self._held_from = held_from
-        self._earliest = earliest or now
-        self._alarms = alarms or Alarms()
+        self._earliest = earliest
+        self._alarms = alarms
         self._metadata = metadata
         self._may_delete_objects = may_delete_objects
         self._locks = locks
@@ -112,7 +112,7 @@ class Janitor(Service):
         self._clock = clock
         self._metrics = metrics
         self._cancellable: set[Deferred[Any]] = set()
-        self._lease = lease or LeaseState()
+        self._lease = lease
         self._has_disk = LOCAL_BACKEND in backends
         self._kick_pause: IDelayedCall | None = None
         self._is_kick_pending = False

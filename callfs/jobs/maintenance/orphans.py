@@ -213,7 +213,7 @@ class Sweep:
 
     :param backend: a backend that only this node writes to, or a shared backend whose sweep lock this node holds.
     :param now: a function that returns the current wall-clock timestamp.
-    :param earliest: see :meth:`callfs.storage.context.StorageContext.earliest`. It defaults to ``now``.
+    :param earliest: see :meth:`callfs.storage.context.StorageContext.earliest`.
     :param clock: the clock that measures the time between passes.
     :param stopping: a function, called between pages, that returns whether to stop.
     """
@@ -228,11 +228,11 @@ class Sweep:
         clock: IReactorTime,
         metrics: Metrics,
         stopping: Callable[[], bool],
-        earliest: Callable[[], int] | None = None,
-        alarms: Alarms | None = None,
+        earliest: Callable[[], int],
+        alarms: Alarms,
     ) -> None:
-        self._earliest = earliest or now
-        self._alarms = alarms or Alarms()
+        self._earliest = earliest
+        self._alarms = alarms
         self._backend = backend
         self._metadata = metadata
         self._settings = settings

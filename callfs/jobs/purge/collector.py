@@ -13,7 +13,7 @@ from callfs.jobs.maintenance.garbage import GarbageQueue
 from callfs.jobs.purge.pacing import Pacer
 from callfs.metadata.commands import TakeApart
 from callfs.model import HISTORY_ID
-from callfs.storage.context import StorageContext
+from callfs.storage.context import StorageContext, never_rewound
 from callfs.storage.placement.rules import LOCAL_BACKEND
 
 _TREE_BATCH_SIZE = 50
@@ -35,6 +35,7 @@ async def purge_expired(context: StorageContext, stopping: Callable[[], bool]) -
         garbage_delay=context.garbage_not_before(0),
         on_purged=lambda: batches.append(None),
         stopping=lambda: bool(batches) or stopping(),
+        is_paused=never_rewound,  # if space is short, history expires after a rewind too
     )
     with suppress(InsufficientStorage):  # a store with no space for its records may still accept a purge
         await expiry.run()
@@ -65,6 +66,7 @@ class Collector:
                 clock=context.clock,
                 metrics=context.metrics,
                 stopping=pacer.should_stop,
+                held_from=None,  # backups hold only the bucket's objects this way
             )
 
     async def look_for_history(self, is_polling: bool = False) -> bool:

@@ -16,7 +16,6 @@ from functools import partial
 from typing import TypeVar
 
 import msgspec
-from twisted.internet.defer import succeed
 from twisted.logger import Logger
 
 from callfs.errors import (
@@ -65,8 +64,8 @@ class EarlyPurge(PeriodicService):
         users: Users,
         disk: LocalSpace | None,
         store: StoreTools,
-        release_caches: Callable[[bool], Awaitable[None]] = lambda _: succeed(None),
-        is_tiering: Callable[[], bool] = lambda: False,
+        release_caches: Callable[[bool], Awaitable[None]],
+        is_tiering: Callable[[], bool],
     ) -> None:
         super().__init__(
             PeriodicJob(

@@ -27,7 +27,7 @@ from callfs.model import BlobRef, Inode
 from callfs.runtime.deferreds import gather_all, returns_deferred
 from callfs.runtime.periodic_job import PeriodicService, RunSkipped
 from callfs.storage.cluster_state import probe_bucket, read_cluster, read_policy
-from callfs.storage.content.executor import Change, change_layout
+from callfs.storage.content.executor import ROOT, Change, change_layout
 from callfs.storage.content.read import Unreadable
 from callfs.storage.context import StorageContext
 from callfs.storage.finding_codes import Code, Kind, about
@@ -190,7 +190,7 @@ class EarlyTiering(PeriodicService):
             self._shared_bytes += shared
             return 0
         try:
-            changed = await change_layout(context, file, partial(_plan, cluster, file), failures=failures)
+            changed = await change_layout(context, file, partial(_plan, cluster, file), ROOT, failures=failures)
         except (CallFSError, Unreadable) as error:
             if failures or isinstance(error, InternalError):  # the latter is a refusal, such as AccessDenied
                 raise _BucketFailed from error

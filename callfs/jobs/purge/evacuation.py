@@ -16,7 +16,7 @@ from callfs.metadata.storage.stored import stored_of
 from callfs.metadata.storage.topology import NodeReport
 from callfs.model import Inode
 from callfs.storage.cluster_state import read_cluster, read_groups, read_root
-from callfs.storage.content.executor import Change, change_layout, layout_of
+from callfs.storage.content.executor import ROOT, Change, change_layout, layout_of
 from callfs.storage.content.read import Unreadable
 from callfs.storage.context import StorageContext
 from callfs.storage.placement.cluster import Cluster, slot_of
@@ -79,7 +79,7 @@ class Evacuation:
         if (inode := await context.metadata.get_by_id(inode_id)) is None:
             return False
         with suppress(CallFSError, Unreadable):  # other files can move instead
-            changed = await change_layout(context, inode, partial(self._plan, cluster), failures=failures)
+            changed = await change_layout(context, inode, partial(self._plan, cluster), ROOT, failures=failures)
         self._room.update(dict.fromkeys(failures, 0))
         if changed is not None:
             for node in layout_of(changed.inode).intact.keys() & self._room.keys():

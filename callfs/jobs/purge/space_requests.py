@@ -127,9 +127,9 @@ class SpaceRequests:
     """
 
     def __init__(
-        self, request: Procedure, clock: IReactorTime, timeout_seconds: float, settings: QuotaSettings | None = None
+        self, request: Procedure, clock: IReactorTime, timeout_seconds: float, settings: QuotaSettings
     ) -> None:
-        self._settings = settings or QuotaSettings()
+        self._settings = settings
         self._headroom_until_seconds = -math.inf
         self._request = request
         self._clock = clock

@@ -24,7 +24,7 @@ from callfs.paths import ELLIPSIS
 from callfs.runtime.deferreds import MAX_CONCURRENT, returns_deferred
 from callfs.runtime.in_flight import map_in_order
 from callfs.storage.cluster_state import ALIVE_SECONDS, probe_cluster
-from callfs.storage.content.executor import Change, change_layout, layout_of
+from callfs.storage.content.executor import ROOT, Change, change_layout, layout_of
 from callfs.storage.content.read import Unreadable
 from callfs.storage.context import StorageContext, microseconds
 from callfs.storage.display import display_path, displayed
@@ -201,7 +201,7 @@ class _Drain:
             if inode is None or inode.id in self._seen_files:
                 return _Outcome()
             self._seen_files.add(inode.id)
-            changed = await change_layout(self._context, inode, self._plan)
+            changed = await change_layout(self._context, inode, self._plan, ROOT)
             return _Outcome() if changed is None else _Outcome(self._count_pieces(inode), changed.bytes)
         except CancelledError:
             raise

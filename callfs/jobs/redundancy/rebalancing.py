@@ -10,7 +10,7 @@ from callfs.metadata.storage.layout import Group, Layout
 from callfs.metadata.storage.stored import Goal, stored_of
 from callfs.model import Inode
 from callfs.storage.cluster_state import HEARTBEAT_SECONDS
-from callfs.storage.content.executor import Change, change_layout, layout_of
+from callfs.storage.content.executor import ROOT, Change, change_layout, layout_of
 from callfs.storage.content.read import Unreadable
 from callfs.storage.context import StorageContext, microseconds
 from callfs.storage.placement.cluster import Cluster, slot_of
@@ -112,7 +112,7 @@ class Rebalancer:
 
     async def _move(self, cluster: Cluster, inode: Inode) -> None:
         try:
-            changed = await change_layout(self._context, inode, partial(self._plan, cluster))
+            changed = await change_layout(self._context, inode, partial(self._plan, cluster), ROOT)
         except (CallFSError, Unreadable):
             return  # the file is as safe as before, and others can move instead
         if changed is not None and changed.pieces:

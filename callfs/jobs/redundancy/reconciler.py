@@ -32,7 +32,7 @@ from callfs.paths import shortened
 from callfs.runtime.deferreds import MAX_CONCURRENT, TaskGroup, gather_all, returns_deferred
 from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob
 from callfs.storage.cluster_state import probe_cluster, read_cluster, read_groups
-from callfs.storage.content.executor import Change, change_layout, layout_of
+from callfs.storage.content.executor import ROOT, Change, change_layout, layout_of
 from callfs.storage.content.read import Unreadable
 from callfs.storage.context import StorageContext, do_nothing
 from callfs.storage.display import display_path
@@ -281,7 +281,7 @@ class Reconciler(Service):
         failures: dict[str, CallFSError] = {}
         try:
             path = await display_path(context.metadata, inode.path)
-            changed = await change_layout(context, inode, partial(self._change, cluster), failures=failures)
+            changed = await change_layout(context, inode, partial(self._change, cluster), ROOT, failures=failures)
         except CancelledError:
             return False
         except Exception as error:

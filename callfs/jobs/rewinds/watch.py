@@ -75,7 +75,7 @@ class Keeper:
     place: WitnessPlace
     is_usable: Callable[[], Awaitable[bool]]
     take_inventory: Callable[[], None]
-    may_write: Callable[[], bool] = lambda: True
+    may_write: Callable[[], bool]
     checked_connections: int | None = None
     timeline: int | None = None
     lock: DeferredLock = field(default_factory=DeferredLock)

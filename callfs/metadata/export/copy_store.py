@@ -45,8 +45,8 @@ async def export_metadata(
     write: Callable[[bytes], object],
     at: int,
     progress: Progress,
-    observe: Callable[[Record], object] | None = None,
-    check_encryption: Callable[[Encryption], object] = lambda _: None,
+    observe: Callable[[Record], object] | None,
+    check_encryption: Callable[[Encryption], object],
 ) -> Counts:
     """
     Write an entire store as JSON Lines.

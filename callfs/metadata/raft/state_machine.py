@@ -70,6 +70,8 @@ class MetadataState:
     :param pool: the thread pool for snapshot I/O. It must be separate from ``query_pool``.
     :param query_pool: the thread pool for slow queries.
     :param op_timeout_seconds: see :class:`callfs.metadata.sqlite.readers.Readers`, also for ``lookups``.
+    :param keys: the keys with which to verify the inline content of a snapshot.
+    :param on_damaged_content: called with the blob IDs of the inline content that a snapshot had damaged.
     :param retained_snapshots: the number of snapshots created for other nodes to retain.
     :param parts: the other parts of the replicated state, keyed by the first byte of their commands. They must be
         the same on all nodes.
@@ -77,8 +79,6 @@ class MetadataState:
         :class:`~callfs.metadata.raft.writer.StateWriter`).
     :ivar readers: the readers for the current state, or ``None`` while a snapshot is being installed; see
         :meth:`wait_for_readers`.
-    :ivar on_damaged_content: called with the blob IDs of the inline content that a snapshot had damaged.
-    :ivar keys: the keys with which to verify that content.
     """
 
     command_version = COMMAND_VERSION
@@ -94,6 +94,8 @@ class MetadataState:
         token_bytes: TokenBytes,
         op_timeout_seconds: float,
         observer: Metrics,
+        keys: Keyring,
+        on_damaged_content: Callable[[Sequence[str]], None],
         lookups: Lookups | None = None,
         retained_snapshots: int = 2,
         parts: Mapping[bytes, StatePart] | None = None,
@@ -122,8 +124,8 @@ class MetadataState:
         self._replacing = False
         self._waiting_for_readers: list[Deferred[Readers]] = []
         self.readers: Readers | None = None
-        self.on_damaged_content: Callable[[Sequence[str]], None] = lambda _: None
-        self.keys = Keyring()
+        self.on_damaged_content = on_damaged_content
+        self.keys = keys
 
     @returns_deferred
     async def open(self) -> SnapshotMeta:

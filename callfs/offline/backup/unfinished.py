@@ -127,7 +127,7 @@ class UnfinishedBackup:
                 if not self._encryption.fingerprints:
                     self._check.observe(lines)
 
-            await export_metadata(store, write, at, lambda _count: None, check_encryption=check)
+            await export_metadata(store, write, at, lambda _count: None, observe=None, check_encryption=check)
 
     async def check_encryption(self, store: IMetadataStore) -> None:
         """Raise :class:`CommandFailed` if this backup is plaintext, but encryption has been enabled meanwhile."""

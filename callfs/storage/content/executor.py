@@ -92,7 +92,7 @@ async def change_layout(
     context: StorageContext,
     inode: Inode,
     plan: Callable[[Inode, Collection[str]], Change | None],
-    principal: Principal = ROOT,
+    principal: Principal,
     failures: dict[str, CallFSError] | None = None,
 ) -> Changed | None:
     """

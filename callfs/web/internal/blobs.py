@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 from klein import Klein
 from msgspec.structs import replace
-from twisted.internet.defer import DeferredList, maybeDeferred, succeed
+from twisted.internet.defer import DeferredList, maybeDeferred
 from twisted.logger import Logger
 
 from callfs.backends.blob_batch import (
@@ -115,7 +115,8 @@ class InternalBlobResource:
         instance_id: str,
         jobs: JobRunner | None = None,
         verify_reads: bool = True,
-        is_fenced: Callable[[IBlobBackend, str], Awaitable[bool]] = lambda *_: succeed(False),
+        *,
+        is_fenced: Callable[[IBlobBackend, str], Awaitable[bool]],
     ) -> None:
         self._is_fenced = is_fenced
         self._jobs = jobs or SynchronousRunner()

@@ -28,7 +28,7 @@ class S3Settings:
     region: str = "us-east-1"
     domains: tuple[str, ...] = ()
     default_cors_origins: tuple[str, ...] = ()
-    signature_v2: bool = True
+    signature_v2: bool
     managers_may_lock: bool = False
     max_retention_seconds: float
     lifecycle_day_seconds: float = 86_400.0

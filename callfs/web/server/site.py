@@ -111,7 +111,7 @@ class CallFSSite(Factory):
         front_ends: Sequence[FrontEnd],
         log: Logger | None = None,
         tls: IOpenSSLServerConnectionCreator | None = None,
-        memory: TransferMemory | None = None,
+        memory: TransferMemory,
     ) -> None:
         served = FrontEnds(front_ends[:-1], front_ends[-1])
         self._context = Context(
@@ -125,7 +125,7 @@ class CallFSSite(Factory):
             pool=pool,
             token_bytes=token_bytes,
             log=log or Logger(namespace="callfs.access"),
-            memory=memory or TransferMemory(),
+            memory=memory,
         )
         self._listeners = [_Listener(self._context, tls)]
         self._builders: list[BuildConnection] = [partial(_build_local_connection, self._listeners[0])]

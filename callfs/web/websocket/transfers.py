@@ -73,9 +73,9 @@ class WebSocketTransfers:
         max_transfers: Callable[[], int],
         transport_security: str = "",
         cross_origin: CorsPolicy = _SAME_ORIGIN_ONLY,
-        memory: TransferMemory | None = None,
+        memory: TransferMemory,
     ) -> None:
-        self._memory = memory or TransferMemory()
+        self._memory = memory
         self._max_transfers = max_transfers
         self.transport_security = transport_security
         self._cross_origin = cross_origin

@@ -19,6 +19,7 @@ from callfs.backends.localfs.staged_file import Disk, StagedFile
 from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import Allocator
 from callfs.errors import InsufficientStorage
+from callfs.runtime.clock import system_clock
 from callfs.runtime.durable_files import sync_directory
 from callfs.runtime.threads import ThreadRunner
 from tests.backends.localfs.test_files import files
@@ -80,7 +81,7 @@ class TogetherTests(TestCase):
         folders = BlobLayout(self.root, folder_sync)
         self.broken = ""
         self.space = Room()
-        self.disk = Disk(folders, folder_sync, self.space, Allocator(), self.steps.append)
+        self.disk = Disk(folders, folder_sync, self.space, Allocator(), self.steps.append, system_clock)
         self.whole = Whole(self.steps)
         jobs = ThreadRunner(reactor, start_pool(self))  # type: ignore[arg-type]
         self.commits = GroupCommitter(reactor, jobs, self.whole)  # type: ignore[arg-type]

@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import TestCase
 from twisted.web.iweb import IPolicyForHTTPS
 
-from callfs.auth.authenticator import ApiKeys, Authenticator
+from callfs.auth.authenticator import ApiKeys
 from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.peer.circuit_breaker import BreakerSettings, BreakerState
 from callfs.backends.peer.client import PeerClient
@@ -32,12 +32,13 @@ from callfs.backends.peer.tls import VerifiedPeers
 from callfs.config.secret import Secret
 from callfs.model import Instance
 from callfs.runtime.threads import ThreadRunner
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
-from callfs.web.internal.blobs import InternalBlobResource
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.site import CallFSSite
 from tests.backends.support import start_pool
+from tests.support import unguarded
 from tests.support.site import Counted
 
 HERE, THERE = "node-1", "node-2"
@@ -88,16 +89,17 @@ class Holder:
         self.events: list[dict[str, Any]] = []
         keys = ApiKeys(b"pepper", {"alice": [API_KEY]}, internal_secrets=[secret])
         self.site = CallFSSite(
-            [InternalBlobResource(backend, instance_id)],
+            [unguarded.blob_resource(backend, instance_id)],
             settings=settings or SiteSettings(),
-            authenticate=RequestAuthenticator(Authenticator(keys)).authenticate,
+            authenticate=RequestAuthenticator(unguarded.authenticator(keys)).authenticate,
             metrics=self.metrics,
             reactor=reactor,
             now=lambda: time.time_ns() // 1000,
             pool=start_pool(case),
             token_bytes=secrets.token_bytes,
             front_ends=[RestFrontEnd()],
-            log=Logger(namespace="test", observer=self.events.append),  # type: ignore[arg-type]
+            log=Logger(namespace="test", observer=self.events.append),
+            memory=TransferMemory(),  # type: ignore[arg-type]
         )
         self.site.ready = True
         self._port: IListeningPort = (

@@ -23,7 +23,6 @@ from callfs.backends.peer.circuit_breaker import BreakerSettings
 from callfs.model import BlobRef, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.content.read import open_blob
-from callfs.storage.context import StorageContext, never_rewound
 from callfs.storage.settings import EngineSettings
 from callfs.web.server.http.context import SiteSettings
 from tests.backends.peer.support import (
@@ -40,6 +39,7 @@ from tests.backends.peer.support import (
 from tests.backends.s3.support import wall_clock
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, new_id, put
+from tests.support import unguarded
 from tests.support.damage import blob_path, flip
 from tests.support.descriptors import open_descriptors
 from tests.support.engine import Counts
@@ -272,7 +272,7 @@ class Copies:
     def __init__(self, peers: Any) -> None:
         self.second = MemoryBackend(now=wall_clock, name="s3")
         self.metrics = Counts()
-        self._storage = StorageContext(
+        self._storage = unguarded.storage_context(
             metadata=cast(
                 Any,
                 SimpleNamespace(
@@ -286,7 +286,6 @@ class Copies:
             clock=cast(Any, reactor),
             token_bytes=secrets.token_bytes,
             metrics=self.metrics,
-            is_rewound=never_rewound,
         )
 
     @returns_deferred

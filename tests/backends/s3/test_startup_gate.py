@@ -15,6 +15,7 @@ from callfs.backends.s3.startup_gate import StartupGate
 from callfs.config.schema import BackendConfig, Config
 from callfs.config.secret import Secret
 from callfs.daemon.storage import build_shared_bucket
+from callfs.encryption.keys import Keyring
 from callfs.errors import PeerUnavailable
 from callfs.telemetry.metrics import Metrics
 from tests.backends.s3.support import FaultyServer, wall_clock
@@ -89,7 +90,13 @@ class AnswersAgainTests(FaultyServer, TestCase):
             s3_secret_key=Secret(self.server.secret_key),
         )
         shared = build_shared_bucket(
-            Config(backend=config), reactor, start_pool(self), Metrics(), wall_clock, lambda: told.append(None)
+            Config(backend=config),
+            reactor,
+            start_pool(self),
+            Metrics(),
+            wall_clock,
+            lambda: told.append(None),
+            keys=Keyring(),
         )
         assert shared is not None
         self.addCleanup(shared.blobs.close)

@@ -34,9 +34,9 @@ from callfs.offline.restore.cluster import ClusterRestore
 from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.runtime.deferreds import Signal, returns_deferred
 from callfs.runtime.in_flight import IN_FLIGHT
-from callfs.storage.context import StorageContext
 from callfs.storage.placement.rules import with_copies
 from callfs.storage.shards.upload import StripeEncoder
+from tests.support import unguarded
 from tests.support.commands import Commands
 from tests.support.daemon import Daemon
 from tests.support.engine import ADMIN, HOUR_SECONDS, NODE, started
@@ -86,7 +86,7 @@ class ClusterCase(NodesCase):
         return load_configuration(daemon.config_path, warn=False).config
 
     async def back_up(self, set_lease=None, verify_every=1):
-        context = StorageContext(**self.parts_of(NODE), metrics=self.metrics)
+        context = unguarded.storage_context(**self.parts_of(NODE), metrics=self.metrics)
         backup = ClusterBackup(context, self.backups, set_lease)
         backup.verify_every = verify_every
         self.generation = await backup.create()
@@ -111,7 +111,9 @@ class BackupTests(ClusterCase):
 
     def collector(self, node):
         parts = {"backend": self.disks[node], "metadata": self.store, "now": self.now, "clock": self.clock}
-        return GarbageQueue(name="localfs", instance_id=node, metrics=self.metrics, stopping=lambda: False, **parts)
+        return GarbageQueue(
+            name="localfs", instance_id=node, metrics=self.metrics, stopping=lambda: False, held_from=None, **parts
+        )
 
     async def test_any_node_may_be_down(self):
         self.patch(cluster, "_PAGE_SIZE", 1)
@@ -134,7 +136,9 @@ class BackupTests(ClusterCase):
         (earlier / MANIFEST).write_bytes(msgspec.json.encode(about))
         (earlier / METADATA).touch()
         for shares in (False, True):
-            backup = ClusterBackup(StorageContext(**self.parts_of(NODE), metrics=self.metrics), self.backups)
+            backup = ClusterBackup(
+                unguarded.storage_context(**self.parts_of(NODE), metrics=self.metrics), self.backups
+            )
             backup.shares_node_backup = shares
             self.generation = await backup.create()
             assert self.saved(good).samefile(tree.path(good.id)) == shares

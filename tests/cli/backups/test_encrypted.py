@@ -25,8 +25,8 @@ from callfs.offline.catalog import is_damaged_inline
 from callfs.offline.generation import CLUSTER, DAMAGE_MARK, MANIFEST, NoBackup, generations, read_manifest
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.written_file import WrittenFile
-from callfs.storage.context import StorageContext
 from tests.cli.backups.test_cluster import ClusterCase
+from tests.support import unguarded
 from tests.support.encryption import KEYS, confirmed_keyring, files_with, flip_bit
 from tests.support.engine import NODE
 
@@ -122,7 +122,7 @@ class EncryptedClusterTests(ClusterCase):
                 await self.set_key(KEYS[0])
 
         self.keys = Keyring(keys, self.folder / "keys")
-        context = StorageContext(**self.parts_of(NODE) | {"keys": self.keys}, metrics=self.metrics)
+        context = unguarded.storage_context(**self.parts_of(NODE) | {"keys": self.keys}, metrics=self.metrics)
         backup = ClusterBackup(context, self.backups, set_lease)
         backup.verify_every = 1000
         self.generation = await backup.create()

@@ -11,13 +11,12 @@ from twisted.internet.defer import fail, succeed
 from callfs.errors import Conflict, PeerUnavailable
 from callfs.jobs.bucket.claim import INTERVAL_SECONDS, Claimant, ClaimWatch, check_second_database
 from callfs.jobs.maintenance.fsck_hold import held_blobs
-from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.purge.early_tiering import EarlyTiering
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature
 from callfs.metadata.records import SetRecord, prefix_range
-from callfs.storage.context import never_rewound
 from callfs.storage.settings import JanitorSettings
+from tests.support import unguarded
 from tests.support.advice import follows_advice
 from tests.support.engine import EngineCase
 
@@ -197,11 +196,10 @@ class ClaimTests(EngineCase):
     async def test_the_bucket_is_neither_swept_nor_cleared_of_uploads_meanwhile(self):
         settings, may_delete = JanitorSettings(instance_id="a"), False
         parts = {"now": self.now, "clock": self.clock, "metrics": self.metrics, "locks": self.locks}
-        janitor = Janitor(
+        janitor = unguarded.janitor(
             metadata=self.store,
             backends={"s3": self.backend},
             settings=settings,
-            is_rewound=never_rewound,
             may_delete_objects=lambda: succeed(may_delete),
             **parts,
         )

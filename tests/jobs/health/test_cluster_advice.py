@@ -7,7 +7,7 @@ The nodes run in one process. They keep history as ``callfs setup`` does, and th
 from types import SimpleNamespace
 
 from callfs.errors import MetadataUnavailable, PeerUnavailable
-from callfs.fs.policies import Policies, PolicyChange
+from callfs.fs.policies import PolicyChange
 from callfs.jobs.health.inspector import Inspector, SelfReport
 from callfs.jobs.health.last_backup import LastBackup
 from callfs.jobs.purge.purge_pause import PurgePause
@@ -19,6 +19,7 @@ from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.storage.topology import NodeReport
 from callfs.storage.finding_codes import Kind
 from callfs.telemetry.metrics import Metrics
+from tests.support import unguarded
 from tests.support.advice import SETUP_HISTORY, follows_advice
 from tests.support.engine import ADMIN, NODE
 from tests.support.nodes import NODES, SECOND, THIRD, NodesCase
@@ -31,7 +32,9 @@ class AdviceCase(NodesCase):
         await super().setUp()
         self.reported = {name: {"machine": name, "backups": []} for name in NODES}
         self.voters = ()
-        await Policies(self.context_of()).change(ADMIN, "/", PolicyChange(history=HistoryPolicy(**SETUP_HISTORY)))
+        await unguarded.policies(self.context_of()).change(
+            ADMIN, "/", PolicyChange(history=HistoryPolicy(**SETUP_HISTORY))
+        )
         await self.write_twice("/docs/file")
         assert (await self.filesystem.history.list(ADMIN, "/docs/file")).items
 

@@ -5,10 +5,8 @@ from __future__ import annotations
 from twisted.internet import reactor, task
 from twisted.internet.defer import Deferred
 
-from callfs.jobs.heartbeat import Heartbeat
-from callfs.jobs.maintenance.janitor import Janitor
-from callfs.storage.context import never_rewound
 from callfs.storage.settings import JanitorSettings
+from tests.support import unguarded
 from tests.support.engine import HOUR_SECONDS, settled
 from tests.support.nodes import NODES, NodesCase
 
@@ -26,13 +24,14 @@ class TestAllJobs(NodesCase):
         self.s3.inner.list_set_aside = self.clock.tracked(listed_later)
         for name in NODES:
             parts = {"metadata": self.store, "now": self.now, "clock": self.clock, "metrics": self.counts[name]}
-            heartbeat = Heartbeat(instance_id=name, root_id=None, api_endpoint="", on_displaced=self.fail, **parts)
-            janitor = Janitor(
+            heartbeat = unguarded.heartbeat(
+                instance_id=name, root_id=None, api_endpoint="", on_displaced=self.fail, **parts
+            )
+            janitor = unguarded.janitor(
                 backends={"localfs": self.disks[name], "s3": self.s3},
                 settings=JanitorSettings(instance_id=name),
                 locks=self.locks,
                 **parts,
-                is_rewound=never_rewound,
             )
             for service in (heartbeat, janitor, self.make_reconciler(name)):
                 self.addCleanup(service.stopService)

@@ -7,13 +7,13 @@ import secrets
 from callfs.backends.interfaces import IBlobBackend
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
 from callfs.jobs.maintenance.fsck_repair import Removed, Repair
-from callfs.jobs.maintenance.orphans import Sweep
 from callfs.metadata.export.copy_store import Import
 from callfs.metadata.export_format import Record, Tally
 from callfs.metadata.storage.layout import index_record
 from callfs.model import BlobPlacement, LocalPlacement, S3Placement
 from callfs.storage.settings import JanitorSettings
 from tests.fs.test_coded_content import CHUNK, CODED, CONTENT, CodedCase
+from tests.support import unguarded
 from tests.support.coded_files import content_of, put_coded
 from tests.support.engine import DAY_SECONDS, NODE
 from tests.support.nodes import NODES, S3, SECOND, THIRD, NodesCase
@@ -85,7 +85,7 @@ class TestCodedFiles(NodesCase):
         """A sweep of each place, again and again for more than a week, takes none of their shards."""
         places = {**self.disks, "": self.s3}
         sweeps = [
-            Sweep(
+            unguarded.sweep(
                 backend=backend,
                 metadata=self.store,
                 settings=JanitorSettings(instance_id=name or NODE),

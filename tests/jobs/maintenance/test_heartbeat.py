@@ -15,6 +15,7 @@ from callfs.metadata.storage.topology import NodeReport
 from callfs.model import Instance
 from callfs.runtime.clock import NodeClock
 from callfs.storage.alarms import Alarms
+from tests.support import unguarded
 from tests.support.advice import follows_advice
 from tests.support.engine import NODE, EngineCase, settled
 
@@ -30,7 +31,7 @@ class TestPresence(EngineCase):
 
     def presence(self, root_id: str = ROOT_ID, **options) -> Heartbeat:
         """The presence of a node with that root folder."""
-        presence = Heartbeat(
+        presence = unguarded.heartbeat(
             metadata=self.store,
             instance_id=NODE,
             root_id=root_id,

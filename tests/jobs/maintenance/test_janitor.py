@@ -9,8 +9,8 @@ from callfs.jobs.maintenance import statistics
 from callfs.jobs.maintenance.garbage import BATCH_SIZE, MAX_RETRY_SECONDS
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
-from callfs.storage.context import never_rewound
 from callfs.storage.settings import JanitorSettings
+from tests.support import unguarded
 from tests.support.engine import ALICE, DAY_SECONDS, NODE, EngineCase, read_all, settled, started
 
 
@@ -22,14 +22,13 @@ class JanitorCase(EngineCase):
 
     def make_janitor(self, **settings: float) -> Janitor:
         """A janitor over the test's ports."""
-        return Janitor(
+        return unguarded.janitor(
             metadata=self.store,
             backends={"localfs": self.backend},
             settings=JanitorSettings(instance_id=NODE, **settings),
             now=self.now,
             clock=self.clock,
             metrics=self.metrics,
-            is_rewound=never_rewound,
         )
 
     def _kicked(self) -> None:
@@ -199,14 +198,13 @@ class TestGarbage(JanitorCase):
     async def test_of_another_node(self) -> None:
         """The garbage of another node's disk isn't this node's."""
         await self.replaced(1)
-        self.janitor = Janitor(
+        self.janitor = unguarded.janitor(
             metadata=self.store,
             backends={"localfs": self.backend},
             settings=JanitorSettings(instance_id="node-2"),
             now=self.now,
             clock=self.clock,
             metrics=self.metrics,
-            is_rewound=never_rewound,
         )
         self.janitor.startService()
         await self.advance(120)

@@ -9,8 +9,8 @@ from twisted.internet.defer import maybeDeferred
 from callfs.errors import MetadataUnavailable, OutcomeUnknown
 from callfs.jobs.maintenance.garbage import BATCH_SIZE
 from callfs.jobs.maintenance.janitor import Janitor
-from callfs.storage.context import never_rewound
 from callfs.storage.settings import JanitorSettings
+from tests.support import unguarded
 from tests.support.engine import ALICE, HOUR_SECONDS, NODE, settled
 from tests.support.nodes import NODES, SECOND, THIRD, NodesCase
 
@@ -50,7 +50,9 @@ class SharedCase(NodesCase):
             "metrics": self.counts[name],
             "locks": self.locks,
         }
-        janitor = Janitor(**{**arguments, **changes}, is_rewound=never_rewound)
+        janitor = unguarded.janitor(
+            **{**arguments, **changes},
+        )
         self.addCleanup(lambda: janitor.stopService())
         return janitor
 

@@ -17,23 +17,20 @@ from callfs.jobs.departures import SILENCE_SECONDS, Departures
 from callfs.jobs.health.inspector import Inspector, SelfReport, StatusWatch
 from callfs.jobs.health.last_backup import LastBackup
 from callfs.jobs.health.stored_backups import read_stored_backups, store_backup
-from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.maintenance import bucket_ranges, orphans, statistics
 from callfs.jobs.maintenance.bucket_ranges import Candidates, range_pages
 from callfs.jobs.maintenance.bucket_sweep import BucketSweep
 from callfs.jobs.maintenance.fsck_hold import hold_record
-from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.maintenance_lease import LEASE_SECONDS, POLL_SECONDS, MaintenanceLease
-from callfs.jobs.purge.early_purge import EarlyPurge
 from callfs.jobs.redundancy.bucket_inventory import BucketInventory
 from callfs.jobs.redundancy.scrub_schedule import ScrubSchedule
 from callfs.jobs.stored_alarms import BUCKET_CONTENT, read_alarm
 from callfs.metadata.commands import RegisterInstance, SetEncryption, WriteRecords
 from callfs.metadata.records import SetRecord
 from callfs.runtime.periodic_job import LeaseState
-from callfs.storage.context import never_rewound
 from callfs.storage.settings import JanitorSettings
 from callfs.telemetry.metrics import Metrics
+from tests.support import unguarded
 from tests.support.engine import DAY_SECONDS, HOUR_SECONDS, NODE, START_AT, started
 from tests.support.nodes import NODES, S3, NodesCase
 from tests.support.waiting import completed
@@ -75,7 +72,7 @@ class ClusterCase(NodesCase):
             settings=self.settings(name), backends=backends, metrics=Metrics(), maintenance=lease
         )
         await self.register(name)
-        janitor = Janitor(
+        janitor = unguarded.janitor(
             metadata=self.store,
             backends=backends,
             settings=JanitorSettings(instance_id=name),
@@ -85,7 +82,6 @@ class ClusterCase(NodesCase):
             locks=self.locks,
             alarms=context.alarms,
             lease=lease,
-            is_rewound=never_rewound,
         )
         jobs = [
             MaintenanceLease(context, lambda: has_bucket),
@@ -247,7 +243,7 @@ class TestLease(ClusterCase):
 class TestWithoutTheLease(ClusterCase):
     async def test_a_pause_of_the_purge_ends(self):
         context = self.context_of(**self.diskless(), metrics=Metrics())
-        purge = EarlyPurge(context, None, None, None)
+        purge = unguarded.early_purge(context, None, None, None)
         purge._store.pause.begin()
         purge.startService()
         self.addCleanup(purge.stopService)
@@ -321,7 +317,7 @@ class TestDepartures(ClusterCase):
 
     async def test_a_returning_node_checks_what_it_has_missed(self):
         returns = []
-        heartbeat = Heartbeat(
+        heartbeat = unguarded.heartbeat(
             metadata=self.store,
             instance_id="pod",
             root_id=None,
@@ -364,8 +360,8 @@ class TestRanges(ClusterCase):
         for _ in range(passes):
             await self.advance(2 * HOUR_SECONDS)
             parts = {"metadata": self.store, "now": self.now, "clock": self.clock, "metrics": self.metrics}
-            await BucketSweep(
-                backend=self.s3, settings=JanitorSettings(instance_id=NODE), stopping=stopping, **parts
+            await unguarded.sweep(
+                BucketSweep, backend=self.s3, settings=JanitorSettings(instance_id=NODE), stopping=stopping, **parts
             ).run()
 
     def record_lookups(self):

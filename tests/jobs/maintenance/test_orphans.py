@@ -29,6 +29,7 @@ from callfs.jobs.maintenance.orphans import (
 from callfs.metadata.commands import Condemn, WriteRecords
 from callfs.metadata.records import SetRecord
 from callfs.storage.settings import JanitorSettings
+from tests.support import unguarded
 from tests.support.advice import follows_advice
 from tests.support.commands import Commands
 from tests.support.engine import ALICE, DAY_SECONDS, HOUR_SECONDS, NODE, START_AT, EngineCase, Feed, started, upload
@@ -60,7 +61,7 @@ class SweepCase(EngineCase):
 
     def make_sweep(self) -> Sweep:
         """A sweep as it is after a start."""
-        return Sweep(
+        return unguarded.sweep(
             backend=self.backend,
             metadata=self.store,
             settings=JanitorSettings(instance_id=NODE),

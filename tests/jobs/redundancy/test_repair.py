@@ -14,11 +14,11 @@ from callfs.metadata.storage.stored import stored_of
 from callfs.model import Inode, LocalPlacement, Shard
 from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.cluster_state import read_cluster
-from callfs.storage.content.executor import Change, change_layout, layout_of
-from callfs.storage.context import StorageContext
+from callfs.storage.content.executor import ROOT, Change, change_layout, layout_of
 from callfs.storage.marks import mark
 from callfs.storage.placement.planner import Planner
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
+from tests.support import unguarded
 from tests.support.engine import ALICE, NODE, settled, started
 from tests.support.nodes import NODES, SECOND, THIRD
 
@@ -97,7 +97,7 @@ class TestRepair(CodedCase):
             wanted = Planner(cluster=cluster, receivers=NODES).plan(layout_of(inode), stored_of(inode).goal)
             return wanted and Change(cluster=cluster, layout=wanted)
 
-        changed = await change_layout(context, await self.file(), plan)
+        changed = await change_layout(context, await self.file(), plan, ROOT)
         return 0 if changed is None else changed.pieces
 
     async def test_nothing_is_to_be_repaired(self) -> None:
@@ -120,7 +120,7 @@ class TestRepair(CodedCase):
         first, second = self.before[:2]
         await self.lose(first, second)
         store = Meanwhile(self.store, lambda: self.repaired(SECOND, first))
-        context = StorageContext(**{**self.parts_of(NODE), "metadata": store}, metrics=self.counts[NODE])  # type: ignore[arg-type]
+        context = unguarded.storage_context(**{**self.parts_of(NODE), "metadata": store}, metrics=self.counts[NODE])  # type: ignore[arg-type]
         found = await scan_shards(context, "", 10, queue=True)  # type: ignore[arg-type]
         assert (found.coded, found.damaged, found.queued, found.lost) == (1, 1, 1, ())
         await self.reconcile()

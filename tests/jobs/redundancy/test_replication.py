@@ -19,7 +19,6 @@ from callfs.errors import (
     PeerUnavailable,
 )
 from callfs.fs.write.spec import ExpectedDigest
-from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.redundancy.backoff import INITIAL_SECONDS
 from callfs.jobs.redundancy.reconciler import INTERVAL_SECONDS, Reconciler
 from callfs.jobs.redundancy.scans import scan_replicas
@@ -28,8 +27,8 @@ from callfs.metadata.rolling_upgrade import LocalNode
 from callfs.metadata.storage.stored import with_stored
 from callfs.runtime.deferreds import MAX_CONCURRENT
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
-from callfs.storage.context import never_rewound
 from callfs.storage.settings import JanitorSettings
+from tests.support import unguarded
 from tests.support.engine import ALICE, NODE, Feed, chunks, settled, started, upload
 from tests.support.nodes import NODES, S3, SECOND, THIRD, NodesCase
 
@@ -333,7 +332,7 @@ class TestBackground(BackgroundCase):
         await self.copied("/f")
         await self.put_at(SECOND, "/f", b"new")
         await self.filesystem.session(ALICE).remove("/f")
-        janitor = Janitor(
+        janitor = unguarded.janitor(
             metadata=self.store,
             backends={"localfs": self.disks[THIRD], "s3": self.s3},
             settings=JanitorSettings(instance_id=THIRD),
@@ -341,7 +340,6 @@ class TestBackground(BackgroundCase):
             clock=self.clock,
             metrics=self.counts[THIRD],
             locks=self.locks,
-            is_rewound=never_rewound,
         )
         self.addCleanup(lambda: janitor.stopService())
         janitor.startService()

@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred, gatherResults
 
 from callfs.errors import BadRequest, PeerUnavailable, PermissionDenied, ServiceUnavailable
 from callfs.fs import policies
-from callfs.fs.policies import Policies, PolicyChange, space_for_new_zone
+from callfs.fs.policies import PolicyChange, space_for_new_zone
 from callfs.jobs.redundancy.monitor import Monitor
 from callfs.jobs.redundancy.safe_stop import check_stop
 from callfs.jobs.redundancy.status import list_files, read_status, take_survey
@@ -18,6 +18,7 @@ from callfs.metadata.storage.policy import StoragePolicy
 from callfs.model import Principal
 from callfs.storage.placement.assessment import FINDINGS, Condition
 from callfs.telemetry.metrics import Metrics
+from tests.support import unguarded
 from tests.support.engine import ALICE, NODE
 from tests.support.nodes import NODES, SECOND, THIRD, NodesCase
 
@@ -127,7 +128,9 @@ class PolicyTests(StatusCase):
     async def estimate(self, **fields):
         after, totals = "", [0, 0, 0]
         while after is not None:
-            _, page = await Policies(self.context).preview(ADMIN, "/", PolicyChange(StoragePolicy(**fields)), after)
+            _, page = await unguarded.policies(self.context).preview(
+                ADMIN, "/", PolicyChange(StoragePolicy(**fields)), after
+            )
             sizes = page.disk_bytes, page.new_disk_bytes, page.new_s3_bytes
             after, totals = page.after, [total + size for total, size in zip(totals, sizes, strict=True)]
         return [total // len(PATHS) for total in totals]
@@ -144,17 +147,17 @@ class PolicyTests(StatusCase):
 
     async def test_only_administrators_preview(self):
         with pytest.raises(PermissionDenied):
-            await Policies(self.context).preview(ALICE, "/files", PolicyChange())
+            await unguarded.policies(self.context).preview(ALICE, "/files", PolicyChange())
 
     async def test_tiering_needs_a_bucket(self):
-        without = Policies(self.context_of(backends={"localfs": self.backend}))
+        without = unguarded.policies(self.context_of(backends={"localfs": self.backend}))
         with pytest.raises(BadRequest, match="bucket"):
             await without.change(ADMIN, "/", PolicyChange(StoragePolicy(s3_after=1)))
 
     async def test_a_rolling_upgrade(self):
         self.store.inner.version = Feature.FORMAT_2
         with pytest.raises(ServiceUnavailable):
-            await Policies(self.context).change(ADMIN, "/", PolicyChange(StoragePolicy(survive=2)))
+            await unguarded.policies(self.context).change(ADMIN, "/", PolicyChange(StoragePolicy(survive=2)))
         assert "rolling upgrade" in (await read_status(self.context)).survey.gaps()[0]
 
     async def test_space_for_a_new_zone(self):

@@ -33,9 +33,9 @@ from callfs.locks.raft.commands import (
 )
 from callfs.locks.raft.service import LEASE_SECONDS, LOCKS, ReplicatedLocks
 from callfs.locks.raft.table import LockChanges, LockTable
-from callfs.metadata.raft.state_machine import MetadataState
 from callfs.telemetry.metrics import Metrics
 from tests.contract.locks import LockServiceContract
+from tests.support import unguarded
 from tests.support.single_log import SingleLog
 
 BEAT_SECONDS = LEASE_SECONDS / 3
@@ -55,7 +55,7 @@ class LogCase(TestCase):
         self.addCleanup(pool.stop)
         self.clock = Clock()
         self.table = LockTable()
-        self.state = MetadataState(
+        self.state = unguarded.metadata_state(
             folder,
             reactor=reactor,  # type: ignore[arg-type]
             pool=pool,

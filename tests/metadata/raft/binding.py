@@ -13,6 +13,7 @@ from callfs.metadata.raft.state_machine import MetadataState
 from callfs.metadata.raft.store import ReplicatedStore
 from callfs.telemetry.metrics import Metrics
 from tests.metadata.ondisk import OnDisk
+from tests.support import unguarded
 from tests.support.commands import Commands
 from tests.support.single_log import SingleLog
 
@@ -30,7 +31,7 @@ class SingleLogBinding(OnDisk):
 
     def state(self, folder: Path, **options: Any) -> MetadataState:
         """A state that isn't open yet."""
-        return MetadataState(
+        return unguarded.metadata_state(
             folder,
             reactor=reactor,  # type: ignore[arg-type]
             pool=self.pool(),

@@ -16,10 +16,10 @@ from twisted.python.threadpool import ThreadPool
 from callfs.locks.raft.service import LOCKS
 from callfs.locks.raft.table import LockTable
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.raft.state_machine import MetadataState
 from callfs.metadata.raft.store import ReplicatedStore
 from callfs.telemetry.metrics import Metrics
 from tests.cluster.nodes import Cluster, Place
+from tests.support import unguarded
 from tests.support.raft import Network
 
 ELECTION_SECONDS = 0.2
@@ -38,7 +38,7 @@ class MetadataPlace(Place):
     def make_state(self) -> Any:
         """The state, in the node's folder."""
         self.table = LockTable()
-        return MetadataState(
+        return unguarded.metadata_state(
             self.folder,
             reactor=reactor,  # type: ignore[arg-type]
             pool=self.pool,

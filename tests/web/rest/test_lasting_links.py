@@ -94,7 +94,7 @@ class TestLifetime(LinkCase):
     async def test_the_links_of_another_node_are_counted_later(self):
         self.patch_value(allowance, "MAX_LASTING_LINKS", 3)
         self.patch_value(allowance, "RECOUNT_LINKS", 2)
-        other = shared.SharedLinks(self.filesystem.context, LinkTokens([b"secret"]))
+        other = shared.SharedLinks(self.filesystem.context, LinkTokens([b"secret"]), lambda name, handler: handler)
         assert (await self.order(max_uses=0)).status == 201
         await other.issue(ALICE, FILE, 2 * DAY)
         assert [(await self.order(max_uses=0)).status for _ in range(2)] == [201, 409]

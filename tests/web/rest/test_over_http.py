@@ -19,6 +19,7 @@ from zope.interface import implementer
 
 from callfs.auth.authenticator import ApiKeys, Authenticator
 from callfs.auth.rate_limit import RateLimiter
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
@@ -32,6 +33,7 @@ from callfs.web.rest.system import HealthResource, MetricsResource, PublicMetric
 from callfs.web.routing import route_table
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.site import CallFSSite
+from tests.support import unguarded
 from tests.support.engine import ALICE, NODE, EngineCase, started
 
 KEY, ADMIN_KEY, SECRET = "alice-key-number-1", "carol-key-number-1", "internal-secret-of-peers"
@@ -107,7 +109,7 @@ class HttpCase(EngineCase):
             MetricsResource(self.counted.render),
         ]
         resources.append(OpenAPIResource(route_table(resources), "http://files.example"))
-        self.base = await self.listen(resources, Authenticator(keys))
+        self.base = await self.listen(resources, unguarded.authenticator(keys))
         self.pool_of_connections = HTTPConnectionPool(reactor)
         self.addCleanup(self.pool_of_connections.closeCachedConnections)
 
@@ -123,6 +125,7 @@ class HttpCase(EngineCase):
             pool=self.pool,
             token_bytes=secrets.token_bytes,
             front_ends=[RestFrontEnd()],
+            memory=TransferMemory(),
         )
         site.ready = True
         port = reactor.listenTCP(0, site, interface="127.0.0.1")
@@ -289,7 +292,7 @@ class TestSystem(HttpCase):
         assert 'callfs_http_requests_total{method="GET",path="/v1/files/{path}",status_code="404"} 1.0' in text
         assert "some/path" not in text
         base = await self.listen(
-            [PublicMetricsResource(self.counted.render)], Authenticator(ApiKeys(b"p" * 32, {}))
+            [PublicMetricsResource(self.counted.render)], unguarded.authenticator(ApiKeys(b"p" * 32, {}))
         )
         answer = await self.ask("GET", "/metrics", key=None, base=base)
         assert (answer.status, b"callfs_http_requests_total" in answer.body) == (200, True)

@@ -8,13 +8,14 @@ from typing import Any
 
 import pytest
 
-from callfs.auth.authenticator import ApiKeys, Authenticator
+from callfs.auth.authenticator import ApiKeys
 from callfs.auth.rate_limit import RateLimiter
 from callfs.errors import CallFSError
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.routing import Access
 from callfs.web.server.http.request_head import RequestHead
 from callfs.web.webdav.front_end import WebdavFrontEnd
+from tests.support import unguarded
 from tests.support.waiting import completed
 
 
@@ -24,7 +25,7 @@ def basic(credentials: str) -> str:
 
 def attempts(*headers: str | None, address="192.0.2.1", secure=True, basic_over_http=False) -> list[str]:
     """Return the user or the error code for each ``Authorization`` header. Two failures are allowed."""
-    authenticator = Authenticator(ApiKeys(b"p" * 32, {"alice": ["key"]}), limit=RateLimiter(2 / 60, 2))
+    authenticator = unguarded.authenticator(ApiKeys(b"p" * 32, {"alice": ["key"]}), limit=RateLimiter(2 / 60, 2))
     results = []
     for header in headers:
         fields = {} if header is None else {"authorization": header}

@@ -64,8 +64,8 @@ def with_new_version(
     principal: Principal,
     live: Sequence[Inode],
     file: Inode,
-    lock: ObjectLock = NO_LOCK,
-    may_replace: bool = True,
+    lock: ObjectLock,
+    may_replace: bool,
 ) -> tuple[Inode, Sequence[Effect]]:
     """
     Return a new or rewritten file with its version ID and object lock, and further effects.

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import Conflict, FileAlreadyExists, FileNotFound, PermissionDenied
 from callfs.grants import ANYONE, without_grant
-from callfs.metadata.buckets.versioning import outlives_replacement
+from callfs.metadata.buckets.versioning import NO_LOCK, outlives_replacement
 from callfs.metadata.commands import Move, Restore, Restored
 from callfs.metadata.decisions.effects import (
     AddInode,
@@ -98,7 +98,13 @@ def restore(command: Restore, facts: Facts) -> Decision:
     revoked: Sequence[Effect] = ()
     if not inode.is_directory:
         new, versioned = with_new_version(
-            facts, command.at, command.principal, lookup.chain, replace(inode, path=destination)
+            facts,
+            command.at,
+            command.principal,
+            lookup.chain,
+            replace(inode, path=destination),
+            NO_LOCK,
+            may_replace=True,
         )
         inode = replace(new, path=inode.path)
     else:

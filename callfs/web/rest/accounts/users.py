@@ -249,7 +249,10 @@ class UserResource:
             body = replace(body, is_restricted=self._accounts.restricts_new_users)
         await self._accounts.sessions.check_confirmed(request.principal)
         new = await self._accounts.add(
-            body.user, lambda user: body.apply(user, self._accounts.display_names.parse), with_key=body.create_key
+            body.user,
+            lambda user: body.apply(user, self._accounts.display_names.parse),
+            with_key=body.create_key,
+            may_reuse=True,
         )
         account = self._describe(body.user, new.user)
         return NewUser(**asdict(account), key=new.token or "", home=new.home, warning=new.warning)

@@ -83,7 +83,7 @@ class Context:
     pool: ThreadPool | None
     token_bytes: TokenBytes
     log: Logger
-    memory: TransferMemory = field(default_factory=TransferMemory)
+    memory: TransferMemory
     ready: bool = False
     starting: Signal = field(default_factory=Signal)
     closing: bool = False

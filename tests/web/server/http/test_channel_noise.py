@@ -17,6 +17,7 @@ from twisted.internet.testing import StringTransport
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.application import Application
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.messages import Request, Response
@@ -77,6 +78,7 @@ class Connection:
             front_ends=FrontEnds((), RestFrontEnd()),
             log=Logger(namespace="test", observer=self.events.append),
             ready=True,
+            memory=TransferMemory(),
         )
         self.channel = Channel(context, self._ended)
         self.transport = Transport()

@@ -13,6 +13,7 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.logger import Logger
 
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.application import Application
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.server.http.context import Context, SiteSettings
@@ -71,6 +72,7 @@ class Site:
             front_ends=FrontEnds((), RestFrontEnd()),
             log=Logger(namespace="test", observer=self.events.append),
             ready=True,
+            memory=TransferMemory(),
         )
 
 

@@ -1,0 +1,226 @@
+"""The last step of building a node: the front ends of its protocols, and their listeners."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from twisted.internet.protocol import Factory
+
+from callfs.auth.authenticator import Authenticator
+from callfs.config.schema import Config
+from callfs.daemon.layers.adapters import Adapters
+from callfs.daemon.layers.auth import Auth
+from callfs.daemon.layers.files import Files
+from callfs.daemon.layers.resources import client_resources, peer_resources
+from callfs.daemon.layers.runtime import Runtime
+from callfs.daemon.listen import alternative_service
+from callfs.daemon.node_jobs import Jobs
+from callfs.daemon.process import CLOCK, random_source, wall_clock
+from callfs.daemon.tls.acme_challenges import ChallengeFrontEnd
+from callfs.daemon.tls.certificates import Certificates
+from callfs.daemon.tls.server_tls import ServerTLS
+from callfs.fs.filesystem import Filesystem
+from callfs.storage.context import StorageContext
+from callfs.web.cors import CorsPolicy
+from callfs.web.front_end import RestFrontEnd
+from callfs.web.internal.enrollment import EnrollmentResource
+from callfs.web.login.front_end import PasswordFrontEnd
+from callfs.web.rest.system import (
+    PublicMetricsResource,
+    ReadinessCheck,
+)
+from callfs.web.server.http.context import SiteSettings
+from callfs.web.server.http.forwarded import TrustedProxies
+from callfs.web.server.http.front_end import FrontEnd, FrontEnds
+from callfs.web.server.site import CallFSSite
+from callfs.web.tokens.front_end import TokenFrontEnd
+from callfs.web.tus.front_end import TusFrontEnd
+from callfs.web.webdav.front_end import WebdavFrontEnd
+from callfs.web.websocket.connection import ConnectionLimits
+from callfs.web.websocket.front_end import WebSocketFrontEnd
+from callfs.web.websocket.transfers import WebSocketTransfers
+
+if TYPE_CHECKING:
+    from callfs.daemon.s3_api import S3Api
+    from callfs.sftp.host_keys import HostKeys
+
+
+@dataclass(frozen=True, kw_only=True)
+class Protocols:
+    """
+    The components that serve clients and other nodes.
+
+    :param site: the site at ``server.listen_addr``. It also holds the connections of the listeners below.
+    :param s3_api: ``None`` unless ``s3.listen_addr`` is set.
+    :param peer_listener: ``None`` unless ``instance_discovery.listen_addr`` is set.
+    :param sftp_listener: ``None`` unless ``sftp.listen_addr`` is set.
+    :param challenge_listener: ``None`` unless ``server.acme_domains`` is set.
+    """
+
+    enrollment: EnrollmentResource
+    transfers: WebSocketTransfers
+    site: CallFSSite
+    metrics_site: CallFSSite
+    s3_api: S3Api | None
+    peer_listener: Factory | None
+    sftp_listener: Factory | None
+    challenge_listener: Factory | None
+
+
+def build_protocols(
+    config: Config,
+    runtime: Runtime,
+    adapters: Adapters,
+    storage: StorageContext,
+    files: Files,
+    jobs: Jobs,
+    auth: Auth,
+    readiness: ReadinessCheck,
+) -> Protocols:
+    """Build the sites with their routes and front ends, and the listeners that the configuration enables."""
+    processes, certificates, filesystem = runtime.processes, adapters.certificates, files.filesystem
+    host_keys = _build_host_keys(config, filesystem)
+    public_keys = None if host_keys is None else host_keys.public_keys
+    render = processes.metrics_renderer(runtime.metrics)
+    enrollment = EnrollmentResource(config, CLOCK.for_credentials)
+    resources = [
+        *client_resources(
+            config, runtime, adapters, storage, filesystem, jobs, auth, readiness, render, public_keys
+        ),
+        *peer_resources(runtime, adapters, storage, files, jobs),
+        enrollment,
+    ]
+    transfers = _build_websocket_transfers(config, runtime, certificates, filesystem, lambda: site.settings)
+    new_site = partial(_build_site, config, runtime, certificates, auth)
+    site: CallFSSite = new_site(
+        [processes.wrap_resource(each) for each in resources],
+        _front_ends(config, auth.authenticator, transfers),
+        certificates.server,
+    )
+
+    s3_api = peer_listener = sftp_listener = challenge_listener = None
+    if config.s3.listen_addr:
+        from callfs.daemon.s3_api import S3Api, in_main_process
+
+        check = in_main_process(readiness, processes)
+        s3_api = S3Api(
+            config, runtime.reactor, filesystem, storage.jobs, auth.authenticator, site, certificates.server, check
+        )
+    if certificates.for_peers is not None:
+        peer_listener = site.add_listener(None, certificates.for_peers)
+    if host_keys is not None:
+        from callfs.daemon.sftp import add_sftp_listener
+
+        sftp_listener = add_sftp_listener(
+            config, filesystem, auth.authenticator, host_keys, site, adapters.disk_space
+        )
+    if certificates.renewal is not None:
+        answer = processes.procedure("acme_challenge", certificates.renewal.answer)
+        challenge_listener = site.add_listener(ChallengeFrontEnd(answer, config.external_url), None)
+    return Protocols(
+        enrollment=enrollment,
+        transfers=transfers,
+        site=site,
+        metrics_site=new_site([PublicMetricsResource(render)], [], None),
+        s3_api=s3_api,
+        peer_listener=peer_listener,
+        sftp_listener=sftp_listener,
+        challenge_listener=challenge_listener,
+    )
+
+
+def _build_host_keys(config: Config, filesystem: Filesystem) -> HostKeys | None:
+    if not config.sftp.listen_addr:
+        return None
+    from callfs.daemon.sftp import build_host_keys
+
+    return build_host_keys(config, filesystem)
+
+
+def _build_websocket_transfers(
+    config: Config,
+    runtime: Runtime,
+    certificates: Certificates,
+    filesystem: Filesystem,
+    settings: Callable[[], SiteSettings],
+) -> WebSocketTransfers:
+    server = config.server
+    return WebSocketTransfers(
+        filesystem,
+        max_upload_bytes=server.max_websocket_upload_bytes,
+        limits=ConnectionLimits(
+            read_timeout_seconds=server.read_timeout, write_timeout_seconds=server.write_timeout
+        ),
+        clock=runtime.reactor,
+        metrics=runtime.metrics,
+        memory=runtime.memory,
+        # WebSockets can stay open indefinitely, so half of the connections are reserved for ordinary requests.
+        max_transfers=lambda: runtime.processes.share_of_limit((settings().max_connections + 1) // 2),
+        transport_security=certificates.transport_security(config),
+        cross_origin=CorsPolicy(server.cors_origins),
+    )
+
+
+def _front_ends(config: Config, authenticator: Authenticator, transfers: WebSocketTransfers) -> list[FrontEnd]:
+    """Return the front ends that take precedence over that of the REST API."""
+    without_tokens = (
+        WebSocketFrontEnd(transfers.upgrade),
+        WebdavFrontEnd(authenticator, config.server.basic_over_http),
+    )
+    front_ends: list[FrontEnd] = [
+        *without_tokens,
+        TusFrontEnd(config.server.max_upload_bytes),
+        PasswordFrontEnd(config.server.basic_over_http),
+    ]
+    tokens = TokenFrontEnd(
+        authenticator,
+        FrontEnds(front_ends, RestFrontEnd()),
+        without_tokens,
+        CLOCK.for_credentials,
+        urlsplit(config.external_url).path,
+    )
+    return [tokens, *front_ends]
+
+
+def _build_site(
+    config: Config,
+    runtime: Runtime,
+    certificates: Certificates,
+    auth: Auth,
+    resources: list[object],
+    front_ends: list[FrontEnd],
+    tls: ServerTLS | None,
+) -> CallFSSite:
+    return CallFSSite(
+        resources,
+        settings=site_settings(config, certificates),
+        authenticate=auth.credentials.authenticate,
+        metrics=runtime.metrics,
+        reactor=runtime.reactor,
+        now=wall_clock,
+        pool=runtime.pools.sendfile,
+        token_bytes=random_source(),
+        front_ends=[*front_ends, RestFrontEnd()],
+        tls=tls,
+        memory=runtime.memory,
+    )
+
+
+def site_settings(config: Config, certificates: Certificates) -> SiteSettings:
+    """Return the timeouts and limits of a site."""
+    server = config.server
+    return SiteSettings(
+        read_timeout_seconds=server.read_timeout,
+        write_timeout_seconds=server.write_timeout,
+        max_connections=config.limits.max_connections,
+        cross_origin=CorsPolicy(server.cors_origins),
+        strict_paths=server.strict_paths,
+        transport_security=certificates.transport_security(config),
+        alternative_service=alternative_service(config),
+        slow_request_seconds=config.log.slow_request,
+        trusted_proxies=TrustedProxies(str(network) for network in server.trusted_proxies),
+    )
