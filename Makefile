@@ -13,7 +13,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run example check test test-core test-system compile-tests test-full test-variant coverage costs select-core servers \
+.PHONY: help run example check test test-core test-system compile-tests test-full test-variant coverage costs next-part servers \
   compile-system-tests lint bandit format types docs screenshot \
   hooks bench simulate simulate-mutants mutants fuzz soak deb test-deb test-image package-tools clean
 
@@ -38,6 +38,8 @@ $(EXAMPLE)/node_modules/.package-lock.json: $(EXAMPLE)/package-lock.json
 WORKERS ?= $(shell expr 2 '*' $$(nproc))
 # SHARD=2/4 runs the second of four parts of the test files.
 PYTEST  := $(BIN)/python -m pytest --dist loadfile $(if $(SHARD),--shard=$(SHARD))
+# PART=2 leaves out the costly files of CI's other parts; see tests/parts.py.
+SYSTEM  := --tier system $(if $(PART),--part=$(PART))
 
 check: $(VENV)/.test-installed ## lint, bandit and types
 	@$(MAKE) --no-print-directory -j2 types lint bandit
@@ -49,12 +51,12 @@ test-core:
 	@$(MAKE) --no-print-directory -j2 types lint compile-tests
 	$(PYTEST) -q -n $(WORKERS)
 
-test-system: $(VENV)/.dev-installed ## the other tests of CI, which also need servers, clients, a browser and root: [SHARD=1/4]
+test-system: $(VENV)/.dev-installed ## the other tests, which also need servers, clients, a browser and root: [PART=1] [SHARD=1/4]
 	@$(MAKE) --no-print-directory -j2 compile-system-tests bandit
 ifeq ($(shell id -u),0)
-	$(PYTEST) -q -n $(WORKERS) --tier system --durations 10
+	$(PYTEST) -q -n $(WORKERS) $(SYSTEM) --durations 10
 else
-	$(PYTEST) -q -n $(WORKERS) --tier system -m 'not root'
+	$(PYTEST) -q -n $(WORKERS) $(SYSTEM) -m 'not root'
 	@echo "The tests that need root were left out. Run them with: sudo make test-system" >&2; exit 1
 endif
 
@@ -68,7 +70,7 @@ compile-system-tests: $(VENV)/.dev-installed servers
 	@$(BIN)/python -m compileall -q callfs tests/support
 	@$(BIN)/twistd --help >/dev/null
 	@$(BIN)/python -c 'import apprise; apprise.Apprise().details()'
-	@output=$$($(PYTEST) --tier system --collect-only -qq 2>&1) || { echo "$$output"; exit 1; }
+	@output=$$($(PYTEST) $(SYSTEM) --collect-only -qq 2>&1) || { echo "$$output"; exit 1; }
 
 OTHER_PYTHONS ?= 3.12 3.13 3.14
 
@@ -87,25 +89,23 @@ test-full: programs $(VENV)/.dev-installed check ## all transports, stores and s
 	done; \
 	[ -z "$$missing" ] || { echo "Not tested: Python$$missing. Install them, or set OTHER_PYTHONS." >&2; exit 1; }
 
-# Other versions of the dependencies, and the bundled Python, get all tests of CI. Another Python gets the core and
-# the libraries' interfaces.
+# Other versions of the dependencies, and the bundled Python, get the core and system tests. Another Python gets the
+# core and the libraries' interfaces.
 test-variant: $(VENV)/.variant-installed servers
 	$(PYTEST) -n $(WORKERS) $(if $(LOWEST)$(NEWEST)$(BUNDLED),-m 'not full',--tier libraries)
 
-costs: compile-system-tests ## record the CPU time of each system test file in tests/costs.json; needs root: [ONLY=path]
-	$(PYTEST) -q -n $(WORKERS) --tier system -p tests.costs $(ONLY)
+costs: compile-system-tests ## record the CPU time of the new and changed test files in tests/costs.json; needs root: [ONLY=path]
+	$(PYTEST) -q -n $(WORKERS) --tier system -p tests.costs $(or $(ONLY),--changed-files)
+
+next-part: $(VENV)/.test-installed ## make CI run the next quarter of the costly system test files
+	@$(BIN)/python -m tests.parts
 
 TIER ?= core
 
 coverage: $(VENV)/.test-installed ## measure branch coverage, daemons included, into build/coverage: TIER=core
 	rm -rf build/coverage
 	$(PYTEST) -q -n $(WORKERS) --tier $(TIER) -p tests.coverage.plugin
-	@$(BIN)/python -m tests.coverage report
-
-PERCENT ?= 20
-
-select-core: ## after "make coverage TIER=unmarked", choose the files of make test: PERCENT=20 of that CPU time
-	$(BIN)/python -m tests.coverage select $(PERCENT)
+	@$(BIN)/python -m tests.coverage
 
 lint: $(VENV)/.test-installed ## ruff
 	$(BIN)/ruff check .
@@ -248,7 +248,7 @@ test-bundle: $(TOOLS)/.installed container-tools ## set up and upgrade that file
 
 BUNDLED_PYTHON := $(abspath $(DEV)/bundled-python)
 
-test-bundled-python: ## run the tests of CI on that file's Python, SQLite and OpenSSL; needs micromamba and root
+test-bundled-python: ## run the core and system tests on that file's Python, SQLite and OpenSSL; needs micromamba and root
 	rm -rf $(BUNDLED_PYTHON)
 	micromamba create --yes --quiet --prefix $(BUNDLED_PYTHON) --override-channels --channel conda-forge \
 	  $$(cut -d ' ' -f 1-3 --output-delimiter = etc/bundle/runtime-$$(uname -m).txt)

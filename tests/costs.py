@@ -2,21 +2,40 @@
 The pytest plugin behind ``make costs``. It records the CPU time of each test file in ``costs.json``.
 
 Each pytest process moves into a control group of its own, which needs root. The group's time includes all daemons,
-servers and browsers, also those that are killed or orphaned. A shared server is charged to the running file.
+servers and browsers, also those that are killed or orphaned. A shared server is charged to the running file. A file
+without system tests costs nothing.
+
+Machines differ in speed by a factor of two or more. Between the tests, each process therefore times a fixed
+computation, and the costs are scaled to the machine on which that takes :data:`_REFERENCE_PROBE_SECONDS`.
 """
 
 import json
 import os
+import statistics
+import time
 from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from tests.parts import NoHistory, files_to_measure
 from tests.tiers import COSTS_PATH, name_of
+
+MAX_TOTAL_SECONDS = 7200
+"""The limit on the sum of the recorded costs, which is 15% above that of version 0.6.0."""
 
 COLLECTION = "(collection)"
 _SHOWN_FILES = 20
+_REFERENCE_PROBE_SECONDS = 0.005
+_PROBE_INTERVAL_SECONDS = 1.0
+
+
+def probe_seconds():
+    """Return the CPU time of a fixed computation."""
+    began = time.thread_time()
+    sum(len(f"{number:x}".upper()) for number in range(20_000))  # too few objects to start the garbage collector
+    return time.thread_time() - began
 
 
 class ControlGroup:
@@ -53,10 +72,16 @@ class Recorder:
         self._group = group
         self._charged_seconds = 0.0
         self._costs = Counter()
+        self._probes = [probe_seconds() for _ in range(5)]
+        self._probed_seconds = 0.0
+        self._summary = []
 
     def _charge(self, name):
         before, self._charged_seconds = self._charged_seconds, self._group.cpu_seconds()
         self._costs[name] += self._charged_seconds - before
+
+    def pytest_itemcollected(self, item):
+        self._costs[name_of(item.path)] += 0.0  # the tier may leave out all of its tests
 
     def pytest_collection_finish(self):
         self._charge(COLLECTION)
@@ -65,32 +90,62 @@ class Recorder:
     def pytest_runtest_protocol(self, item):
         result = yield
         self._charge(name_of(item.path))
+        if time.monotonic() >= self._probed_seconds + _PROBE_INTERVAL_SECONDS:
+            self._probes.append(probe_seconds())
+            self._probed_seconds = time.monotonic()
         return result
-
-    def pytest_sessionfinish(self, session):
-        if hasattr(session.config, "workeroutput"):
-            session.config.workeroutput["costs"] = dict(self._costs)
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node):
-        self._costs.update(getattr(node, "workeroutput", {}).get("costs", {}))
+        output = getattr(node, "workeroutput", {})
+        self._costs.update(output.get("costs", {}))
+        self._probes += output.get("probes", [])
 
-    def pytest_terminal_summary(self, terminalreporter, exitstatus, config):
+    def pytest_sessionfinish(self, session):
+        config = session.config
         if hasattr(config, "workeroutput"):
+            config.workeroutput.update(costs=dict(self._costs), probes=self._probes)
             return
+        if session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+            session.exitstatus = pytest.ExitCode.OK
+        scale = _REFERENCE_PROBE_SECONDS / statistics.median(self._probes)
+        self._summary.append(f"The tests took {self._costs.total():.0f} s of CPU time. The scale is {scale:.2f}.")
         recorded = json.loads(COSTS_PATH.read_text())
-        terminalreporter.section(f"{self._costs.total():.0f} s of CPU time")
         for name, seconds in self._costs.most_common(_SHOWN_FILES):
-            terminalreporter.line(f"{seconds:7.1f} s (recorded: {recorded.get(name, '-'):>5})  {name}")
-        if exitstatus or config.getoption("keyword") or any("::" in each for each in config.args):
-            terminalreporter.line("Nothing was recorded, because the run failed or covered only parts of files.")
+            self._summary.append(f"{scale * seconds:7.1f} s (recorded: {recorded.get(name, '-'):>5})  {name}")
+        is_partial = config.getoption("keyword") or config.getoption("markexpr") or "::" in "".join(config.args)
+        if session.exitstatus or is_partial:
+            self._summary.append("Nothing was recorded, because the run failed or covered only parts of files.")
+            session.exitstatus = session.exitstatus or pytest.ExitCode.USAGE_ERROR
             return
-        recorded |= {name: round(seconds, 1) for name, seconds in self._costs.items()}
+        recorded |= {name: round(scale * seconds, 1) for name, seconds in self._costs.items()}
         existing = {name: seconds for name, seconds in recorded.items() if (COSTS_PATH.parent / name).exists()}
         COSTS_PATH.write_text(json.dumps(existing, indent=1, sort_keys=True) + "\n")
+        total = sum(existing.values())
+        self._summary.append(f"The recorded total is {total:.0f} s, and its limit is {MAX_TOTAL_SECONDS} s.")
+        if total > MAX_TOTAL_SECONDS:
+            self._summary.append("Make other tests cheaper, and record their costs again.")
+            session.exitstatus = pytest.ExitCode.TESTS_FAILED
+
+    def pytest_terminal_summary(self, terminalreporter):
+        terminalreporter.section("costs")
+        for line in self._summary:
+            terminalreporter.line(line)
+
+
+def pytest_addoption(parser):
+    parser.addoption("--changed-files", action="store_true", help="measure the new and changed test files")
 
 
 def pytest_configure(config):
+    if config.getoption("changed_files"):
+        try:
+            names = sorted(files_to_measure())
+        except NoHistory as error:
+            raise pytest.UsageError(str(error)) from None
+        if not names:
+            pytest.exit("no test file is new or has changed", pytest.ExitCode.OK)
+        config.args[:] = [str(COSTS_PATH.parent / name) for name in names]
     try:
         group = ControlGroup()
     except OSError as error:

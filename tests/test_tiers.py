@@ -10,7 +10,6 @@ from itertools import combinations, product
 import pytest
 
 from tests import tiers
-from tests.coverage.selection import Measurement, select
 from tests.support.pairwise import pairwise
 
 SAMPLE = """
@@ -43,9 +42,7 @@ def test_the_listed_files_exist():
 )
 def test_tiers(tmp_path, arguments, expected):
     shutil.copy(tiers.__file__, tmp_path)
-    (tmp_path / "tiers.toml").write_text(
-        'required = []\nlibraries = ["test_library.py"]\nselected = ["test_core.py"]'
-    )
+    (tmp_path / "tiers.toml").write_text('core = ["test_core.py"]\nlibraries = ["test_library.py"]')
     (tmp_path / "costs.json").write_text('{"test_other.py": 9, "test_core.py": 2, "test_removed.py": 99}')
     for name in ("core", "library", "other"):
         (tmp_path / f"test_{name}.py").write_text(SAMPLE)
@@ -60,7 +57,7 @@ def test_tiers(tmp_path, arguments, expected):
 
 @pytest.mark.parametrize("count", [1, 2, 4, 8])
 def test_every_file_is_in_one_shard_and_the_shards_cost_the_same(count):
-    names = sorted(map(tiers.name_of, tiers.LISTS_PATH.parent.rglob("test_*.py")))
+    names = sorted(tiers.all_files())
     costs = json.loads(tiers.COSTS_PATH.read_text())
     shards = tiers.divide(names, costs, count)
     assert sorted(name for shard in shards for name in shard) == names
@@ -82,21 +79,6 @@ def test_a_pairwise_selection_has_every_pair():
     assert len(chosen) <= 15
     for one, other in combinations(range(4), 2):
         assert {(each[one], each[other]) for each in chosen} == {(each[one], each[other]) for each in cases}
-
-
-def test_the_core_gets_the_most_new_branches_per_second():
-    files = {
-        "kept": (2, "ab"),
-        "redundant": (1, "abc"),
-        "cheap": (1, "cde"),
-        "large": (6, "fghi"),
-        "rest": (2, "j"),
-    }
-    measurements = {name: Measurement(seconds, frozenset(branches)) for name, (seconds, branches) in files.items()}
-    assert select(measurements, ["kept"], 100) == ["cheap", "large", "rest"]
-    assert select(measurements, ["kept"], 8) == ["cheap", "rest"]
-    with pytest.raises(ValueError, match="exceed the budget by 1 s"):
-        select(measurements, ["kept"], 1)
 
 
 def test_the_timer_passes_a_failure_on():

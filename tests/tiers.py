@@ -17,6 +17,7 @@ marker ``postgres`` or ``redis`` if it has a parameter with that value. The mark
 :data:`CONDITIONAL` mark a part of a test or class as ``full``.
 
 ``--shard i/n`` divides the files of a tier into ``n`` parts of similar cost, and imports and runs only part ``i``.
+CI runs a rotating selection of the system tier instead; see ``parts.py``.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ CONDITIONAL = (
 
 LISTS_PATH = Path(__file__).with_suffix(".toml")
 LISTS = tomllib.loads(LISTS_PATH.read_text())
-CORE_FILES = frozenset(LISTS["required"] + LISTS["selected"])
+CORE_FILES = frozenset(LISTS["core"])
 
 COSTS_PATH = LISTS_PATH.with_name("costs.json")
 """The CPU seconds of each file in the system tier; see ``costs.py``."""
@@ -100,6 +101,11 @@ def slow_after(count, cases):
 def name_of(path):
     """Return the name of a test file in ``tiers.toml``."""
     return os.path.relpath(path, LISTS_PATH.parent)
+
+
+def all_files():
+    """Return the names of all test files."""
+    return set(map(name_of, LISTS_PATH.parent.rglob("test_*.py")))
 
 
 def _requirement(name):

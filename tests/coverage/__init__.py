@@ -1,1 +1,1 @@
-"""Measures the branch coverage and CPU time of each test file, and selects the core files by them."""
+"""Measures the branch coverage of the tests, daemons included."""

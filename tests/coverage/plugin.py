@@ -1,5 +1,5 @@
 """
-The pytest plugin behind ``make coverage``. It records each test file's coverage and CPU time, daemons included.
+The pytest plugin behind ``make coverage``. It records each test file's coverage, daemons included.
 
 Every process saves its coverage when it exits, in the directory of the pytest worker that started it. After each
 test file, the worker stops its shared daemons and merges that directory into ``RESULTS/FILE/coverage``. A process
@@ -17,12 +17,8 @@ import pytest
 from coverage import Coverage, CoverageData
 from coverage.exceptions import DataError
 
-from tests.support.procfs import cpu_seconds, process_tree
-
 REPOSITORY = Path(__file__).resolve().parents[2]
 RESULTS = REPOSITORY / "build" / "coverage"
-IMPORTS = "imports"
-"""The name of the results of collecting the tests."""
 
 _SETTINGS = str(REPOSITORY / "pyproject.toml")
 _SHUTDOWN_SECONDS = 5
@@ -35,22 +31,15 @@ class Recorder:
         self._pending = RESULTS / "pending" / str(os.getpid())
         self._pending.mkdir(parents=True)
         self._shares = weakref.WeakSet()
-        self._lost_seconds = 0.0
-        """The CPU time of ended worker processes, which the kernel does not add to that of their daemon."""
         os.environ["COVERAGE_SOURCE"] = str(REPOSITORY / "callfs")
         os.environ["COVERAGE_FILE"] = str(self._pending / "coverage")
         self._coverage = Coverage(config_file=_SETTINGS, data_file=None)
         self._coverage.set_option("run:patch", [])
         self._coverage.start()
-        self._started_seconds = self._used_seconds()
-
-    def _used_seconds(self):
-        return cpu_seconds(*process_tree(os.getpid())) + self._lost_seconds
 
     def _save(self, name):
         directory = RESULTS / name
         directory.mkdir(parents=True, exist_ok=True)
-        (directory / "seconds").write_text(f"{self._used_seconds() - self._started_seconds:.2f}\n")
         merged, own = CoverageData(str(directory / "coverage")), self._coverage.get_data()
         merged.add_arcs({file: own.arcs(file) for file in own.measured_files()})
         own.erase()
@@ -59,18 +48,16 @@ class Recorder:
                 merged.update(CoverageData(str(path)))
             path.unlink(missing_ok=True)
         merged.close()
-        self._started_seconds = self._used_seconds()
 
     def pytest_collection_finish(self):
         # These modules import CallFS, which must happen after the measurement has started.
         from tests.acceptance.conftest import DaemonShare
-        from tests.support.daemon import Daemon, callfs
+        from tests.support.daemon import Daemon
 
         close, get_daemon = Daemon.close, DaemonShare.daemon
 
         def close_after_saving(daemon):
             if daemon.running:
-                self._lost_seconds += cpu_seconds(*process_tree(daemon.pid)[1:])
                 daemon.process.send_signal(signal.SIGTERM)
                 with suppress(subprocess.TimeoutExpired):
                     daemon.process.wait(_SHUTDOWN_SECONDS)
@@ -82,8 +69,6 @@ class Recorder:
 
         Daemon.close, DaemonShare.daemon = close_after_saving, remember_share
         os.environ["COVERAGE_PROCESS_START"] = _SETTINGS
-        callfs("--version")  # starts the fork server, whose time belongs to no test file
-        self._save(f"{IMPORTS}/{os.getpid()}")
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_protocol(self, item, nextitem):
