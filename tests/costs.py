@@ -80,8 +80,9 @@ class Recorder:
         before, self._charged_seconds = self._charged_seconds, self._group.cpu_seconds()
         self._costs[name] += self._charged_seconds - before
 
-    def pytest_itemcollected(self, item):
-        self._costs[name_of(item.path)] += 0.0  # the tier may leave out all of its tests
+    def pytest_deselected(self, items):
+        for item in items:
+            self._costs[name_of(item.path)] += 0.0  # the tier may leave out all tests of a file
 
     def pytest_collection_finish(self):
         self._charge(COLLECTION)

@@ -132,9 +132,10 @@ def test_a_changed_file_runs_until_a_part_has_included_the_change(project):
     assert project.run_of_ci() == files_of(2)
 
 
-def test_a_new_file_runs_and_must_be_measured_before_the_next_part(project):
+def test_a_new_or_renamed_file_runs_and_must_be_measured_before_the_next_part(project):
     project.edit("test_new.py")
-    assert project.run_of_ci() == files_of(4) | {"test_new.py"}
+    project.git("mv", f"tests/{min(COSTLY - files_of(4))}", "tests/test_renamed.py")
+    assert project.run_of_ci() == files_of(4) | {"test_new.py", "test_renamed.py"}
     done = project.python("tests.parts")
     assert (done.returncode, "'make costs'" in done.stderr, "test_new.py" in done.stderr) == (1, True, True)
     assert (project.root / ".ci/part").read_text() == "4\n"
