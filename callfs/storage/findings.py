@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -17,9 +17,7 @@ PLANNED = "planned"
 """The variant of a problem that follows from a planned change. It needs no action, but is not resolved either."""
 
 IN_PROGRESS = "in_progress"
-"""The variant of an incomplete assessment that ends without help. Its reason ends with one of these texts."""
-WALKING = "files are still being examined after a policy change, a new node or an upgrade"
-CHECKING = "is still checking its disk, so its content does not count"
+"""The variant of an incomplete assessment that ends without help."""
 
 _SEVERITIES = {
     Verdict.UNAVAILABLE: "critical",
@@ -29,6 +27,17 @@ _SEVERITIES = {
     Verdict.NEEDS_ATTENTION: "warning",
     Verdict.CONTENT_SAFE: "info",
 }
+
+
+class Gap(NamedTuple):
+    """
+    A reason why an assessment of the redundancy may miss problems.
+
+    :param is_in_progress: whether it ends without help.
+    """
+
+    text: str
+    is_in_progress: bool = False
 
 
 class Finding(msgspec.Struct, frozen=True):

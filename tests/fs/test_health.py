@@ -31,7 +31,7 @@ from callfs.model import Instance, Principal
 from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.finding_codes import SUMMARIES, Code, Kind, about
 from callfs.storage.finding_format import EncodedFinding
-from callfs.storage.findings import Finding, Verdict, verdict_of
+from callfs.storage.findings import Finding, Gap, Verdict, verdict_of
 from callfs.storage.placement.assessment import FINDINGS
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
@@ -53,7 +53,7 @@ def test_one_finding_decides_the_verdict(verdict: Verdict) -> None:
 
 def test_missing_knowledge_is_not_safe() -> None:
     assert verdict_of([]) is Verdict.UNKNOWN
-    assert verdict_of([PASSED, *check_gaps({"incomplete": ["an upgrade"]})]) is Verdict.UNKNOWN
+    assert verdict_of([PASSED, *check_gaps([Gap("an upgrade")])]) is Verdict.UNKNOWN
 
 
 def test_every_bad_condition_has_a_finding() -> None:

@@ -17,6 +17,7 @@ from callfs.jobs.health.redundancy import (
     check_topology,
     disk_count,
 )
+from callfs.storage.findings import Gap
 
 ROUTES = "/v1/internal/redundancy"
 
@@ -52,7 +53,7 @@ def file_findings(counts: Mapping[str, int]) -> list[str]:
 
 def gaps(status: Any) -> list[str]:
     """Return a line for each reason why the assessment is incomplete."""
-    return [each.text for each in check_gaps(status)]
+    return [each.text for each in check_gaps(map(Gap, status["incomplete"]))]
 
 
 def all_findings(status: Any) -> list[str]:

@@ -384,7 +384,7 @@ class Inspector:
             seen.reservation = held.value
         found = [*redundancy.explain_files(described), *status.cluster_findings()]
         found = await with_copy_advice(self._context.metadata, found)
-        found += redundancy.check_gaps(described)
+        found += redundancy.check_gaps(status.survey.gaps())
         found += redundancy.check_topology(described) or _check_single_copies(status)
         return [
             *(found or [Finding(Code.OK, redundancy.SUBJECT)]),

@@ -6,7 +6,7 @@ The input is the JSON form from :mod:`callfs.jobs.redundancy.description`, becau
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from callfs.errors import EMPTYING_DESTROYS
 from callfs.runtime.quantities import count_text
 from callfs.storage.finding_codes import Code, Kind, about
-from callfs.storage.findings import CHECKING, IN_PROGRESS, WALKING, Finding, Verdict, limitation, warning
+from callfs.storage.findings import IN_PROGRESS, Finding, Gap, Verdict, limitation, warning
 
 SUBJECT = about(Kind.REDUNDANCY)
 
@@ -133,12 +133,12 @@ def _full_nodes(status: Any) -> list[str]:
     ]
 
 
-def check_gaps(status: Any) -> list[Finding]:
+def check_gaps(gaps: Iterable[Gap]) -> list[Finding]:
     """Return a finding for each reason why the assessment is incomplete."""
     step = "check again when this is resolved; until then, the numbers of files may be too low"
     found = []
-    for reason in status["incomplete"]:
-        text, variant = f"incomplete: {reason}", IN_PROGRESS if reason.endswith((WALKING, CHECKING)) else ""
+    for gap in gaps:
+        text, variant = f"incomplete: {gap.text}", IN_PROGRESS if gap.is_in_progress else ""
         found.append(Finding(Code.ASSESSMENT_INCOMPLETE, SUBJECT, text, step, Verdict.UNKNOWN, variant=variant))
     return found
 

@@ -28,7 +28,7 @@ def describe(status: Status, has_single_copies: bool = False) -> dict[str, Any]:
         "coded_files": {each.value: coded[each] for each in FINDINGS},
         "coded_files_pending": sum(count for each, count in status.counted if each.is_coded and each.is_pending),
         "cluster_findings": [each.text for each in status.cluster_findings()],
-        "incomplete": gaps,
+        "incomplete": [gap.text for gap in gaps],
         "raft": raft,
         "nodes": describe_nodes(cluster),
     }

@@ -50,7 +50,7 @@ def cluster_obstacles(survey: Survey, node: str, writes_need_disks: bool = True)
     cluster, topology = survey.cluster, survey.cluster.topology
     if cluster.nodes.keys() == {node} or topology.zones.keys() == {node}:
         return [f"{node} is the only node{'' if len(cluster.nodes) == 1 else ' with a disk'}"]
-    found = survey.index_gaps()
+    found = [gap.text for gap in survey.index_gaps()]
     if survey.is_bucket_down and any({node, BUCKET} <= group.layout.intact.keys() for group in survey.groups):
         found.append("S3 is unavailable, so its copies cannot stand in for this node's")
     if survey.quorum is not None and survey.quorum.tolerance(cluster, without=(node,)) == UNREADABLE:

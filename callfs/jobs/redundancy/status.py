@@ -63,17 +63,23 @@ class Survey:
         zone_of, layouts = self.cluster.topology.zone_of, (group.layout for group in self.groups)
         return all(each.tolerance(zone_of, nodes) >= 0 for each in layouts if each.tolerance(zone_of) > 0)
 
-    def index_gaps(self) -> list[str]:
+    def index_gaps(self) -> list[findings.Gap]:
         """Return the reasons why the index may not describe all files."""
         if self.is_upgrading:
-            return ["repair and assessment are paused during the rolling upgrade; upgrade the remaining nodes"]
-        absent = [f"{node} has not started since the upgrade or rebuild; start or drain it" for node in self.absent]
-        return absent + [findings.WALKING] * self.is_walking
+            text = "repair and assessment are paused during the rolling upgrade; upgrade the remaining nodes"
+            return [findings.Gap(text)]
+        text = "has not started since the upgrade or rebuild; start or drain it"
+        gaps = [findings.Gap(f"{node} {text}") for node in self.absent]
+        if self.is_walking:
+            text = "files are still being examined after a policy change, a new node or an upgrade"
+            gaps.append(findings.Gap(text, is_in_progress=True))
+        return gaps
 
-    def gaps(self) -> list[str]:
+    def gaps(self) -> list[findings.Gap]:
         """Return the reasons why an assessment may miss problems."""
         unchecked = [node for node in self.cluster.nodes.values() if node.is_up and not node.report.is_checked]
-        checking = [f"{node.id} {findings.CHECKING}" for node in unchecked]
+        text = "is still checking its disk, so its content does not count"
+        checking = [findings.Gap(f"{node.id} {text}", is_in_progress=True) for node in unchecked]
         return self.index_gaps() + checking
 
 

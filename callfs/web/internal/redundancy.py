@@ -82,7 +82,7 @@ class RedundancyResource:
         """List one page of the files that are in some conditions."""
         survey = await take_survey(self._context, skip_suspected=bool(body.after))
         files, after = await list_files(self._context, survey, body.conditions, body.after, body.limit)
-        gaps = survey.gaps()
+        gaps = [gap.text for gap in survey.gaps()]
         if Condition.SINGLE_COPY in body.conditions and survey.cluster.topology.is_single_node:
             gaps.append("a single node does not track its single copies; every file that is not in S3 is one")
         return json_response(request, {"files": files, "after": after, "incomplete": gaps})

@@ -17,7 +17,7 @@ from callfs.jobs.notifications.messages import topic_for
 from callfs.jobs.notifications.rules import is_told
 from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.finding_format import EncodedFinding
-from callfs.storage.findings import Assessment, Finding, warning
+from callfs.storage.findings import Assessment, Finding, Gap, warning
 from tests.jobs.notifications.sample_problems import receipt_after
 
 
@@ -65,7 +65,7 @@ def test_the_cause_of_a_failed_backup_is_news_and_its_wording_is_not(tmp_path):
 
 
 def test_the_commands_wait_for_a_reworded_incomplete_status():
-    gaps = reworded(redundancy.check_gaps({"incomplete": ["an upgrade"]}))
+    gaps = reworded(redundancy.check_gaps([Gap("an upgrade")]))
     reports = iter([Assessment("a", 0, each).as_json() for each in (gaps, [])])
     assert status_report.settled(lambda: next(reports))["findings"] == []
 

@@ -19,7 +19,7 @@ from callfs.jobs.notifications.receipts import Receipt
 from callfs.jobs.notifications.rules import Sightings, plan
 from callfs.metadata.sync_targets import SyncTarget
 from callfs.model import Instance
-from callfs.storage.findings import Finding
+from callfs.storage.findings import Finding, Gap
 
 NOW = 10**15
 
@@ -39,7 +39,7 @@ def sample_problems() -> Iterator[Finding]:
         nodes.append({"instance_id": "c", "state": state, "free_bytes": None})
         yield from redundancy.explain_files({"nodes": nodes, "files": files})
     yield from redundancy.check_capacity({"nodes": nodes[:1], "raft": {"critical_zones": ["z"]}})
-    yield from redundancy.check_gaps({"incomplete": ["an upgrade"]})
+    yield from redundancy.check_gaps([Gap("an upgrade")])
     yield from redundancy.check_quorum("abc", "a", False)
 
     backup = LastBackup(at=NOW, store_id="", scope="cluster", destination="/b/1")

@@ -17,7 +17,7 @@ from callfs.jobs.notifications.notifier import Notifier, startup_problem
 from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.alarms import Alarms
 from callfs.storage.finding_codes import Code, Kind, about
-from callfs.storage.findings import CHECKING, WALKING, Assessment, Finding, Verdict, limitation, warning
+from callfs.storage.findings import Assessment, Finding, Gap, Verdict, limitation, warning
 from callfs.telemetry.metrics import Metrics
 from tests.support.advice import follows_advice
 from tests.support.disk_calls import DiskCalls
@@ -149,7 +149,7 @@ def files(condition, state="up", free_bytes=None):
     return explain_files({"nodes": [node], "files": dict.fromkeys(FILE_PROBLEMS, 0) | {condition: 1}})
 
 
-IN_PROGRESS = [*check_gaps({"incomplete": [WALKING, f"b {CHECKING}"]}), *files("at_risk"), *files("below_target")]
+IN_PROGRESS = [*check_gaps([Gap("any words", is_in_progress=True)]), *files("at_risk"), *files("below_target")]
 
 
 @pytest.mark.parametrize("work", IN_PROGRESS)
@@ -170,7 +170,7 @@ def test_the_work_after_a_planned_change_is_reported_only_if_it_lasts(world, wor
         *files("at_risk", state="down"),
         *files("at_risk", free_bytes=0),
         *files("damaged"),
-        *check_gaps({"incomplete": ["b has not started"]}),
+        *check_gaps([Gap("b has not started")]),
     ],
 )
 def test_such_work_delays_no_other_problem(world, problem):

@@ -111,6 +111,11 @@ def test_health_without_deficient_files(found, is_healthy):
     assert Status(found, ()).is_healthy == is_healthy
 
 
+def test_only_a_disk_check_and_a_walk_end_without_help():
+    assert [gap.is_in_progress for gap in survey(cluster(unchecked="a"), is_walking=True).gaps()] == [True, True]
+    assert [gap.is_in_progress for gap in survey(cluster(), is_upgrading=True).gaps()] == [False]
+
+
 @pytest.mark.parametrize(
     ("found", "obstacle"),
     [

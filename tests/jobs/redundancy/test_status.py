@@ -46,8 +46,9 @@ class PartlyStartedTests(NodesCase):
         await super().heartbeat(NODE)
 
     async def test_a_node_that_has_not_started_since_the_upgrade(self):
-        gap, _walk = (await read_status(self.context_of())).survey.gaps()
-        assert gap.startswith(f"{SECOND} has not started since the upgrade")
+        gap, walk = (await read_status(self.context_of())).survey.gaps()
+        assert gap.text.startswith(f"{SECOND} has not started since the upgrade")
+        assert (gap.is_in_progress, walk.is_in_progress) == (False, True)
 
 
 class StatusTests(StatusCase):
@@ -158,7 +159,7 @@ class PolicyTests(StatusCase):
         self.store.inner.version = Feature.FORMAT_2
         with pytest.raises(ServiceUnavailable):
             await unguarded.policies(self.context).change(ADMIN, "/", PolicyChange(StoragePolicy(survive=2)))
-        assert "rolling upgrade" in (await read_status(self.context)).survey.gaps()[0]
+        assert "rolling upgrade" in (await read_status(self.context)).survey.gaps()[0].text
 
     async def test_space_for_a_new_zone(self):
         assert await space_for_new_zone(self.context, "node-4", "node-4") == 0
