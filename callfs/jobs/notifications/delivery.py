@@ -13,10 +13,12 @@ from callfs.config.secret import Secret
 from callfs.jobs.notifications.messages import Message, trial_message
 
 HEARTBEAT_SETTING = "notifications.heartbeat_url"
-PROCESS = "the sending process"
-"""The start of each error that says nothing about a URL."""
 TIMEOUT_SECONDS = 15.0
 _STARTUP_SECONDS = 30.0
+
+
+class SenderFailed(Exception):
+    """A failure of the sending process, which says nothing about any URL."""
 
 
 class Attempt(msgspec.Struct, frozen=True):
@@ -55,6 +57,22 @@ def deliver(messages: Sequence[tuple[Secret, Message | None]], heartbeat_url: Se
     count = len(messages) + (heartbeat_url is not None)
     if not count:
         return []
+    try:
+        return _run_sender(messages, heartbeat_url)
+    except SenderFailed as error:
+        return [str(error)] * count
+
+
+def parse_urls(urls: Sequence[Secret]) -> list[str]:
+    """
+    Return the error of each URL, or an empty string. No receiver is contacted.
+
+    :raises SenderFailed: the URLs could not be parsed.
+    """
+    return _run_sender([(url, None) for url in urls], None)
+
+
+def _run_sender(messages: Sequence[tuple[Secret, Message | None]], heartbeat_url: Secret | None) -> list[str]:
     request = {
         "messages": [(url.reveal(), message) for url, message in messages],
         "heartbeat_url": heartbeat_url and heartbeat_url.reveal(),
@@ -70,9 +88,9 @@ def deliver(messages: Sequence[tuple[Secret, Message | None]], heartbeat_url: Se
         )
         return msgspec.json.decode(child.stdout, type=list[str])
     except OSError as error:
-        return [f"{PROCESS} cannot start: {error.strerror}"] * count
+        raise SenderFailed(f"the sending process cannot start: {error.strerror}") from None
     except (subprocess.TimeoutExpired, msgspec.MsgspecError):
-        return [f"{PROCESS} gave no result"] * count
+        raise SenderFailed("the sending process gave no result") from None
 
 
 def check_urls(urls: Sequence[Secret]) -> list[str]:

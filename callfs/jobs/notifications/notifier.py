@@ -240,10 +240,11 @@ class Notifier(Service):
     async def _check_urls(self) -> None:
         """Parse new URLs, so that a mistake shows before a message depends on them."""
         if urls := [url for url in self._settings.urls if url not in self._url_errors]:
-            errors = await self._network.run(delivery.deliver, [(url, None) for url in urls])
-            for url, error in zip(urls, errors, strict=True):
-                if not error.startswith(delivery.PROCESS):
-                    self._url_errors[url] = error
+            try:
+                errors = await self._network.run(delivery.parse_urls, urls)
+            except delivery.SenderFailed:
+                return  # the next round tries again
+            self._url_errors.update(zip(urls, errors, strict=True))
 
     async def _exchange(self) -> list[SenderState]:
         """Adopt the newer receipts of the peers, and return the states of all nodes that respond."""

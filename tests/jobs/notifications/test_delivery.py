@@ -69,6 +69,16 @@ def test_each_receiver_fails_alone_and_without_its_secret():
     assert refusing.heartbeats[0]["Authorization"] == f"Basic {base64.b64encode(b'me:a@b').decode()}"
 
 
+def test_the_sending_process_cannot_start(monkeypatch, tmp_path):
+    monkeypatch.setattr(delivery.sys, "executable", str(tmp_path / "missing"))
+    url = Secret("unknown://x")
+    with pytest.raises(delivery.SenderFailed):
+        delivery.parse_urls([url])
+    assert (
+        delivery.deliver([(url, None)] * 2) == ["the sending process cannot start: No such file or directory"] * 2
+    )
+
+
 @pytest.mark.parametrize("text", ["a://x?to=1,2,b://y", "a://x?to=1,2\nb://y\n", '["a://x?to=1,2", "b://y"]'])
 def test_a_comma_inside_a_url(tmp_path, text):
     config = load(Daemon(tmp_path).config_path, {"CALLFS_NOTIFICATIONS__URLS": text}, tmp_path).config

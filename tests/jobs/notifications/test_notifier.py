@@ -120,6 +120,7 @@ def world(tmp_path, monkeypatch):
     for name in ("LOGS_DIRECTORY", "RUNTIME_DIRECTORY"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(delivery, "deliver", world.deliver)
+    monkeypatch.setattr(delivery, "parse_urls", lambda urls: [""] * len(urls))
     monkeypatch.setattr(without_daemon, "deliver", world.deliver)
     return world
 
@@ -428,7 +429,7 @@ def test_the_alarm_of_a_restarted_peer_awaits_its_check(world):
 @pytest.mark.parametrize("cure", ["reload", "test", "message"])
 def test_a_rejected_url_can_recover(world, monkeypatch, cure):
     with monkeypatch.context() as patch:
-        patch.setattr(delivery, "deliver", lambda *_: ["no template"])
+        patch.setattr(delivery, "parse_urls", lambda _: ["no template"])
         node = world.start()
         world.after(60)
     assert node.findings()
@@ -440,6 +441,19 @@ def test_a_rejected_url_can_recover(world, monkeypatch, cure):
         world.after(60, FULL)
     world.after(60)
     assert node.findings() == []
+
+
+def test_a_failed_sending_process_says_nothing_about_a_url(world, monkeypatch):
+    def fail(_urls):
+        raise delivery.SenderFailed("any words")
+
+    monkeypatch.setattr(delivery, "parse_urls", fail)
+    node = world.start()
+    world.after(60)
+    assert node.findings() == []
+    monkeypatch.setattr(delivery, "parse_urls", lambda _: ["the sending process does not know this scheme"])
+    world.after(60)
+    assert node.findings()
 
 
 def test_a_much_later_failed_start_is_not_flapping(world):
