@@ -80,7 +80,9 @@ def subjects_of(principal: Principal) -> list[str]:
 def check_subject(subject: str) -> None:
     """Raise :class:`BadRequest` unless a subject has a valid form."""
     if _SUBJECT.fullmatch(subject) is None:
-        raise BadRequest(f"{subject[:80]!r} is not a valid subject; use user:NAME, group:NAME or anyone")
+        raise BadRequest(
+            f"{subject[:80]!r} is not a valid subject; use user:NAME, group:NAME or anyone", unknown_subject=True
+        )
 
 
 def parse_level(text: str) -> Level:

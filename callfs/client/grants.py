@@ -107,6 +107,8 @@ class Access:
         private unless its destination has explicit sharing.
     :ivar public_below: the descendants that have their own grant to ``anyone``. They are looked up with the links.
     :ivar signing_keys: the keys whose tokens can reach the path. They are looked up with the links too.
+    :ivar has_access_as_other: whether ``user`` needs no grant because the path is not private and they are not
+        restricted. It is false for the owner and for administrators.
     """
 
     path: str
@@ -125,6 +127,7 @@ class Access:
     copy_intent: str | None = None
     public_below: tuple[str, ...] = ()
     signing_keys: tuple[AccessKey, ...] = ()
+    has_access_as_other: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -188,6 +191,13 @@ def _private(item: Mapping[str, str]) -> PrivateEntry:
     return PrivateEntry(path=item["path"], owner=item["owner"])
 
 
+def _has_access_as_other(response: Mapping[str, Any]) -> bool:
+    if "has_access_as_other" in response:
+        return bool(response["has_access_as_other"])
+    # Versions up to 0.6.0 say this only in a text, which can no longer change.
+    return any(reason.startswith("other users") for reason in response["reasons"])
+
+
 def _parse(response: Mapping[str, Any]) -> Access:
     grants = (
         Grant(
@@ -218,4 +228,5 @@ def _parse(response: Mapping[str, Any]) -> Access:
             AccessKey(id=each["id"], user=each["user"], level=each["level"])
             for each in response.get("signing_keys", ())
         ),
+        has_access_as_other=_has_access_as_other(response),
     )

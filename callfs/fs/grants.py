@@ -77,6 +77,7 @@ class Explanation:
     Everything that determines the access to a path.
 
     :param user: the user that ``level`` and ``reasons`` are about.
+    :param has_access_as_other: whether the user has the access of other users, which needs no grant.
     :param owner_level: the level that ownership gives to the inode's owner.
     :param others_level: the level of unrestricted users who own nothing on the path and have no grant.
     :param closed: the closed inodes along the path, root first.
@@ -88,6 +89,7 @@ class Explanation:
     user: str
     level: Level
     reasons: Sequence[str]
+    has_access_as_other: bool
     owner_level: Level
     others_level: Level
     grants: Sequence[Grant]
@@ -192,9 +194,12 @@ class Grants:
     async def _check_exists(self, subject: str) -> None:
         users, name = self._context.users, subject.partition(":")[2]
         if subject.startswith(USER) and not await users.has_user(name):
-            raise BadRequest(f"there is no user {name!r}; for a group, write group:NAME")
+            raise BadRequest(f"there is no user {name!r}; for a group, write group:NAME", unknown_subject=True)
         if subject.startswith(GROUP) and not await users.has_group(name):
-            raise BadRequest(f"there is no group {name!r}; an administrator can create it with 'callfs group add'")
+            raise BadRequest(
+                f"there is no group {name!r}; an administrator can create it with 'callfs group add'",
+                unknown_subject=True,
+            )
 
     async def set_others_may_create(self, principal: Principal, path: str, value: bool | None) -> None:
         """Set a directory's ``others_may_create``, or inherit it if ``value`` is ``None``."""
@@ -250,6 +255,7 @@ class Grants:
             user=principal.user,
             level=access.level_at(inode.path),
             reasons=reasons,
+            has_access_as_other=_has_access_as_other(principal, chain),
             owner_level=Level.NONE if owner is None else _by_ownership(owner, chain),
             others_level=_by_ownership(Principal(""), chain),
             grants=[*grants, *published],
@@ -322,6 +328,12 @@ def _overlap(prefix: str, other: str) -> bool:
 def _by_ownership(principal: Principal, chain: Sequence[Inode]) -> Level:
     access = Access.along(principal, chain)
     return access.by_ownership if len(access.chain) == len(chain) else Level.NONE
+
+
+def _has_access_as_other(principal: Principal, chain: Sequence[Inode]) -> bool:
+    if principal.is_admin or principal.is_limited_admin or chain[-1].owner == principal.user:
+        return False
+    return bool(_by_ownership(principal, chain))
 
 
 def blocker_of(subject: str, directory: Inode, closed: Sequence[Inode]) -> Inode | None:

@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 
 from tests.acceptance.s3_api.test_public_reads import document, statement
 from tests.support.accessibility import assert_accessible
-from tests.support.browser import PHONE, button, dialog, entry, select, sign_in, window
+from tests.support.browser import PHONE, button, dialog, entry, reword_next_response, select, sign_in, window
 from tests.support.s3_api import RawS3, s3_client, s3_settings
 from tests.support.waiting import eventually
 
@@ -38,6 +38,7 @@ def test_grants(page, browser, daemon, alice, bob, admin, home):
 
     picker = page.get_by_label("Add a person or group")
     picker.fill("nobody-at-all")
+    reword_next_response(page, "**/v1/grants/**", "PATCH")
     page.keyboard.press("Enter")
     expect(dialog(page).get_by_role("alert")).to_have_text("There is no user named nobody-at-all.")
     picker.fill("bo")

@@ -153,3 +153,17 @@ def wait_for(page, condition):
         assert time.monotonic() < deadline, "the condition did not become true"
         page.wait_for_timeout(20)
     return result
+
+
+def reword_next_response(page, pattern, method="POST"):
+    """Replace the message of the server's next error for some requests."""
+
+    def reword(route):
+        if route.request.method != method:
+            route.fallback()
+            return
+        response = route.fetch()
+        route.fulfill(response=response, json=response.json() | {"message": "other words"})
+        page.unroute(pattern, reword)
+
+    page.route(pattern, reword)

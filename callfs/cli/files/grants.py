@@ -182,8 +182,9 @@ def _remaining_access(client: Client, server: str, after: Access, subject: str) 
             found = client.access(after.path, user=name, links=False)
             if found.level == "none":
                 return None
-            is_open = any(reason.startswith("other users") for reason in found.reasons)
-            why = "; ".join(found.reasons) + (f", and {name} is not restricted{advice}" if is_open else "")
+            why = "; ".join(found.reasons)
+            if found.has_access_as_other:
+                why += f", and {name} is not restricted{advice}"
             return f"{name} still has {found.level} on {after.path}: {why}"
     elif subject == _ANYONE and after.others_level != "none":
         return f"unrestricted users can still read {after.path}, because it is not private{advice}"
@@ -256,7 +257,7 @@ def access(path: str | None, user: str | None, as_json: bool) -> None:
             for each in fields["grants"]:
                 if each["source"] == "grant" and not each["is_suspended"]:
                     del each["source"], each["allows"], each["description"], each["is_suspended"]
-            del fields["copy_is_private"], fields["copy_intent"]
+            del fields["copy_is_private"], fields["copy_intent"], fields["has_access_as_other"]
             for name in ("public_below", "signing_keys"):
                 if not fields[name]:
                     del fields[name]

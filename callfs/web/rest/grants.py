@@ -104,6 +104,8 @@ class Access(Struct, omit_defaults=True):
 
     :param user: the user that level and reasons are about.
     :param reasons: the rules that raise or limit the level.
+    :param has_access_as_other: whether the user needs no grant because the path is not private and they are not
+        restricted. It is false for the owner and for administrators.
     :param owner_level: the level that ownership gives to the owner.
     :param others_level: the level of unrestricted users without a grant.
     :param links: the working links of all users that lead to the path, or null with links=false.
@@ -121,6 +123,7 @@ class Access(Struct, omit_defaults=True):
     user: str
     level: _AnyLevel
     reasons: Sequence[str]
+    has_access_as_other: bool
     owner_level: _AnyLevel
     others_level: _AnyLevel
     private: list[_Private]
@@ -251,6 +254,7 @@ def _describe(found: Explanation, copy_is_private: bool | None = None) -> Access
         user=found.user,
         level=found.level.label,
         reasons=found.reasons,
+        has_access_as_other=found.has_access_as_other,
         owner_level=found.owner_level.label,
         others_level=found.others_level.label,
         private=[_private(inode) for inode in found.closed],

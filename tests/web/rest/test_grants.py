@@ -54,6 +54,16 @@ class TestGrants(GrantCase):
         shared = (await self.send("GET", "/v1/shared", principal=RITA)).json()["items"]
         assert [(each["path"], each["level"]) for each in shared] == [("/a", "write"), ("/a/b/c", "read")]
 
+    async def test_who_has_the_access_of_other_users(self):
+        await self.put("/a/file")
+        await self.grant("/a", TEAM, "read")
+        for principal in (BOB, ALICE, RITA, ADMIN):
+            found = (await self.send("GET", "/v1/grants/a", principal=principal)).json()
+            assert found["has_access_as_other"] is (principal is BOB)
+        await self.grant("/a", "user:bob", "read")
+        await self.chmod("/a", "0700")
+        assert (await self.send("GET", "/v1/grants/a", principal=BOB)).json()["has_access_as_other"] is False
+
     async def test_grants_that_do_not_concern_the_caller_are_hidden(self):
         await self.put("/a/b/file")
         await self.grant("/a", "user:bob", "read")
@@ -83,6 +93,7 @@ class TestGrants(GrantCase):
         ):
             answer = await self.grant(path, subject, level, ADMIN)
             assert (answer.status, text in answer.json()["message"]) == (status, True), answer.body
+            assert answer.json().get("unknown_subject", False) is (subject not in ("user:bob", "anyone"))
         assert (await self.send("GET", "/v1/grants/a")).json()["grants"] == []
 
     async def test_only_managers_learn_which_names_exist(self):

@@ -93,7 +93,7 @@ export function GrantForm({ path, mayManage, onChanged, suggestions, children, l
     const advice = isDisplayName ? " Choose the person from the suggestions, or enter their user name." : "";
     // The server's advice is for the command line.
     await grant(`${kind}:${name}`, level, values).catch((error) => {
-      throw error.status === 400 && /^there is no|not a valid subject/.test(error.message) ? new Error(`There is no ${kind} named ${name}.${advice}`) : error;
+      throw error.details?.unknown_subject ? new Error(`There is no ${kind} named ${name}.${advice}`) : error;
     });
     setSubject({ name: "" });
     onChanged();
