@@ -330,16 +330,15 @@ EMPTYING_DESTROYS = "which destroys the deleted files and old versions there for
 
 
 class HistoryProtected(InsufficientStorage):
-    """Only a purge of protected history would make room. Clients see it as its base class."""
-
-    CAUSE = "recently deleted and overwritten files are protected"
+    """Only a purge of protected history would make room. Clients see its base class, with a detail."""
 
     @classmethod
     def of(cls, full: str) -> HistoryProtected:
         """Return the error for a full disk or store."""
         return cls(
-            f"{full} is full, and {cls.CAUSE}; ask an administrator to add space, or restore what you need and "
-            f"then run 'callfs trash empty PATH', {EMPTYING_DESTROYS}"
+            f"{full} is full, and recently deleted and overwritten files are protected; ask an administrator to "
+            f"add space, or restore what you need and then run 'callfs trash empty PATH', {EMPTYING_DESTROYS}",
+            history_protected=True,
         )
 
 

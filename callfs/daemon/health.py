@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, FirstError
 
 from callfs import __version__
 from callfs.backends.peer.client import PeerClient, Recipient
-from callfs.backends.peer.responses import error_text, read_small
+from callfs.backends.peer.responses import parse_error, read_small
 from callfs.config.loader import LoadedConfig
 from callfs.config.schema import Config
 from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
@@ -251,11 +251,11 @@ class NodeReports:
             response = await self._client.request(to, "GET", url, {})
             body = await read_small(response, self._context.clock, timeout_seconds)
             if response.code == 401:
-                raise SecretRejected(f"it responded with status 401 {error_text(body)}".rstrip())
+                raise SecretRejected(f"it responded with status 401 {parse_error(body).text}".rstrip())
             if response.code == 404:
                 raise PeerUnavailable("it runs an older version, which cannot report its health")
             if response.code != 200:
-                raise PeerUnavailable(f"it responded with status {response.code} {error_text(body)}".rstrip())
+                raise PeerUnavailable(f"it responded with status {response.code} {parse_error(body).text}".rstrip())
             return msgspec.json.decode(body, type=kind)
         except RequestFailed as error:
             raise PeerUnavailable(f"it cannot be reached: {error.text}") from error

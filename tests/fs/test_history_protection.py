@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 from twisted.internet import reactor
-from twisted.internet.defer import fail, succeed
+from twisted.internet.defer import fail, maybeDeferred, succeed
 
 from callfs.errors import HistoryProtected, InsufficientStorage, QuotaExceeded, ServiceUnavailable
 from callfs.fs.history_protection import announce_period, protected_period
@@ -15,6 +15,8 @@ from callfs.jobs.purge import candidates, trace_purge
 from callfs.jobs.purge.space_requests import Resource, SpaceRequests
 from callfs.jobs.purge.store_purge import StoreSpace
 from callfs.metadata.commands import WriteRecords
+from callfs.metadata.decisions.tree.write_locks import check_limits
+from callfs.metadata.raft.codec import decode_outcome, encode_error
 from callfs.runtime.recovering import recovering
 from callfs.runtime.unadmitted import AdmissionRequired, Unadmitted
 from callfs.storage.context import QuotaSettings
@@ -97,6 +99,19 @@ class TestSpace(PurgeCase):
         apply = requests.retrying(lambda _: fail(InsufficientStorage("full")))
         for count, attempt in enumerate((apply, recovering(apply))):
             await self.refused(InsufficientStorage, attempt(WriteRecords(at=0, lock="accounts", writes=())))
+            assert len(asked) == count
+
+    async def test_too_many_locks_are_no_reason_to_purge(self):
+        with pytest.raises(InsufficientStorage) as reworded:
+            check_limits([], is_full=True)
+        reworded.value.message = "other words"
+        of_0_6_0 = InsufficientStorage("there are too many locks; release some, or wait until they expire")
+        asked, command = [], SimpleNamespace(needs_space=False, principal=DAVE)
+        requests = SpaceRequests(lambda data: asked.append(data) or succeed(b"refused"), reactor, 60)
+        for error, count in ((reworded.value, 0), (of_0_6_0, 0), (InsufficientStorage("full"), 1)):
+            outcome = encode_error(error)
+            apply = requests.retrying(lambda each, outcome=outcome: maybeDeferred(decode_outcome, each, outcome))
+            await self.refused(InsufficientStorage, apply(command))
             assert len(asked) == count
 
     async def measure_store(self):

@@ -16,7 +16,7 @@ from callfs.backends.interfaces import BlobDamaged, BlobMissing
 from callfs.backends.peer.circuit_breaker import BreakerState, CircuitBreaker
 from callfs.backends.peer.client import PeerClient, Recipient
 from callfs.backends.peer.metrics import PeerMetrics
-from callfs.backends.peer.responses import discard_body, error_text, header, read_small
+from callfs.backends.peer.responses import ErrorBody, discard_body, header, parse_error, read_small
 from callfs.errors import ContentLost, HistoryProtected, InsufficientStorage, PayloadTooLarge, PeerUnavailable
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.request_body import RequestBody
@@ -146,7 +146,7 @@ class PeerSession:
         await self._check_identity(response)
         if response.code in _SUCCESS_STATUSES:
             return response
-        raise self._error_for_status(response.code, path, await self._error_text(response))
+        raise self._error_for_status(response.code, path, await self._read_error(response))
 
     async def forward(
         self, method: str, path: str, headers: Mapping[str, str], body: RequestBody | None
@@ -188,9 +188,9 @@ class PeerSession:
         )
         found = response.headers.get(INSTANCE_HEADER.lower())
         if response.status == 401 or found != self.instance_id:
-            raise self._identity_error(response.status, found, error_text(response.body))
+            raise self._identity_error(response.status, found, parse_error(response.body).text)
         if response.status not in _SUCCESS_STATUSES:
-            raise self._error_for_status(response.status, path, error_text(response.body))
+            raise self._error_for_status(response.status, path, parse_error(response.body))
         return response
 
     async def probe(self) -> bool:
@@ -304,7 +304,7 @@ class PeerSession:
             self.discard_body(response)
             raise self._identity_error(response.code, found, "")
         if found is None:
-            raise self._identity_error(response.code, found, await self._error_text(response))
+            raise self._identity_error(response.code, found, (await self._read_error(response)).text)
 
     def _identity_error(self, status: int, found: str | None, text: str) -> PeerUnavailable:
         """Return the error for a response that rejects the secret or does not name the intended node."""
@@ -327,12 +327,12 @@ class PeerSession:
             return self.report_bad_response(f"status {status} {text}".rstrip(), LogLevel.warn)
         return self.report_bad_response(f"status {status} without a node ID header {text}".rstrip())
 
-    async def _error_text(self, response: IResponse) -> str:
+    async def _read_error(self, response: IResponse) -> ErrorBody:
         try:
             body = await read_small(response, self.context.clock, self.context.timeout_seconds)
         except BodyFailed:
-            return ""
-        return error_text(body)
+            return ErrorBody()
+        return parse_error(body)
 
     def _misconfigured(self, reason: str, event: str, text: str, **fields: str) -> PeerUnavailable:
         self.context.metrics.peer_failure(self.instance_id, reason)
@@ -340,10 +340,10 @@ class PeerSession:
         self._warn_rate_limited(LogLevel.critical, event, text, **fields)
         return PeerUnavailable(f"node {self.instance_id} can't be reached")
 
-    def _error_for_status(self, status: int, path: str, text: str) -> Exception:
+    def _error_for_status(self, status: int, path: str, error: ErrorBody) -> Exception:
         if status in (404, 416):  # the blob is missing or too short
             return BlobMissing(path.rpartition("/")[2])
-        if text.startswith(f"{ContentLost.code}:"):
+        if error.code == ContentLost.code:
             return BlobDamaged(f"the copy on node {self.instance_id} is damaged")
         if status == 409:
             return BlobExists(path.rpartition("/")[2])
@@ -351,10 +351,10 @@ class PeerSession:
             return PayloadTooLarge(f"The content exceeds the maximum file size on node {self.instance_id}.")
         if status == 507:
             self.context.metrics.peer_failure(self.instance_id, "storage")
-            if HistoryProtected.CAUSE in text:
+            if error.is_history_protected:
                 return HistoryProtected.of(f"the disk of node {self.instance_id}")
             return InsufficientStorage(f"the disk of node {self.instance_id} is full or not writable")
-        return self.report_bad_response(f"status {status} {text}")
+        return self.report_bad_response(f"status {status} {error.text}")
 
     def _warn_rate_limited(self, level: Any, event: str, text: str, **fields: str) -> None:
         """Log a message, unless the same event was logged for this node recently."""

@@ -14,9 +14,23 @@ from callfs.runtime.http.response_body import BodyFailed, ResponseBody
 _MAX_BODY_BYTES = 64 * 1024
 
 
-class _ErrorBody(msgspec.Struct):
+class ErrorBody(msgspec.Struct, frozen=True):
+    """The fields of a CallFS error response. They are empty if the body is not one."""
+
     code: str = ""
     message: str = ""
+    history_protected: bool = False
+
+    @property
+    def text(self) -> str:
+        """The code and the message, for a log."""
+        return f"{self.code}: {self.message}"[:300] if self.code or self.message else ""
+
+    @property
+    def is_history_protected(self) -> bool:
+        """Whether the error is :class:`~callfs.errors.HistoryProtected`."""
+        # Version 0.6.0 says this only in its message, which can no longer change.
+        return self.history_protected or "recently deleted and overwritten files are protected" in self.message
 
 
 def read_small(
@@ -54,10 +68,9 @@ def header(response: IResponse, name: str) -> str | None:
     return values[-1].decode("latin-1") if values else None
 
 
-def error_text(body: bytes) -> str:
-    """Return the code and message of a CallFS error response, or an empty string if the body is not one."""
+def parse_error(body: bytes) -> ErrorBody:
+    """Parse the body of an error response, which may come from a proxy or another program."""
     try:
-        error = msgspec.json.decode(body, type=_ErrorBody)
+        return msgspec.json.decode(body, type=ErrorBody)
     except msgspec.MsgspecError:
-        return ""
-    return f"{error.code}: {error.message}"[:300]
+        return ErrorBody()

@@ -40,7 +40,7 @@ from callfs.metadata.commands import (
     WriteRecords,
 )
 from callfs.metadata.decisions.history.unfinished import KeepUnfinished
-from callfs.metadata.decisions.tree.write_locks import TOO_MANY_LOCKS
+from callfs.metadata.decisions.tree.write_locks import is_too_many_locks
 from callfs.metadata.quotas import Shortfall
 from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
 from callfs.runtime.ipc import Procedure
@@ -187,7 +187,7 @@ class SpaceRequests:
 
         def failed(failure: Failure, command: Command[R], reclaims: bool) -> Deferred[R]:
             error = failure.value
-            if not isinstance(error, InsufficientStorage) or error.message == TOO_MANY_LOCKS or _is_upkeep(command):
+            if not isinstance(error, InsufficientStorage) or is_too_many_locks(error) or _is_upkeep(command):
                 return fail(failure)
             if isinstance(command, KeepUnfinished):  # it must not displace other history
                 return fail(failure)

@@ -12,11 +12,12 @@ from callfs.backends.encrypted.backend import encrypted_backend
 from callfs.backends.interfaces import IMPOSSIBLE_SIZE, BlobMissing
 from callfs.backends.peer import small_blobs
 from callfs.backends.whole_blobs import store_in_steps
-from callfs.errors import InsufficientStorage, PeerUnavailable
+from callfs.errors import HistoryProtected, InsufficientStorage, PeerUnavailable
 from callfs.ids import with_key_number
 from callfs.runtime.http.short_requests import MAX_RESPONSE_BYTES
 from callfs.runtime.threads import SynchronousRunner
 from callfs.runtime.written_file import current_file, set_written_path
+from callfs.web.errors import error_response
 from callfs.web.server.http import channel
 from tests.backends.peer.support import THERE, Holder, Observed, ScriptedPeer, make_peers
 from tests.backends.support import make_local, new_folder
@@ -216,6 +217,16 @@ class StoreTests(TestCase):
     async def test_a_full_disk(self):
         blobs = await self.scripted(lambda connection: connection.answer("507 Insufficient Storage"))
         await self.assertFailure(blobs.store(new_id(), b"data"), InsufficientStorage)
+
+    async def test_a_disk_that_is_full_of_protected_history(self):
+        reworded = HistoryProtected.of("the disk")
+        reworded.message = "other words"
+        of_0_6_0 = InsufficientStorage("the disk is full, and recently deleted and overwritten files are protected")
+        for error, is_protected in ((reworded, True), (of_0_6_0, True), (InsufficientStorage("full"), False)):
+            body = error_response(error).body
+            blobs = await self.scripted(lambda peer, body=body: peer.answer("507 Insufficient Storage", body=body))
+            found = await self.assertFailure(blobs.store(new_id(), b"data"), InsufficientStorage)
+            assert isinstance(found, HistoryProtected) == is_protected
 
     async def test_cancellation_and_timeout(self):
         blobs = await self.scripted(lambda _: None, timeout_seconds=0.5)

@@ -25,7 +25,6 @@ from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entr
 from callfs.model import Inode, Level, Preconditions, Principal
 from callfs.permissions import Access, check_scope, owns
 
-TOO_MANY_LOCKS = "there are too many locks; release some, or wait until they expire"
 MAX_LOCKS_PER_USER = 100
 MAX_LOCK_CHARACTERS_PER_USER = 64 * 1024
 """The maximum total length of the paths and owners of one user's locks."""
@@ -79,7 +78,15 @@ def check_limits(own: Sequence[WriteLock], is_full: bool = False) -> None:
     """Reject a new lock if one user's locks, including the new one, exceed the limits."""
     characters = sum(len(lock.path) + len(lock.owner) for lock in own)
     if is_full or len(own) > MAX_LOCKS_PER_USER or characters > MAX_LOCK_CHARACTERS_PER_USER:
-        raise InsufficientStorage(TOO_MANY_LOCKS)
+        raise InsufficientStorage(
+            "there are too many locks; release some, or wait until they expire", too_many_locks=True
+        )
+
+
+def is_too_many_locks(error: InsufficientStorage) -> bool:
+    """Return whether an error comes from :func:`check_limits` instead of a full store."""
+    # A Raft leader of a version up to 0.6.0 says this only in its message, which can no longer change.
+    return "too_many_locks" in error.details or error.message.startswith("there are too many locks;")
 
 
 def refresh_lock(command: RefreshLock, facts: Facts) -> Decision:
