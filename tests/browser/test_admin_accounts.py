@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.test_admin_health import assert_accessible_at_both_widths, row, tab
-from tests.support.browser import button, dialog, sign_in
+from tests.support.browser import button, dialog, reword_next_response, sign_in
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
@@ -55,6 +55,7 @@ def test_adding_editing_and_removing_a_user(blank, node, api):
         button(dialog(blank), "Add").click()
         expect(dialog(blank).get_by_role("alert")).to_contain_text("Maximum size: enter a value such as")
     dialog(blank).get_by_label("Maximum size").fill("1.5 gib")
+    reword_next_response(blank, "**/v1/users")
     button(dialog(blank), "Add").click()
     expect(dialog(blank).get_by_role("alert")).to_contain_text("User alice already exists")
     assert_accessible_at_both_widths(blank)

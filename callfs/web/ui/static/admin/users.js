@@ -93,8 +93,8 @@ async function addAccount(onAdded) {
     const is_restricted = values.is_restricted && !is_admin;
     const display_name = values.display_name.trim() || undefined;
     const { key, home, warning } = await withConfirmation(() => call("POST", "users", { user, display_name, is_admin, is_restricted, quota, create_key: method === "key" })).catch((error) => {
-      // The server's advice is for the command line.
-      throw error.message.startsWith(`user ${user} already exists`) ? new Error(`User ${user} already exists. Choose another name.`) : error;
+      // Only the name can conflict in this request. The server's advice is for the command line.
+      throw error.code === "CONFLICT" ? new Error(`User ${user} already exists. Choose another name.`) : error;
     });
     // The user exists now, so the form cannot be submitted again. Each further step reports its own failure.
     const problems = warning && !home ? [warning] : [];

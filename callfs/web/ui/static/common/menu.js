@@ -72,9 +72,9 @@ export const MenuButton = ({ title, actions, ...attributes }) => html`
   <${Tool} aria-haspopup="menu" onClick=${({ currentTarget }) => showMenu(title, actions, below(currentTarget))} ...${attributes} />
 `;
 
-/** The buttons for actions. With `visible`, a list of labels, the others are in a menu. */
+/** The buttons for actions. With `visible`, a list of IDs, the others are in a menu. */
 export function Tools({ title, actions, visible }) {
-  const rest = actions.filter(({ label }) => visible && !visible.includes(label));
+  const rest = actions.filter(({ id }) => visible && !visible.includes(id));
   const hidden = rest.length > 1 ? rest : [];
   const tool = (action) => html`
     <${Tool}

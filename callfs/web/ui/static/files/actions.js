@@ -12,12 +12,12 @@ import * as operations from "./operations.js";
 import { layout, rememberPosition } from "./preferences.js";
 import { undoChanges } from "./rollback.js";
 
-/** The entries that wait for a destination, as `{verb, entries, user}`, or null. */
+/** The entries that wait for a destination, as `{isMove, entries, user}`, or null. */
 export const pending = new Store(null);
 
-/** Turn `{label: [icon, run, options]}` into a list of actions, without the labels whose value is false. */
+/** Turn `{id: [label, icon, run, options]}` into a list of actions, without the IDs whose value is false. */
 const listed = (actions) =>
-  Object.entries(actions).flatMap(([label, action]) => (action ? [{ label, icon: action[0], run: action[1], ...action[2] }] : []));
+  Object.entries(actions).flatMap(([id, action]) => (action ? [{ id, label: action[0], icon: action[1], run: action[2], ...action[3] }] : []));
 
 function showInFolder({ path }) {
   rememberPosition({ key: keyOf({ folder: parentOf(path) }) }, { path, reveals: true });
@@ -29,21 +29,21 @@ export function entryActions(entries, { listing, me, deselect, details }) {
   const all = (action) => entries.length > 0 && entries.every((entry) => may(action, entry));
   const single = entries.length === 1 && entries[0];
   const isWholeFolder = listing.isFolder && !listing.isLoading && entries.length === listing.total;
-  const choose = (verb) => {
-    pending.set({ verb, entries: operations.outermost(entries), user: me.user });
+  const choose = (isMove) => {
+    pending.set({ isMove, entries: operations.outermost(entries), user: me.user });
     deselect();
   };
   const remove = async () => (await operations.remove(operations.outermost(entries))) && deselect();
   return listed({
-    Download: all("read") && ["download", () => operations.download(entries, isWholeFolder)],
-    Share: single && all("read") && ["people", () => share(single)],
-    Rename: single && all("delete") && ["edit", async () => (await operations.rename(single)) && deselect()],
-    Move: all("delete") && ["move", () => choose("Move")],
-    Copy: all("read") && me.level !== "read" && ["copy", () => choose("Copy")],
-    Delete: all("delete") && ["trash", remove, { isDanger: true }],
-    "Undo changes": single && isFolder(single) && all("write") && ["undo", () => undoChanges(single.path)],
-    "Show in folder": single && !listing.isFolder && ["folder", () => showInFolder(single)],
-    Details: single && ["info", () => details.toggle(single), { isPressed: details.isShown }],
+    download: all("read") && ["Download", "download", () => operations.download(entries, isWholeFolder)],
+    share: single && all("read") && ["Share", "people", () => share(single)],
+    rename: single && all("delete") && ["Rename", "edit", async () => (await operations.rename(single)) && deselect()],
+    move: all("delete") && ["Move", "move", () => choose(true)],
+    copy: all("read") && me.level !== "read" && ["Copy", "copy", () => choose(false)],
+    delete: all("delete") && ["Delete", "trash", remove, { isDanger: true }],
+    undo: single && isFolder(single) && all("write") && ["Undo changes", "undo", () => undoChanges(single.path)],
+    showInFolder: single && !listing.isFolder && ["Show in folder", "folder", () => showInFolder(single)],
+    details: single && ["Details", "info", () => details.toggle(single), { isPressed: details.isShown }],
   });
 }
 
@@ -56,13 +56,13 @@ export function folderActions({ listing: { folder, directory }, me, details }) {
     if (path) await edit(path);
   }
   return listed({
-    "Upload files": canCreate && ["upload", pickFiles, { isMain: true }],
-    "Upload a folder": canCreate && ["uploadFolder", pickFolder],
-    "New folder": canCreate && ["newFolder", () => operations.newFolder(folder)],
-    "New text file": canCreate && ["write", "manage"].includes(me.level) && ["newFile", newFile],
-    Share: may("read", directory) && ["people", () => share({ ...directory, name: nameOf(folder) })],
-    "Undo changes": may("write", directory) && ["undo", () => undoChanges(folder)],
-    [isGrid ? "List view" : "Grid view"]: [isGrid ? "list" : "grid", () => layout.set(isGrid ? "list" : "grid")],
-    Details: directory && ["info", () => details.toggle(), { isPressed: details.isShown }],
+    uploadFiles: canCreate && ["Upload files", "upload", pickFiles, { isMain: true }],
+    uploadFolder: canCreate && ["Upload a folder", "uploadFolder", pickFolder],
+    newFolder: canCreate && ["New folder", "newFolder", () => operations.newFolder(folder)],
+    newFile: canCreate && ["write", "manage"].includes(me.level) && ["New text file", "newFile", newFile],
+    share: may("read", directory) && ["Share", "people", () => share({ ...directory, name: nameOf(folder) })],
+    undo: may("write", directory) && ["Undo changes", "undo", () => undoChanges(folder)],
+    layout: [isGrid ? "List view" : "Grid view", isGrid ? "list" : "grid", () => layout.set(isGrid ? "list" : "grid")],
+    details: directory && ["Details", "info", () => details.toggle(), { isPressed: details.isShown }],
   });
 }

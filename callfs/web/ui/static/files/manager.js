@@ -24,8 +24,8 @@ import { Viewer } from "./viewer.js";
 
 const NOTHING = new Map();
 // The actions that keep their own button on a narrow screen.
-const NARROW_ENTRY_ACTIONS = ["Download", "Share", "Delete"];
-const NARROW_FOLDER_ACTIONS = ["Upload files", "New folder", "Share", "Grid view", "List view"];
+const NARROW_ENTRY_ACTIONS = ["download", "share", "delete"];
+const NARROW_FOLDER_ACTIONS = ["uploadFiles", "newFolder", "share", "layout"];
 const MAX_CARDS = 6;
 
 const focusList = () => document.getElementById("list")?.focus();
@@ -52,11 +52,12 @@ function useSelection(listing) {
   return [selection, (entries) => setState({ listing, chosen: entries })];
 }
 
-function DestinationBar({ verb, entries, listing }) {
+function DestinationBar({ isMove, entries, listing }) {
+  const verb = isMove ? "Move" : "Copy";
   function finish() {
     pending.set(null);
     focusList();
-    (verb === "Move" ? move : copy)(entries, listing.folder).catch(notifyError);
+    (isMove ? move : copy)(entries, listing.folder).catch(notifyError);
   }
   return html`
     <div class="bar chosen" role="toolbar" aria-label=${verb}>
@@ -142,12 +143,12 @@ export function FileManager({ me, places, page, folder, query }) {
     if (entries.length) showMenu(operations.labelOf(entries), entryActions(entries, ofMenu), at);
     else showMenu(title, folderActions(ofMenu), at);
   }
-  const shortcut = (label) => (entries) => perform(entryActions(entries, context).find((action) => action.label === label));
+  const shortcut = (id) => (entries) => perform(entryActions(entries, context).find((action) => action.id === id));
   const shortcuts = {
     "/": () => document.getElementById("search").focus(),
     Backspace: () => steps.length > 1 && navigate(steps.at(-2).href),
-    F2: shortcut("Rename"),
-    Delete: shortcut("Delete"),
+    F2: shortcut("rename"),
+    Delete: shortcut("delete"),
   };
   const isEmpty = !listing.count && !listing.isLoading && !listing.error;
   const detailed = selected.length === 1 ? selected[0] : listing.directory;
