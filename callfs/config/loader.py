@@ -81,9 +81,9 @@ def load(
             # If nothing was configured at all, the other problems only say that everything is missing.
             problems = [_no_file_problem(cwd, system_file), *(problems if given else ())]
         raise ConfigurationError(dict.fromkeys(problems))
-    config, sources = with_implied(config, sources)
+    config, implied = with_implied(config, sources)
+    sources |= implied
     inputs += _required_files(config).values()
-    implied = [key for key, source in sources.items() if source.startswith("implied by ")]
     warnings = (*environment.warnings, *rule_warnings(config, implied))
     budget = divide(config, usable_cores(), usable_memory())
     doubts = (*_doubts({**(in_file or {}), **environment.values}), *budget_doubts(config, budget, memory_limit()))

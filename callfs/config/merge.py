@@ -76,9 +76,9 @@ def with_implied(config: Config, sources: Mapping[str, str]) -> tuple[Config, So
     """
     Fill in the values that other settings imply, so that the displayed configuration matches the behavior.
 
-    :return: the configuration, and the sources extended with the setting that implied each such value.
+    :return: the configuration, and the source of each such value, which is the setting that implied it.
     """
-    found = dict(sources)
+    found: Sources = {}
     if config.raft_metadata and not config.raft.enabled:
         config = replace(config, raft=replace(config.raft, enabled=True))
         found["raft.enabled"] = "implied by metadata_store.type"
