@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from callfs.backends.crc_hasher import hasher_for
+from callfs.encryption.files import FileDamaged, digest_name, open_blob_file
 from callfs.encryption.files import ReadAt as ReadAt
-from callfs.encryption.files import digest_name, open_blob_file
 from callfs.encryption.inline import from_stored
 from callfs.encryption.keys import Keyring
 from callfs.ids import key_number, with_key_number
@@ -28,7 +28,23 @@ _READ_BYTES = 1 << 20
 
 
 class ContentUnreadable(OSError):
-    """No intact content was found. The message names what was tried."""
+    """
+    No intact content was found. The message names what was tried.
+
+    :ivar read_errno: the system's error number if a read has failed, so that the content may still be intact.
+    """
+
+    def __init__(self, message: str, read_errno: int | None = None) -> None:
+        super().__init__(message)
+        self.read_errno = read_errno
+
+
+class _Problem(NamedTuple):
+    """The reason why a place did not provide a copy or shard."""
+
+    place: str
+    reason: str
+    read_errno: int | None = None
 
 
 class RemoteBlobs(Protocol):
@@ -103,19 +119,21 @@ class ContentReader:
         """
         content = file.inode.blob
         assert content is not None
-        problems: list[str] = []
+        problems: list[_Problem] = []
         for place, produce in self._candidates(content, file.content, problems):
             try:
                 with closing(_verified(produce, content)) as chunks:
                     consume(chunks)
             except ContentUnreadable as error:
-                problems.append(f"{place}: {error}")
+                problems.append(_Problem(place, str(error), error.read_errno))
             else:
                 return partial(_verified, produce, content)
-        raise ContentUnreadable(f"cannot read the content ({'; '.join(dict.fromkeys(problems))}){self._hint}")
+        tried = "; ".join(dict.fromkeys(f"{each.place}: {each.reason}" for each in problems))
+        read_errno = next((each.read_errno for each in problems if each.read_errno), None)
+        raise ContentUnreadable(f"cannot read the content ({tried}){self._hint}", read_errno)
 
     def _candidates(
-        self, content: BlobRef, inline_data: bytes, problems: list[str]
+        self, content: BlobRef, inline_data: bytes, problems: list[_Problem]
     ) -> Iterator[tuple[str, Callable[[], Chunks]]]:
         if isinstance(content.placement, InlinePlacement):
             yield "in the metadata", partial(self._read_inline, content.id, inline_data)
@@ -137,7 +155,7 @@ class ContentReader:
             for _, piece in self._pieces(content, problems):
                 yield piece.place, partial(_read_copy, piece, content.size)
 
-    def _pieces(self, content: BlobRef, problems: list[str]) -> Iterator[tuple[int, _Piece]]:
+    def _pieces(self, content: BlobRef, problems: list[_Problem]) -> Iterator[tuple[int, _Piece]]:
         """Yield each piece with its position in ``stored_blobs``, local ones first. Add absent ones to problems."""
         blobs, found = content.stored_blobs(), set()
         for number, blob in enumerate(blobs):
@@ -150,12 +168,12 @@ class ContentReader:
             if self._services is not None and self._services.reaches(blob.placement):
                 yield number, _Piece(place, partial(self._services.open_blob, blob))
             elif number not in found and isinstance(blob.placement, LocalPlacement):
-                problems.append(
-                    f"{place}: blob {blob.id} is in none of the given directories, so add a data directory or "
-                    "backup of that node with --data-dir"
-                )
+                advice = "so add a data directory or backup of that node with --data-dir"
+                problems.append(_Problem(place, f"blob {blob.id} is in none of the given directories, {advice}"))
             elif number not in found:
-                problems.append(f"{place}: not searched, so select a configuration that has the bucket with -c")
+                problems.append(
+                    _Problem(place, "not searched, so select a configuration that has the bucket with -c")
+                )
 
     def _read_inline(self, blob_id: str, stored: bytes) -> Chunks:
         if (number := key_number(blob_id)) and number not in self._keys.confirmed:
@@ -186,7 +204,7 @@ class ContentReader:
         content: BlobRef,
         checksums: bytes,
         find: Callable[[], Iterator[tuple[int, _Piece]]],
-        problems: list[str],
+        problems: list[_Problem],
     ) -> Chunks:
         """Decode each stripe from the first chunks that match their checksums, if any. Shards are opened lazily."""
         layout = content.placement
@@ -201,7 +219,7 @@ class ContentReader:
                 try:
                     opened.append((content.shards[number].index, piece.place, stack.enter_context(piece.open())))
                 except OSError as error:
-                    problems.append(f"{piece.place}: {_reason(error)}")
+                    problems.append(_Problem(piece.place, _reason(error), _read_errno(error)))
                 else:
                     yield opened[-1]
 
@@ -218,7 +236,7 @@ class ContentReader:
                         if len(chunk) != length or (checksums and not expected.is_intact(chunk, stripe, index)):
                             raise OSError("damaged")
                     except OSError as error:
-                        if (problem := f"{place}: {_reason(error)}") not in problems:
+                        if (problem := _Problem(place, _reason(error), _read_errno(error))) not in problems:
                             problems.append(problem)
                         # Its other chunks may still be needed, but it is tried last from now on.
                         opened.remove(shard)
@@ -268,7 +286,7 @@ def _verified(produce: Callable[[], Chunks], content: BlobRef) -> Chunks:
                 hasher.update(chunk)
                 yield chunk
     except OSError as error:
-        raise ContentUnreadable(_reason(error)) from error
+        raise ContentUnreadable(_reason(error), _read_errno(error)) from error
     if hasher.digest() != content.sha256:
         raise ContentUnreadable("damaged")
 
@@ -288,6 +306,10 @@ def _may_exist(path: str) -> bool:
     except OSError as error:
         return not isinstance(error, FileNotFoundError)
     return True
+
+
+def _read_errno(error: OSError) -> int | None:
+    return None if isinstance(error, FileNotFoundError | FileDamaged) else error.errno
 
 
 def _reason(error: OSError) -> str:

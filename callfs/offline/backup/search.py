@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
@@ -16,9 +15,6 @@ from callfs.offline.catalog import Inventory
 from callfs.offline.content import Chunks, ContentReader, ContentUnreadable
 from callfs.offline.generation import CLUSTER, MANIFEST, NoBackup, generations, read_manifest
 from callfs.offline.keys import confirm_backup
-
-_READ_ERRORS = [os.strerror(number) for number in errno.errorcode if number != errno.ENOENT]
-"""The system's messages for a failed read, which says nothing about the content."""
 
 
 class Found(NamedTuple):
@@ -63,7 +59,8 @@ class BackupSearch:
                     try:
                         read = reader.read(file.record, lambda chunks: deque(chunks, 0))
                     except ContentUnreadable as error:
-                        if cause := next((each for each in _READ_ERRORS if f": {each}" in str(error)), None):
+                        if error.read_errno is not None:
+                            cause = os.strerror(error.read_errno)
                             self.gaps.append(f"the backup of {file.path} cannot be read: {cause}")
                         if blob.placement != INLINE:
                             tried.add(blob.ids())

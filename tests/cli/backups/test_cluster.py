@@ -1,11 +1,13 @@
 """Cluster backups of nodes that run in this process, and the blobs that they restore."""
 
+import errno
 import hashlib
 import io
 import os
 import secrets
 import shutil
 from contextlib import redirect_stdout
+from unittest.mock import Mock
 
 import msgspec
 from twisted.internet.defer import maybeDeferred, succeed
@@ -15,6 +17,8 @@ from callfs.backends.localfs.labels import read_label
 from callfs.cli.fsck.command import Disk, Options, Storage, check_all
 from callfs.cli.options import load_configuration
 from callfs.cli.store_job import TERMINAL
+from callfs.encryption.files import FileDamaged
+from callfs.encryption.keys import Keyring
 from callfs.ids import new_blob_id
 from callfs.jobs.backup_lease import BACKUP_LEASES, LEASE_SECONDS, renew_lease
 from callfs.jobs.maintenance.fsck import ConsistencyCheck, Finding
@@ -23,8 +27,10 @@ from callfs.jobs.maintenance.garbage import GarbageQueue
 from callfs.metadata.commands import MarkDamaged
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Shard
+from callfs.offline import content as offline_content
 from callfs.offline.backup import cluster
 from callfs.offline.backup.cluster import ClusterBackup
+from callfs.offline.backup.search import BackupSearch
 from callfs.offline.backup.verify import verify_backups
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import MANIFEST, METADATA, About, name_for
@@ -114,6 +120,19 @@ class BackupTests(ClusterCase):
         return GarbageQueue(
             name="localfs", instance_id=node, metrics=self.metrics, stopping=lambda: False, held_from=None, **parts
         )
+
+    async def test_only_a_failed_read_leaves_a_gap_in_a_search(self):
+        await self.back_up()
+        failed = [f"the backup of {path} cannot be read: Input/output error" for path in ("/coded", "/replicated")]
+        for error, gaps in (
+            (OSError(errno.EIO, "other words"), failed),
+            (FileNotFoundError(errno.ENOENT, "other words"), []),
+            (FileDamaged(), []),
+        ):
+            self.patch(offline_content, "open_blob_file", Mock(side_effect=error))
+            search = BackupSearch([self.backups], Keyring())
+            assert list(search.find([self.replicated.sha256, self.coded.sha256])) == []
+            assert sorted(search.gaps) == gaps
 
     async def test_any_node_may_be_down(self):
         self.patch(cluster, "_PAGE_SIZE", 1)
