@@ -122,6 +122,8 @@ class BucketReport:
         """The key of one object for each property that objects have."""
         self._unchecked: dict[str, str] = {}
         """The reason for each check that failed."""
+        self._may_have_versions = False
+        self._has_object_acls = False
         self._acls_left: int | None = None
         """The number of object ACLs still to read, or ``None`` if there is no reason to read more."""
 
@@ -142,12 +144,15 @@ class BucketReport:
     def read_settings(self) -> None:
         """Check the settings of the bucket."""
         for name, (method, is_set) in _SETTINGS.items():
-            response = self.ask(f"the bucket's {name}", method) or {}
+            answer = self.ask(f"the bucket's {name}", method)
+            response = answer or {}
             if "<ListBucketResult" in response.get("Policy", ""):
                 self.has_subresources = False
             if is_set(response):
                 self._settings.append(name)
-            if name == "ACL" and response.get("Grants") and server_name(response) != "minio":
+            if method == "get_bucket_versioning":
+                self._may_have_versions = answer is None or bool(is_set(response))
+            if method == "get_bucket_acl" and response.get("Grants") and server_name(response) != "minio":
                 self._acls_left = MAX_CHECKED_ACLS
         if self._acls_left and self._ignores_acls():
             self._acls_left = None
@@ -162,7 +167,7 @@ class BucketReport:
         for name, is_set in _OF_OBJECTS.items():
             if is_set(response):
                 self._examples.setdefault(name, key)
-        if (left := self._acls_left) is None or "ACLs" in self._examples:
+        if (left := self._acls_left) is None or self._has_object_acls:
             return
         if left <= 0:
             self._unchecked.setdefault("the ACLs of further objects", f"the first {MAX_CHECKED_ACLS} are private")
@@ -171,12 +176,12 @@ class BucketReport:
         if not (acl := self.ask("the ACLs of objects", "get_object_acl", Key=key)):
             self._acls_left = None
         elif _has_grants(acl):
+            self._has_object_acls = True
             self._examples.setdefault("ACLs", key)
 
     def notes(self, prefix: str, is_selected: Callable[[str], bool]) -> Iterator[str]:
         """Yield the report. It counts the old versions of the selected keys that start with a prefix."""
-        may_have_versions = "versioning" in self._settings or "the bucket's versioning" in self._unchecked
-        if may_have_versions and (history := self._count_history(prefix, is_selected)):
+        if self._may_have_versions and (history := self._count_history(prefix, is_selected)):
             yield f"not imported: {history}"
         if self._settings:
             yield f"not imported: the bucket's {', '.join(self._settings)}"
@@ -189,6 +194,7 @@ class BucketReport:
 
     def _count_history(self, prefix: str, is_selected: Callable[[str], bool]) -> str:
         versions = markers = 0
+        is_complete = True
         position: dict[str, str] = {}
         while page := self.ask("old versions", "list_object_versions", Prefix=prefix, **position):
             versions += sum(
@@ -202,8 +208,9 @@ class BucketReport:
             }
             if following in ({}, position):
                 self._unchecked["old versions"] = "incomplete listing"
+                is_complete = False
                 break
             position = following
         counts = ((versions, "old version"), (markers, "delete marker"))
         text = " and ".join(count_text(count, noun) for count, noun in counts if count)
-        return f"at least {text}" if text and "old versions" in self._unchecked else text
+        return f"at least {text}" if text and (page is None or not is_complete) else text
