@@ -601,15 +601,13 @@ class IPeers(Interface):
         the probe itself ignores. Concurrent probes of one node share a request.
         """
 
-    def suspect(instance_id: str) -> None:
-        """
-        Mark another node as suspected until a probe succeeds. It is probed about once a second in the meantime.
-
-        Connection failures and timeouts have the same effect. Suspicion is only advice: :meth:`blobs` ignores it.
-        """
-
     def is_suspected(instance_id: str) -> bool:
-        """Return whether any process of this node suspects another node."""
+        """
+        Return whether any process of this node suspects another node.
+
+        A failed probe, a connection failure or a timeout makes a node suspected until a probe succeeds. It is
+        probed about once a second in the meantime. Suspicion is only advice: :meth:`blobs` ignores it.
+        """
 
     def close() -> Deferred[None]:
         """Stop probing and close all connections."""

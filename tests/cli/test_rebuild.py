@@ -78,7 +78,8 @@ class Disks:
 
     def rebuild(self):
         self.tree = RecoveredTree({disk.instance.id: disk for disk in self.nodes()})
-        self.tree.scan()
+        self.tree.survey(lambda _blob_id: True)
+        self.tree.arrange()
         records = list(self.tree.records(0))
         self.garbage = {each.blob.id for each in records if isinstance(each, GarbageRecord)}
         return {each.inode.path: each for each in records if isinstance(each, InodeRecord) and each.inode.blob}

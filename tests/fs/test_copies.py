@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Placement, S3Placement, Shard
-from callfs.storage.placement.rules import copy_at, lacks_replica, with_copies, without_blob
+from callfs.storage.placement.rules import lacks_replica, with_copies, without_blob
 
 A, B, C = (LocalPlacement(name) for name in "abc")
 S3 = S3Placement()
@@ -17,15 +17,6 @@ def blob(*places: Placement) -> BlobRef:
 
 
 class TestArrangements:
-    def test_copy_at(self) -> None:
-        """The copy in a place, by itself."""
-        whole = blob(A, S3)
-        assert copy_at(whole, B) is None
-        assert copy_at(whole, S3) == whole.replicas[0]
-        first = copy_at(whole, A)
-        assert first is not None
-        assert first.replicas == ()
-
     def test_without(self) -> None:
         """One copy less; the next is the first then, and without the last one there is no content."""
         assert without_blob(blob(A, S3, B), f"at {A}") == blob(S3, B)

@@ -9,7 +9,6 @@ from callfs.storage.placement.rules import (
     is_local,
     is_reachable,
     owner_instance,
-    placement_for,
     read_sources,
 )
 
@@ -47,10 +46,10 @@ class TestRouting:
 
     def test_names(self) -> None:
         """Placements and backends correspond."""
-        for name in ("localfs", "s3"):
-            assert backend_of(placement_for(name, "here")) == name
-            assert is_reachable(placement_for(name, "here"), "here", {name})
-            assert is_local(placement_for(name, "here"), "here", {name})
+        for name, placement in (("localfs", HERE), ("s3", S3)):
+            assert backend_of(placement) == name
+            assert is_reachable(placement, "here", {name})
+            assert is_local(placement, "here", {name})
         assert is_reachable(THERE, "here", {"localfs"})
         assert not is_local(THERE, "here", {"localfs"})
         assert not is_local(S3, "here", {"localfs"})

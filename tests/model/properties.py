@@ -16,18 +16,20 @@ import json
 from functools import partial
 
 from callfs.errors import InsufficientStorage, OutcomeUnknown
+from callfs.jobs.redundancy import description
 from callfs.jobs.redundancy.status import read_status
 from callfs.metadata.commands import CreateFile, PutFile, Relocate, RepairInline, SetDirectory, UpdateGoal
 from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.records import prefix_range
-from callfs.metadata.storage.layout import INDEX_PREFIX, index_record
+from callfs.metadata.storage.layout import INDEX_PREFIX, Layout, index_record
+from callfs.metadata.storage.stored import stored_of
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.catalog import Inventory
 from callfs.offline.generation import CLUSTER
 from callfs.offline.keys import confirm_backup
 from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.offline.restore.placement import NewPlacement
-from callfs.storage.placement.assessment import Condition, file_tolerance
+from callfs.storage.placement.assessment import Condition, current_tolerance
 from tests.model.cluster import THRESHOLD
 from tests.model.oracle import (
     ALL_ZONES,
@@ -39,6 +41,7 @@ from tests.model.oracle import (
     pieces_of,
     true_tolerance,
 )
+from tests.support.backup_blobs import blobs_on
 
 _POLLED = ("get", "instances", "records", "record_groups", "replication_backlog")
 """The reads that idle jobs repeat. Their results are reused until the next command, which saves most queries."""
@@ -238,10 +241,10 @@ class Properties:
         known = [inode for inode in files if is_scrubbed or not self._is_tampered(inode)]
         if any(node.is_up and not node.report.is_checked for node in cluster.nodes.values()):
             assert not is_scrubbed, "a node never finished its inventory"
-            assert not status.is_healthy
+            assert not _is_healthy(status)
             return
         for inode in known:
-            true, reported = self.tolerance(inode, self._cluster.up_nodes()), file_tolerance(inode, cluster)
+            true, reported = self.tolerance(inode, self._cluster.up_nodes()), _reported_tolerance(inode, cluster)
             assert reported == true, f"{describe(inode)} has tolerance {true}, but {reported} is reported"
             survive = goal_of(inode)["survive"]
             is_current = survive == (await self.policy_at(inode.path)).get("survive")
@@ -251,7 +254,7 @@ class Properties:
         assert short <= reported <= short + len(files) - len(known), (
             f"{short} files are below target, not {reported}"
         )
-        assert not (short and status.is_healthy)
+        assert not (short and _is_healthy(status))
 
     async def unmet_goals(self, draining):
         """Return a description of each goal that the nodes could meet at present, but have not."""
@@ -324,7 +327,7 @@ class Properties:
         content, tree = ClusterContent(generation, self._cluster.keys), BlobTree(directory, self._cluster.keys)
         disks = {node: {} for node in self._cluster.nodes}
         for node, blobs in disks.items():
-            for inode, blob in content.files_on(node):
+            for inode, blob in blobs_on(generation, node, self._cluster.keys):
                 if content.restore(inode, blob, tree):
                     blobs[blob.id] = tree.path(blob.id).read_bytes()
         for inode in self.exported:
@@ -349,3 +352,13 @@ class Properties:
 
 def digests_of(contents):
     return {path: hashlib.sha256(data).digest() for path, data in contents.items()}
+
+
+def _is_healthy(status):
+    return description.describe(status)["state"] == "ok"
+
+
+def _reported_tolerance(inode, cluster):
+    """Return the tolerance that an assessment gives a file, or ``None`` if its content is in the metadata."""
+    layout = Layout.of(inode.blob, stored_of(inode).damaged)
+    return current_tolerance(layout, cluster) if layout.intact or layout.damaged else None

@@ -199,12 +199,8 @@ class DirectPeers:
 
     def probe(self, instance_id: str) -> Deferred[bool]:
         """See :meth:`IPeers.probe`."""
-        self.suspect(instance_id)
-        return succeed(not self.is_suspected(instance_id))
-
-    def suspect(self, instance_id: str) -> None:
-        """See :meth:`IPeers.suspect`."""
         self._suspected.add(instance_id)
+        return succeed(not self.is_suspected(instance_id))
 
     def is_suspected(self, instance_id: str) -> bool:
         """See :meth:`IPeers.is_suspected`. The background probe succeeds as soon as the node is reachable."""

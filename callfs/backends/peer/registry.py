@@ -128,10 +128,6 @@ class Peers:
     def probe(self, instance_id: str) -> Deferred[bool]:
         return succeed(False) if instance_id == self._instance_id else self._detector.probe(instance_id)
 
-    def suspect(self, instance_id: str) -> None:
-        if instance_id != self._instance_id:
-            self._detector.suspect(instance_id)
-
     def is_suspected(self, instance_id: str) -> bool:
         return self._detector.is_suspected(instance_id)
 

@@ -137,11 +137,6 @@ class Status:
         files = self.files()
         return any(files[condition] for condition in FINDINGS) or bool(self.cluster_findings())
 
-    @property
-    def is_healthy(self) -> bool:
-        """Whether every file is known to meet its target."""
-        return not self.has_findings and not self.survey.gaps()
-
 
 async def take_survey(
     context: StorageContext, raft: ClusterStatus | None = None, skip_suspected: bool = False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -15,7 +15,7 @@ from callfs.encryption.keys import Keyring
 from callfs.ids import key_number
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.storage.stored import written_at
-from callfs.model import BlobRef, LocalPlacement
+from callfs.model import BlobRef
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.catalog import File, Inventory
 from callfs.offline.content import Chunks, ContentReader, ContentUnreadable, encode_stripes
@@ -37,13 +37,6 @@ class ClusterContent:
         self._generation = generation
         self._keys = confirm_backup(keys, generation)
         self._reader = ContentReader([generation], keys=self._keys.keyring)
-
-    def files_on(self, instance_id: str) -> Iterator[tuple[File, BlobRef]]:
-        """Yield the blobs that were on a node's disk, each with its file."""
-        for file in Inventory(self._generation, CLUSTER, self._keys).all_files():
-            for blob in file.content.stored_blobs():
-                if blob.placement == LocalPlacement(instance_id):
-                    yield file, blob
 
     def forms_of(self, digests: Iterable[bytes]) -> dict[bytes, list[InodeRecord]]:
         """Return how the backup's files with these digests were stored, whether or not their content is intact."""

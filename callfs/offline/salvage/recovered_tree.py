@@ -101,11 +101,6 @@ class RecoveredTree:
         self._lock = threading.Lock()
         self._database = scratch_database(_TABLES)
 
-    def scan(self) -> int:
-        """Read all blobs and return the number of files."""
-        self.survey(lambda _blob_id: True)
-        return self.arrange()
-
     def survey(self, is_wanted: Callable[[str], bool], keeps_fragments: bool = True) -> None:
         """
         Read the blobs whose IDs a predicate selects.

@@ -12,8 +12,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from callfs.metadata.storage.layout import ANY_ZONES, BUCKET, UNREADABLE, Group, Layout, tolerance
-from callfs.metadata.storage.stored import COPIES, S3, Goal, shard_counts, stored_of
-from callfs.model import Inode
+from callfs.metadata.storage.stored import COPIES, S3, Goal, shard_counts
 from callfs.storage.placement.cluster import Cluster
 from callfs.storage.placement.planner import Planner
 
@@ -75,13 +74,6 @@ def current_tolerance(layout: Layout, cluster: Cluster, without: Collection[str]
     """Return the tolerance of a layout with the nodes that are usable now, except those in ``without``."""
     unusable = [each for each in layout.intact if each in without or not is_usable(cluster, each)]
     return layout.tolerance(cluster.topology.zone_of, unusable)
-
-
-def file_tolerance(inode: Inode, cluster: Cluster) -> int | None:
-    """Return a file's current tolerance, or ``None`` if its content is stored in the metadata."""
-    assert inode.blob is not None
-    layout = Layout.of(inode.blob, stored_of(inode).damaged)
-    return current_tolerance(layout, cluster) if layout.intact or layout.damaged else None
 
 
 def judge(group: Group, cluster: Cluster) -> Verdict:

@@ -13,7 +13,6 @@ from typing import assert_never
 import msgspec
 
 from callfs.model import (
-    BlobPlacement,
     BlobRef,
     ErasurePlacement,
     InlinePlacement,
@@ -97,16 +96,6 @@ def read_sources(blob: BlobRef, instance_id: str, backends: Container[str]) -> t
     candidates = blob.copies() or (blob,)  # erasure-coded content is read as a single source
     reachable = [copy for copy in candidates if is_reachable(copy.placement, instance_id, backends)]
     return tuple(sorted(reachable, key=lambda copy: copy.placement != LocalPlacement(instance_id)))
-
-
-def placement_for(backend: str, instance_id: str) -> BlobPlacement:
-    """Return the placement of content that the given node stores on one of its backends."""
-    return S3Placement() if backend == S3_BACKEND else LocalPlacement(instance_id)
-
-
-def copy_at(blob: BlobRef, placement: Placement) -> BlobRef | None:
-    """Return the copy in the given location, or ``None`` if there is none."""
-    return next((without_replicas(copy) for copy in blob.copies() if copy.placement == placement), None)
 
 
 def without_replicas(copy: BlobRef) -> BlobRef:

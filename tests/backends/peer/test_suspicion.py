@@ -94,10 +94,12 @@ class SuspicionTests(TestCase):
     async def test_suspicion_is_shared_and_outlives_its_process(self):
         memory = shared_memory("test", TABLE_BYTES)
         self.addCleanup(os.close, memory)
-        url = Holder(self, make_local(self)).url
+        port = unused_port()
+        url = f"http://127.0.0.1:{port}"
         first, second = (self.peers(url, suspected=SuspicionTable(memory)) for _ in range(2))
-        first.suspect(THERE)
+        assert not await first.probe(THERE)
         await first.close()
+        Holder(self, make_local(self), port=port)
         await put(await second.blobs(THERE), b"data")
         assert second.is_suspected(THERE)
         assert not second.is_suspected("other")

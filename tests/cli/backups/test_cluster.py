@@ -43,6 +43,7 @@ from callfs.runtime.in_flight import IN_FLIGHT
 from callfs.storage.placement.rules import with_copies
 from callfs.storage.shards.upload import StripeEncoder
 from tests.support import unguarded
+from tests.support.backup_blobs import blobs_on
 from tests.support.commands import Commands
 from tests.support.daemon import Daemon
 from tests.support.engine import ADMIN, HOUR_SECONDS, NODE, started
@@ -108,7 +109,7 @@ class BackupTests(ClusterCase):
         content, failed = ClusterContent(self.generation), set()
         self.restored = BlobTree(self.folder / secrets.token_hex(4))
         for node in NODES:
-            for inode, blob in content.files_on(node):
+            for inode, blob in blobs_on(self.generation, node):
                 if content.restore(inode, blob, self.restored):
                     assert hashlib.sha256(self.restored.path(blob.id).read_bytes()).digest() == blob.sha256
                 else:

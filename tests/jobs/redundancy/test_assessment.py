@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from callfs.fs.policies import shortcomings
+from callfs.jobs.redundancy.description import describe
 from callfs.jobs.redundancy.safe_stop import cluster_obstacles, groups_needing
 from callfs.jobs.redundancy.status import Status, Survey
 from callfs.metadata.storage.layout import BUCKET, Group, Layout
@@ -108,7 +109,7 @@ def test_quorum(zones, inactive, tolerance, critical):
     ],
 )
 def test_health_without_deficient_files(found, is_healthy):
-    assert Status(found, ()).is_healthy == is_healthy
+    assert (describe(Status(found, ()))["state"] == "ok") == is_healthy
 
 
 def test_only_a_disk_check_and_a_walk_end_without_help():

@@ -13,7 +13,6 @@ from callfs.jobs.redundancy.drain import DrainProgress, drain_batch, forget_inst
 from callfs.metadata.commands import RegisterInstance
 from callfs.model import Placement
 from callfs.storage.cluster_state import ALIVE_SECONDS
-from callfs.storage.placement.rules import copy_at
 from tests.support.engine import ADMIN, NODE, settled, started
 from tests.support.nodes import NODES, S3, SECOND, THIRD, NodesCase
 
@@ -298,7 +297,7 @@ class TestTolerance(DrainCase):
 
     async def test_a_forced_drain_verifies_the_last_copy(self):
         await self.drain(None, node=THIRD)
-        last = copy_at(await self.blob_of("/d/1"), self.on(NODE))
+        (last,) = (each for each in (await self.blob_of("/d/1")).copies() if each.placement == self.on(NODE))
         await self.damage(self.disks[NODE], last.id, b"CONTENT 1")
         assert (await drain_batch(self.filesystem.context, SECOND, self.on(NODE), force=True)).failed == ()
         await self.empty()

@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from callfs.errors import BadRequest, PeerUnavailable, PermissionDenied, ServiceUnavailable
 from callfs.fs import policies
 from callfs.fs.policies import PolicyChange, space_for_new_zone
+from callfs.jobs.redundancy.description import describe
 from callfs.jobs.redundancy.monitor import Monitor
 from callfs.jobs.redundancy.safe_stop import check_stop
 from callfs.jobs.redundancy.status import list_files, read_status, take_survey
@@ -54,7 +55,7 @@ class PartlyStartedTests(NodesCase):
 class StatusTests(StatusCase):
     async def test_healthy_files_are_not_counted(self):
         self.patch(self.store, "count_records", None)
-        assert (await read_status(self.context)).is_healthy
+        assert describe(await read_status(self.context))["state"] == "ok"
 
     async def test_s3_is_down(self):
         self.s3.steps.fail("stat", PeerUnavailable("no response"))
@@ -63,11 +64,11 @@ class StatusTests(StatusCase):
     async def test_a_node_is_down(self):
         self.network.down.add(SECOND)
         status = await read_status(self.context)
-        assert (status.is_healthy, status.files()) == (False, {Condition.AT_RISK: len(PATHS)})
+        assert (describe(status)["state"], status.files()) == ("degraded", {Condition.AT_RISK: len(PATHS)})
 
     async def test_a_pending_walk(self):
         await self.set_policy("/files", survive=2)
-        assert not (await read_status(self.context)).is_healthy
+        assert describe(await read_status(self.context))["state"] == "incomplete"
         await self.walk()
         assert (await read_status(self.context)).files() == {Condition.BELOW_TARGET: len(PATHS)}
 
