@@ -255,6 +255,23 @@ def test_lost_rows_cost_no_content(team, damaged, tables, has_backup):
     assert node.fsck("--deep").stdout.startswith("Clean")
 
 
+def test_earlier_content_from_the_backup_is_private_and_loses_its_links(start_daemon):
+    node = start_daemon({"backend": {"inline_max_size": "16KiB"}})
+    alice, backups = node.client("alice"), str(node.folder / "backups")
+    alice.stored("/file", b"earlier")
+    assert command(node, "backup", backups).returncode == 0
+    assert alice.put("/file", b"later").status < 300
+    assert alice.link("/file", 3600).status == 201
+    assert node.terminate() == 0
+    with closing(sqlite3.connect(node.database)) as connection:
+        found = connection.execute("SELECT pageno FROM dbstat WHERE name IN ('blobs', 'contents')").fetchall()
+    overwrite(node.database, [page for (page,) in found])
+    assert "may be outdated: /file" in node.fsck("--salvage", "--backup", backups).stderr
+    after = Snapshot(node.database)
+    assert (after.inodes["/file"].size, after.inodes["/file"].owner) == (len(b"earlier"), "root")
+    assert not any(isinstance(each, LinkRecord) for each in after.records)
+
+
 def test_lost_chunk_checksums_are_recomputed(team, damaged):
     node = damaged(pages_of(team, "contents"))
     salvage(team, node, has_backup=False)

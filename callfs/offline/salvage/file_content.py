@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from enum import Enum
 from pathlib import Path
 
 import msgspec
@@ -48,8 +49,13 @@ _FIXED_PLACES = {0: INLINE_KIND, -1: S3_KIND, -2: ERASURE_KIND}
 _ANY_FILE = replace(ROOT_INODE, id="1" * 32, path="/file", type=InodeType.FILE, content_id="")
 
 DAMAGED = "content damaged or missing"
-UNVERIFIED = "content not verified, because its checksum is lost"
-OUTDATED = "content as in the backup, which may be outdated"
+
+
+class Doubt(Enum):
+    """A reservation about the content that was found for a file. The value is the text for the report."""
+
+    UNVERIFIED = "content not verified, because its checksum is lost"
+    OUTDATED = "content as in the backup, which may be outdated"
 
 
 class ContentFinder:
@@ -121,28 +127,28 @@ class ContentFinder:
         """Read the blobs that are neither claimed nor garbage."""
         self.labeled.survey(lambda each: not self.is_used(each) and not self._remains.find("garbage", each))
 
-    def substitute(self, inode: Inode) -> tuple[BlobRef, str] | None:
+    def substitute(self, inode: Inode) -> tuple[BlobRef, Doubt | None] | None:
         """Claim the best content for a file whose rows of blobs are lost, and return it with any reservation."""
-        for blob, note in self._candidates(inode):
+        for blob, doubt in self._candidates(inode):
             if self.claim(blob):
                 for blob_id in blob.ids():
                     self.labeled.take(blob_id)
-                return blob, note
+                return blob, doubt
         return None
 
-    def _candidates(self, inode: Inode) -> Iterator[tuple[BlobRef, str]]:
+    def _candidates(self, inode: Inode) -> Iterator[tuple[BlobRef, Doubt | None]]:
         ids = {role: blob_id for blob_id, _, role in self._remains.find(BLOB_INDEX, pack_id(inode.id))}
         for blob_id in (each for role, each in ids.items() if role >= 0 and is_blob_id(each)):
             if (saved := self._remains.saved("blob_id", blob_id)) is not None and saved.inode.blob is not None:
-                yield saved.inode.blob, ""
+                yield saved.inode.blob, None
             if (found := self.labeled.take(blob_id)) is not None:
-                yield found[0], "" if found[1] else UNVERIFIED
+                yield found[0], None if found[1] else Doubt.UNVERIFIED
             if min(ids) == 0 and (inline := self.inline(blob_id)) is not None:
-                yield inline, UNVERIFIED
+                yield inline, Doubt.UNVERIFIED
         if (partial_content := self.from_rows(inode.id)) is not None:
-            yield partial_content, ""
+            yield partial_content, None
         if (saved := self._remains.saved("id", inode.id)) is not None and saved.inode.blob is not None:
-            yield saved.inode.blob, "" if saved.inode.content_id == inode.content_id else OUTDATED
+            yield saved.inode.blob, None if saved.inode.content_id == inode.content_id else Doubt.OUTDATED
 
     def inline(self, blob_id: str) -> BlobRef | None:
         """Return a reference to inline data, with the digest that it has now."""

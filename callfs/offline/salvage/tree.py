@@ -58,7 +58,7 @@ from callfs.model import (
     S3Placement,
 )
 from callfs.offline.catalog import File
-from callfs.offline.salvage.file_content import DAMAGED, OUTDATED, UNVERIFIED, ContentFinder
+from callfs.offline.salvage.file_content import DAMAGED, ContentFinder, Doubt
 from callfs.offline.salvage.recovered_tree import RECOVERED, hash_id
 from callfs.offline.salvage.remains import BLOB_INDEX, NAME_INDEX, Remains, scratch_database
 from callfs.publishing import PUBLISHED_ATTRIBUTE, Publication, publication_of
@@ -81,11 +81,18 @@ MOVED = "place lost"
 
 
 class _Item(msgspec.Struct, frozen=True):
-    """An entry and what was lost of it. The last segment of the inode's path is its name."""
+    """
+    An entry and what was lost of it. The last segment of the inode's path is its name.
+
+    :param is_closed: whether its permissions were replaced, so that only administrators can access it.
+    :param is_outdated: whether its content may be an earlier one.
+    """
 
     inode: Inode
     notes: tuple[str, ...] = ()
     data: bytes = b""
+    is_closed: bool = False
+    is_outdated: bool = False
 
 
 _decode = msgspec.msgpack.Decoder(_Item).decode
@@ -136,7 +143,7 @@ class SalvagedTree:
     def in_place(self, inode_id: str) -> Inode | None:
         """Return an entry of the new tree, unless it is adrift. Its path is only its name."""
         item = self._get(inode_id)
-        if item is None or self._is("adrift", inode_id) or self._is("removed", inode_id) or OUTDATED in item.notes:
+        if item is None or self._is("adrift", inode_id) or self._is("removed", inode_id) or item.is_outdated:
             return None
         return item.inode if item.inode.is_directory or item.inode.blob is not None else None
 
@@ -257,7 +264,7 @@ class SalvagedTree:
         finder = self._finder
         for item in self._select("NOT is_directory"):
             if (blob := finder.from_rows(item.inode.id, needs_all=True)) is not None and finder.claim(blob):
-                self._put(self._with_content(item, blob, ""))
+                self._put(self._with_content(item, blob, None))
         finder.survey()
         for item in self._select("NOT is_directory"):
             if item.inode.blob is None and (found := finder.substitute(item.inode)) is not None:
@@ -268,19 +275,21 @@ class SalvagedTree:
                 and not finder.labeled.has(blob_id)
                 and finder.claim(blob)
             ):
-                self._put(self._with_content(_Item(self._blank(hash_id(blob_id), False)), blob, UNVERIFIED))
+                self._put(self._with_content(_Item(self._blank(hash_id(blob_id), False)), blob, Doubt.UNVERIFIED))
 
-    def _with_content(self, item: _Item, blob: BlobRef, note: str) -> _Item:
-        content_id = item.inode.content_id if note != OUTDATED else None
+    def _with_content(self, item: _Item, blob: BlobRef, doubt: Doubt | None) -> _Item:
+        is_outdated = doubt is Doubt.OUTDATED
+        content_id = None if is_outdated else item.inode.content_id
         inode = replace(item.inode, blob=blob, content_id=content_id or hash_id(blob.id))
         if content_id is None:
             # These attributes may describe other content.
             saved = self._remains.saved("id", inode.id)
-            is_same = note != OUTDATED and saved is not None and saved.inode.blob == blob
+            is_same = not is_outdated and saved is not None and saved.inode.blob == blob
             for name in () if is_same else names_with(Trait.DESCRIBES_BYTES):
                 inode = with_attribute(inode, name, None)
-        item = _Item(inode, (*item.notes, note) if note else item.notes)
-        return _closed(item) if note == OUTDATED else item  # the earlier content may have been private
+        notes = (*item.notes, doubt.value) if doubt else item.notes
+        item = _Item(inode, notes, is_closed=item.is_closed, is_outdated=item.is_outdated or is_outdated)
+        return _closed(item) if is_outdated else item  # the earlier content may have been private
 
     def _connect(self) -> None:
         """Give every entry a path."""
@@ -314,7 +323,9 @@ class SalvagedTree:
         if RETAINED in (inode.headers or ()):
             was = retained_of(inode).path
         inode = replace(with_attribute(inode, RETAINED, None), parent_id=self._recovered(), path=f"/{inode.id}")
-        self._put(_Item(inode, (*item.notes, MOVED if was == inode.id else f"{MOVED}, was {was}"), item.data))
+        self._put(
+            replace(item, inode=inode, notes=(*item.notes, MOVED if was == inode.id else f"{MOVED}, was {was}"))
+        )
 
     def _check_items(self) -> None:
         self._execute(_MARK_TREES.format("SELECT id FROM adrift", "adrift"))
@@ -327,8 +338,7 @@ class SalvagedTree:
             if retained.kind is Kind.VERSION:
                 # Its record and its path decide the permissions on an S3 version.
                 key = VERSIONS.prefix + index_name(retained.path, retained.position)
-                is_closed = any(note.startswith(CLOSED) for note in item.notes)
-                if is_exposed or is_closed or self.has_gaps or not self._remains.find("records", key):
+                if is_exposed or item.is_closed or self.has_gaps or not self._remains.find("records", key):
                     self._move_to_recovered(item)
             elif is_exposed:
                 self._put_adrift(_closed(item))
@@ -423,14 +433,14 @@ def _without_content(saved: Inode) -> Inode:
 def _closed(item: _Item) -> _Item:
     """Return an entry that only administrators can access, with a note of the permissions that it last had."""
     inode, note = item.inode, CLOSED
-    if any(each.startswith(CLOSED) for each in item.notes):
+    if item.is_closed:
         return item
     if (grants := _describe_grants(settings_of(inode))) or inode.owner != ROOT_USER or inode.mode & 0o077:
         note += f" (last known: {', '.join(filter(None, (inode.owner, f'{inode.mode:o}', grants)))})"
     inode = replace(
         with_attribute(_unpublished(inode), ACCESS_ATTRIBUTE, None), owner=ROOT_USER, mode=inode.mode & 0o700
     )
-    return replace(item, inode=inode, notes=(*item.notes, note))
+    return replace(item, inode=inode, notes=(*item.notes, note), is_closed=True)
 
 
 def _unpublished(inode: Inode) -> Inode:
