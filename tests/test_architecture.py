@@ -161,6 +161,20 @@ GUARD_NAME = re.compile(r"(may|is|has|check)_\w+|now|earliest|lower_bound|creden
 """The names of the functions that a component asks before it deletes, accepts or expires something."""
 NOT_GUARDS = (":is_urgent", ":is_wanted")
 """The functions with such a name that only schedule or select work."""
+GUARD_VALUES = {
+    "auth.attempts": {"root_tag"},
+    "auth.authenticator": {"users", "lookups", "limit", "root"},
+    "daemon.storage": {"keys"},
+    "fs.accounts.keys": {"root_tag"},
+    "fs.context": {"users", "link_lifetime"},
+    "fs.policies": {"max_keep"},
+    "jobs.maintenance.janitor": {"lease", "alarms"},
+    "jobs.purge.space_requests": {"settings"},
+    "storage.content.executor": {"principal"},
+    "storage.context": {"quotas", "keys", "maintenance", "memory"},
+    "web.internal.cluster": {"keys"},
+}
+"""The other parameters and fields that protect something, by module."""
 
 IMPURE_MODULES = {
     "twisted",
@@ -295,7 +309,8 @@ def test_no_guard_has_a_default() -> None:
         f"{module}:{name}"
         for module, path in MODULES.items()
         for name, annotation in read(path)[2]
-        if GUARD_NAME.fullmatch(name) and re.search("Callable|HeldFrom", ast.unparse(annotation))
+        if name in GUARD_VALUES.get(module.removeprefix("callfs."), ())
+        or (GUARD_NAME.fullmatch(name) and re.search("Callable|HeldFrom", ast.unparse(annotation)))
     }
     assert {each for each in found if not each.endswith(NOT_GUARDS)} == set()
 
@@ -356,6 +371,7 @@ def test_rules_name_folders_that_exist() -> None:
     """Every name in the tables above is a folder or a module."""
     named = {name for row in LEVELS for name in row if "." not in name and name != "callfs"} | set(PURE)
     assert not {name for name in named if not (PACKAGE / name).is_dir()}
+    assert {f"callfs.{name}" for name in GUARD_VALUES} <= MODULES.keys()
     assert {*VALUES, *READS_FILES, *USES_TWISTED, *COMMANDS_THAT_BUILD_A_NODE} <= MODULES.keys()
 
 

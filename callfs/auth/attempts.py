@@ -145,7 +145,7 @@ class Attempts:
             password_hash = await self._passwords.hash(password)
             await self._check_second_factor(terms, name, user, code)
             user = await self._accounts.invitations.accept(name, token, password_hash, display_name)
-            return await self.open_session(terms, name, user, "invitation")
+            return await self.open_session(terms, name, user, "invitation", root_tag=None)
 
     async def check_current_password(self, address: str, name: str, user: User, password: str) -> None:
         """Raise :class:`PermissionDenied` unless a user who is already authenticated has given their password."""
@@ -187,7 +187,7 @@ class Attempts:
         await self._accounts.second_factors.verify(name, code)
 
     async def open_session(
-        self, terms: SessionTerms, name: str, verified: User, method: str, root_tag: bytes | None = None
+        self, terms: SessionTerms, name: str, verified: User, method: str, root_tag: bytes | None
     ) -> NewKey:
         """Create a session for the user whose record was just verified."""
         session = await self._accounts.keys.create_session(name, verified, root_tag, terms)

@@ -305,7 +305,7 @@ class TestSessions(SignInCase):
         await self.advance(1)
         long = await self.login(terms=SessionTerms(seconds=2 * SESSION_SECONDS))
         eve = (await self.accounts.add("eve", lambda user: user.without_sessions())).user
-        foreign = await self.accounts.keys.create_session("eve", eve)
+        foreign = await self.accounts.keys.create_session("eve", eve, root_tag=None)
         assert await self.listed() == [long.id, short.id]
         await self.refused(NotFound, self.accounts.sessions.end("dora", foreign.id))
         await self.advance(SESSION_SECONDS)

@@ -88,7 +88,7 @@ class TestConfirmation(SignInCase):
         """Neither a first password nor a renewal of the session gets around that."""
         user = (await self.accounts.add("erin")).user
         terms = SessionTerms(confirmation=Confirmation("provider"))
-        session = await self.nodes[0].open_session(terms, "erin", user, "oidc")
+        session = await self.nodes[0].open_session(terms, "erin", user, "oidc", root_tag=None)
         assert await self.needs(session) is None
         await self.advance(CONFIRMATION_SECONDS + 1)
         await self.refused(PermissionDenied, self.passwords.set_password(request(session, password=PASSWORD)))

@@ -75,7 +75,7 @@ class AccountContract(StoreTests):
         accounts, exported = self.accounts(), []
         await accounts.groups.add("team", ["alice"])
         new = await accounts.keys.create("alice")
-        await accounts.keys.create_session("alice", await accounts.get("alice"))
+        await accounts.keys.create_session("alice", await accounts.get("alice"), root_tag=None)
         await self.store.export(exported.extend)
         keys = [record.key for record in exported if isinstance(record, TableRecord)]
         assert keys == ["group/team", f"key/{new.id}", "user/alice"]

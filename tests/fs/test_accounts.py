@@ -142,14 +142,14 @@ class TestRevocation(AccountCase):
 
     async def test_immediate_rotation_ends_sessions_and_the_password(self):
         user = (await self.accounts.add("dora", lambda user: replace(user, password="hash"))).user
-        session = await self.accounts.keys.create_session("dora", user)
+        session = await self.accounts.keys.create_session("dora", user, root_tag=None)
         for now, expected in ((False, (True, "hash")), (True, (False, None))):
             await self.done(self.accounts.keys.rotate("dora", now))
             assert (await self.is_accepted(session.token), (await self.accounts.get("dora")).password) == expected
 
     async def test_a_new_user_inherits_no_credential_from_a_removed_one(self):
         old = await self.accounts.add("dora", lambda user: replace(user, identity=Identity("issuer", "1")))
-        session = await self.accounts.keys.create_session("dora", old.user)
+        session = await self.accounts.keys.create_session("dora", old.user, root_tag=None)
         await self.done(self.accounts.groups.add("team", ["dora"]))
         dora = await self.sign_in(old.token)
         inode = (await self.put("/home/dora/f", principal=dora)).inode
@@ -250,13 +250,13 @@ class TestKeys(AccountCase):
 
     async def test_sessions_end_and_are_purged(self):
         user = (await self.accounts.add("dora", with_key=False)).user
-        ended = await self.accounts.keys.create_session("dora", user)
+        ended = await self.accounts.keys.create_session("dora", user, root_tag=None)
         assert not (await self.sign_in(ended.token)).is_limited
         assert await self.accounts.keys.of_user("dora") == []
         user = await self.done(self.accounts.change("dora", User.without_sessions))
         assert not await self.is_accepted(ended.token)
         await self.advance(keys.SESSION_SECONDS + 1)
-        new = await self.accounts.keys.create_session("dora", user)
+        new = await self.accounts.keys.create_session("dora", user, root_tag=None)
         assert [each.name for each in await SESSIONS.read_page(self.store)] == [new.id]
 
     async def test_a_cookie_has_the_limits_and_lifetime_of_its_key(self):

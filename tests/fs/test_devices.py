@@ -29,7 +29,7 @@ class TestLabels(AccountCase):
     async def test_a_label_outlives_its_key(self):
         expired, revoked, other = await self.new_key(seconds=60), await self.new_key(), await self.new_key()
         session = await self.done(
-            self.accounts.keys.create_session("alice", await self.other.users.record("alice"))
+            self.accounts.keys.create_session("alice", await self.other.users.record("alice"), root_tag=None)
         )
         for key_id in (revoked, session.id):
             await self.done(self.accounts.keys.revoke(key_id))

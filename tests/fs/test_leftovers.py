@@ -73,7 +73,7 @@ class TestLeftovers(AccountCase):
         return await self.hold(await self.accounts.keys.create("dora", **limits))
 
     async def session(self):
-        return await self.hold(await self.accounts.keys.create_session("dora", self.user))
+        return await self.hold(await self.accounts.keys.create_session("dora", self.user, root_tag=None))
 
     async def check_released(self):
         await self.put("/share/file", principal=ADMIN)
@@ -195,7 +195,7 @@ class TestLeftovers(AccountCase):
         assert await self.held("/share/other") == ALL
 
     async def test_a_stored_session_ends_with_its_account_or_epoch(self):
-        session = await self.accounts.keys.create_session("dora", self.user)
+        session = await self.accounts.keys.create_session("dora", self.user, root_tag=None)
         for change in ({}, {"id": "another"}, {"session_epoch": self.user.session_epoch + 1}):
             write = (await USERS.read(self.store, "dora")).replace(replace(self.user, **change))
             await self.store.apply(WriteRecords(at=self.now(), lock="accounts", writes=(write,)))

@@ -40,7 +40,7 @@ class TestAccounts(EngineCase):
     async def test_a_disabled_user_gets_no_session(self):
         accounts = self.filesystem.accounts
         new = await accounts.add("dora", partial(replace, is_disabled=True))
-        await self.refused(AuthenticationFailed, accounts.keys.create_session("dora", new.user))
+        await self.refused(AuthenticationFailed, accounts.keys.create_session("dora", new.user, root_tag=None))
 
     async def test_an_administrator_cannot_be_restricted(self):
         accounts, both = self.filesystem.accounts, partial(replace, is_admin=True, is_restricted=True)

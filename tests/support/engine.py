@@ -98,9 +98,6 @@ class NoPeers:
         """Return false, because there are no peers. See :meth:`IPeers.probe`."""
         return succeed(False)
 
-    def suspect(self, instance_id: str) -> None:
-        """Do nothing, because there are no peers. See :meth:`IPeers.suspect`."""
-
     def is_suspected(self, instance_id: str) -> bool:
         return False
 

@@ -171,10 +171,7 @@ def peer_resources(
 ) -> list[object]:
     """Return the resources through which other nodes and the commands for operators manage this node."""
     filesystem, membership = files.filesystem, adapters.membership
-    if membership is None:
-        cluster = ClusterResource(None)
-    else:
-        cluster = ClusterResource(membership.raft, membership.tick_seconds, adapters.keyring)
+    raft, tick_seconds = (None, 0.0) if membership is None else (membership.raft, membership.tick_seconds)
     return [
         NodeResource(filesystem, adapters.store, partial(read_cluster, storage), jobs.reconciler.retry_now),
         EncryptionResource(filesystem, files.encryption),
@@ -182,5 +179,5 @@ def peer_resources(
         BucketReportResource(jobs.bucket_reports),
         InlineContentResource(adapters.store, runtime.instance_id),
         RedundancyResource(storage, jobs.monitor, jobs.reconciler, jobs.scrubber),
-        cluster,
+        ClusterResource(raft, tick_seconds, adapters.keyring),
     ]

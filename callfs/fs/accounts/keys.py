@@ -255,7 +255,7 @@ class Keys:
         await commit(self._context, plan)
 
     async def create_session(
-        self, name: str, verified: User, root_tag: bytes | None = None, terms: SessionTerms = _DEFAULT_TERMS
+        self, name: str, verified: User, root_tag: bytes | None, terms: SessionTerms = _DEFAULT_TERMS
     ) -> NewKey:
         """
         Create a session, and delete all expired ones.

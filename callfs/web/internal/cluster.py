@@ -49,10 +49,8 @@ class ClusterResource:
 
     router = Klein()
 
-    def __init__(
-        self, replicator: IReplicator | None, tick_seconds: float = 0.0, keys: Keyring | None = None
-    ) -> None:
-        self._keys = keys or Keyring()
+    def __init__(self, replicator: IReplicator | None, tick_seconds: float, keys: Keyring) -> None:
+        self._keys = keys
         self._replicator = replicator
         self._tick_seconds = tick_seconds
 

@@ -124,7 +124,7 @@ class OidcResource:
             # Only the next sign-in reveals that the provider has removed the user from a group.
             uses_groups = bool(provider.settings.allowed_groups) or any(map(is_oidc_group, user.groups))
             terms = terms_of(request, given.stay_signed_in and not uses_groups, "provider")
-            session = await self._attempts.open_session(terms, name, user, "oidc")
+            session = await self._attempts.open_session(terms, name, user, "oidc", root_tag=None)
         return session_response(request, session)
 
     @route(router, _IDENTITY, methods=("PUT",), access=Access.ADMIN, action=_MANAGE, subject="user")

@@ -98,8 +98,8 @@ class Holder:
             pool=start_pool(case),
             token_bytes=secrets.token_bytes,
             front_ends=[RestFrontEnd()],
-            log=Logger(namespace="test", observer=self.events.append),
-            memory=TransferMemory(),  # type: ignore[arg-type]
+            log=Logger(namespace="test", observer=self.events.append),  # type: ignore[arg-type]
+            memory=TransferMemory(),
         )
         self.site.ready = True
         self._port: IListeningPort = (

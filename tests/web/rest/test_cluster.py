@@ -10,6 +10,7 @@ from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
 from callfs.cluster.interfaces import Applied, ChangeRefused, ClusterStatus, IReplicator, Membership
+from callfs.encryption.keys import Keyring
 from callfs.errors import MetadataUnavailable, OutcomeUnknown
 from callfs.raft.membership import Member
 from callfs.raft.types import PeerStatus, Role, Status
@@ -115,7 +116,7 @@ class ClusterRoutesCase(SiteCase):
     async def setUp(self) -> None:  # type: ignore[override]
         super().setUp()
         self.part = Part()
-        await self.serve(hello, resources=[ClusterResource(self.part, 0.05)])
+        await self.serve(hello, resources=[ClusterResource(self.part, 0.05, Keyring())])
 
     async def ask_route(
         self, method: str, target: str, body: Any = None, headers: dict[str, str] | None = None
@@ -308,7 +309,7 @@ class TestRefusals(ClusterRoutesCase):
 class TestWithoutRaft(ClusterRoutesCase):
     async def test_a_node_without_raft(self) -> None:
         """It says so, on every route, with 404."""
-        await self.serve(hello, resources=[ClusterResource(None)])
+        await self.serve(hello, resources=[ClusterResource(None, 0.0, Keyring())])
         for method, target in ROUTES:
             answer = await self.ask_route(method, target, JOINING if method == "POST" else None)
             answer.refused(404, "NOT_FOUND")

@@ -188,7 +188,7 @@ class TestLevels(LinkCase):
 
     async def test_links_end_with_their_key_but_not_with_a_session(self):
         keys, key = self.filesystem.accounts.keys, await self.key(path="/d")
-        session = await keys.create_session("alice", await self.filesystem.accounts.get("alice"))
+        session = await keys.create_session("alice", await self.filesystem.accounts.get("alice"), root_tag=None)
         signed_in = await self.filesystem.users.resolve("alice", session.id)
         tokens = [await self.token(principal=each, max_uses=9) for each in (key, signed_in)]
         for key_id in (key.key_id, session.id):
