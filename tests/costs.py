@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.parts import NoHistory, files_to_measure
+from tests.parts import files_to_measure
 from tests.tiers import COSTS_PATH, name_of
 
 MAX_TOTAL_SECONDS = 7200
@@ -80,9 +80,9 @@ class Recorder:
         before, self._charged_seconds = self._charged_seconds, self._group.cpu_seconds()
         self._costs[name] += self._charged_seconds - before
 
-    def pytest_deselected(self, items):
-        for item in items:
-            self._costs[name_of(item.path)] += 0.0  # the tier may leave out all tests of a file
+    def pytest_collectstart(self, collector):
+        if isinstance(collector, pytest.Module):
+            self._costs[name_of(collector.path)] += 0.0  # the file may have no test in this tier
 
     def pytest_collection_finish(self):
         self._charge(COLLECTION)
@@ -114,9 +114,9 @@ class Recorder:
         recorded = json.loads(COSTS_PATH.read_text())
         for name, seconds in self._costs.most_common(_SHOWN_FILES):
             self._summary.append(f"{scale * seconds:7.1f} s (recorded: {recorded.get(name, '-'):>5})  {name}")
-        is_partial = config.getoption("keyword") or config.getoption("markexpr") or "::" in "".join(config.args)
+        is_partial = any(map(config.getoption, ("keyword", "markexpr", "shard"))) or "::" in "".join(config.args)
         if session.exitstatus or is_partial:
-            self._summary.append("Nothing was recorded, because the run failed or covered only parts of files.")
+            self._summary.append("Nothing was recorded, because the run failed or left out some tests.")
             session.exitstatus = session.exitstatus or pytest.ExitCode.USAGE_ERROR
             return
         recorded |= {name: round(scale * seconds, 1) for name, seconds in self._costs.items()}
@@ -140,10 +140,7 @@ def pytest_addoption(parser):
 
 def pytest_configure(config):
     if config.getoption("changed_files"):
-        try:
-            names = sorted(files_to_measure())
-        except NoHistory as error:
-            raise pytest.UsageError(str(error)) from None
+        names = sorted(files_to_measure())
         if not names:
             pytest.exit("no test file is new or has changed", pytest.ExitCode.OK)
         config.args[:] = [str(COSTS_PATH.parent / name) for name in names]

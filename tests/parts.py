@@ -11,6 +11,7 @@ The pytest plugin that leaves most of the costly system test files out of one ru
 ``.ci/part`` records the part that CI runs. ``python -m tests.parts`` advances it.
 """
 
+import argparse
 import hashlib
 import json
 import subprocess
@@ -29,14 +30,11 @@ PART_PATH = _TESTS.parent / ".ci" / "part"
 _LEFT_OUT = pytest.StashKey[set]()
 
 
-class NoHistory(Exception):
-    """Raised if Git cannot tell which files have changed."""
+class NoHistory(pytest.UsageError):
+    """Raised if Git cannot tell which parts were recorded, or which files have changed since."""
 
     def __init__(self, reason):
-        super().__init__(
-            f"cannot find the test files that have changed: {reason}. Use a Git clone with its history; "
-            "'git fetch --unshallow' completes a shallow one. Plain 'make test-system' runs all files."
-        )
+        super().__init__(f"cannot read the history of .ci/part: {reason}. Plain 'make test-system' needs none.")
 
 
 def part_of(name):
@@ -50,30 +48,37 @@ def left_out(part, costs, changed):
     return {name for name in costly - set(LISTS["every_part"]) - changed if part_of(name) != part}
 
 
-def _git(command, *arguments):
-    """Return the NUL-terminated items that a Git command prints."""
+def _git(*arguments):
+    """Return the output of a Git command that runs in the directory of the tests."""
     try:
-        done = subprocess.run(["git", command, "-z", *arguments], cwd=_TESTS, capture_output=True, text=True)
+        done = subprocess.run(["git", *arguments], cwd=_TESTS, capture_output=True, text=True)
     except OSError as error:
         raise NoHistory(f"cannot run git: {error.strerror}") from None
     if done.returncode:
         raise NoHistory(done.stderr.strip().partition("\n")[0])
-    return done.stdout.split("\0")[:-1]
+    return done.stdout
 
 
 def _changed_since_recording(age):
     """Return the test files that differ from a commit that recorded a part. The newest of those has the age 0."""
-    commits = _git("log", f"--max-count={age + 1}", "--format=%H", "--", PART_PATH)
+    # The oldest commit of a shallow clone would appear to have recorded a part.
+    if _git("rev-parse", "--is-shallow-repository").strip() == "true":
+        raise NoHistory("this clone is shallow; run 'git fetch --unshallow'")
+    commits = _git("log", f"--max-count={age + 1}", "--format=%H", "--", PART_PATH).split()
     if len(commits) <= age:
-        raise NoHistory("no commit has recorded an earlier part")
-    tracked = _git("diff", "--name-only", "--relative", "--no-renames", commits[age])
-    return {*tracked, *_git("ls-files", "--others", "--exclude-standard")} & all_files()
+        raise NoHistory("no commit has recorded an earlier part; run 'make next-part'")
+    tracked = _git("diff", "-z", "--name-only", "--relative", "--no-renames", commits[age])
+    untracked = _git("ls-files", "-z", "--others", "--exclude-standard")
+    return set((tracked + untracked).split("\0")) & all_files()
+
+
+def _committed_part():
+    return _git("show", "HEAD:../.ci/part").strip()
 
 
 def changed_since_previous_part():
     """Return the changed test files. Committing them, or the new part, does not change the result."""
-    is_part_committed = not _git("diff", "--name-only", "HEAD", "--", PART_PATH)
-    return _changed_since_recording(1 if is_part_committed else 0)
+    return _changed_since_recording(1 if PART_PATH.read_text().strip() == _committed_part() else 0)
 
 
 def unmeasured_files():
@@ -93,10 +98,7 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     config.stash[_LEFT_OUT] = set()
     if (part := config.getoption("part")) is not None:
-        try:
-            changed = changed_since_previous_part()
-        except NoHistory as error:
-            raise pytest.UsageError(str(error)) from None
+        changed = changed_since_previous_part()
         config.stash[_LEFT_OUT] = left_out(part, json.loads(COSTS_PATH.read_text()), changed) & all_files()
 
 
@@ -110,14 +112,18 @@ def pytest_terminal_summary(terminalreporter, config):
         terminalreporter.line(f"{len(config.stash[_LEFT_OUT])} costly test files run only in the other parts.")
 
 
-def advance():
-    """Record the next part, unless a file's cost is unknown."""
+def main():
+    """Record the part that follows the committed one. Repeating this before a commit therefore skips none."""
+    argparse.ArgumentParser("python -m tests.parts", description=main.__doc__).parse_args()
     if missing := sorted(unmeasured_files()):
         sys.exit(f"The part was not advanced. Run 'make costs' first, to record the cost of {', '.join(missing)}.")
-    part = int(PART_PATH.read_text()) % len(PARTS) + 1
+    try:
+        part = int(_committed_part()) % len(PARTS) + 1
+    except (NoHistory, ValueError) as error:
+        sys.exit(f"The part was not advanced: {error}")
     PART_PATH.write_text(f"{part}\n")
     print(f"CI now runs part {part} of {len(PARTS)}. Commit .ci/part.")
 
 
 if __name__ == "__main__":
-    advance()
+    main()

@@ -125,6 +125,7 @@ def test_a_changed_file_runs_until_a_part_has_included_the_change(project):
     assert project.run_of_ci() == files_of(4) | {changed}
     project.commit()
     project.advance()
+    project.advance()  # a repetition skips no part
     assert project.run_of_ci() == files_of(1) | {changed}
     project.commit()
     assert project.run_of_ci() == files_of(1) | {changed}
@@ -142,11 +143,13 @@ def test_a_new_or_renamed_file_runs_and_must_be_measured_before_the_next_part(pr
 
 
 def test_a_part_is_refused_without_the_history(project, tmp_path):
-    project.git("clone", "--quiet", "--depth=1", f"file://{project.root}", tmp_path / "shallow")
+    project.advance()
+    project.commit()
+    project.git("clone", "--quiet", "--depth=2", f"file://{project.root}", tmp_path / "shallow")
     project.root = tmp_path / "shallow"
-    for _ in ("shallow", "no repository"):
-        done = project.pytest("--part=4")
-        assert (done.returncode, "git fetch --unshallow" in done.stderr) == (pytest.ExitCode.USAGE_ERROR, True)
+    for cause in ("git fetch --unshallow", "not a git repository"):
+        done = project.pytest("--part=1")
+        assert (done.returncode, cause in done.stderr) == (pytest.ExitCode.USAGE_ERROR, True), done.stderr
         shutil.rmtree(project.root / ".git", ignore_errors=True)
 
 
@@ -157,12 +160,13 @@ def test_the_new_and_changed_files_are_measured(project):
         "test_new.py", "from tests import costs\ndef test_it(): [costs.probe_seconds() for _ in range(100)]"
     )
     project.edit("test_core.py")
+    project.edit("test_empty.py", "")
     project.edit("test_costly_0.py")
     done = project.pytest("-p", "tests.costs", "-p", "xdist.plugin", "-n1", "--changed-files")
     assert done.returncode == 0, done.stdout + done.stderr
     after = project.recorded()
     assert after.pop("test_new.py") > 0
-    assert after.pop("test_core.py") == 0
+    assert after.pop("test_core.py") == after.pop("test_empty.py") == 0
     assert after.pop("test_costly_0.py") < before.pop("test_costly_0.py")
     assert after == before
 
