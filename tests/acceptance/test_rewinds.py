@@ -328,6 +328,7 @@ def test_a_planned_redis_failover_raises_the_alarm(start_daemon, redis, request)
     """These are Sentinel's steps: the old primary accepts writes until it is made a replica of the new one."""
     node, replica = start_daemon(on_redis(redis), launcher=WATCHFUL), RedisServer().start()
     request.addfinalizer(replica.stop)
+    eventually((node.root / "witness").exists, what="the witness")
     node.client().stored("/report", b"old version")
     follow(replica, redis)
     replica.command("REPLICAOF", "NO", "ONE")

@@ -21,6 +21,7 @@ from tests.support.cluster import Cluster, at_once, metadata_server
 from tests.support.daemon import Daemon, callfs
 from tests.support.http import Answer, Client
 from tests.support.s3 import S3Server
+from tests.support.startup import wait_until_checked
 from tests.support.tcpswitch import TcpSwitch
 from tests.support.waiting import eventually, pace
 from tests.support.websocket import WebSocket, websocket_target
@@ -253,6 +254,7 @@ class TestInTheBackground:
         assert not tier.has(old)
         assert not tier.has(removed)
         soon(lambda: metric(clients[0], "callfs_replication_backlog") == 0, "an empty queue in the metrics")
+        wait_until_checked(cluster.nodes[0])
         status = callfs("replication", "status", "-c", config)
         assert status.returncode == 0, status.stdout + status.stderr
 

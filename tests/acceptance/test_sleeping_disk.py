@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import datetime
@@ -13,6 +14,7 @@ from callfs.config.loader import load
 from callfs.model import Instance
 from tests.support.daemon import merged
 from tests.support.slow_disk import slow_disk
+from tests.support.startup import wait_for_jobs, wait_until_checked
 from tests.support.waiting import eventually, stays
 
 pytestmark = pytest.mark.root
@@ -107,7 +109,10 @@ def test_uploads_wait_for_the_spin_up(disk, start, workers):
 
 def test_an_idle_node_writes_nothing_and_is_known_to_run(disk, start):
     node = start()
+    wait_until_checked(node)
+    wait_for_jobs(node, "scrub", "usage")  # their first runs write
     send(node, "PUT", "/v1/files/file", LARGE)
+    wait_for_jobs(node, "usage", since=time.time())  # it adds the file to the stored totals
     eventually(lambda: internal(node, "/v1/internal/nodes")["nodes"][0]["free_bytes"])
     since = [wait_until_idle(node) for _ in range(3)][-1]
     disk.run(f"sync -f {disk.point}")

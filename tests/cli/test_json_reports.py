@@ -4,6 +4,7 @@ import json
 
 from tests.cli.test_day_to_day import daemon
 from tests.support.daemon import callfs
+from tests.support.startup import wait_until_checked
 
 __all__ = ["daemon"]
 
@@ -45,6 +46,7 @@ def test_import_check_back_up_and_export(daemon, tmp_path_factory):
 def test_reports_of_a_running_and_a_stopped_node(daemon):
     for _ in range(2):  # the second run must not take the shortcut, which prints text
         assert report(daemon, "healthcheck")["status"] == "ready"
+    wait_until_checked(daemon)
     assert report(daemon, "erasure status")["lost"] == []
     assert report(daemon, "replication queue-missing")["queued"] == 0
     assert len(report(daemon, "rebalance --dry-run")["nodes"]) == 1
