@@ -21,6 +21,7 @@ from tests.support.encryption import enable
 from tests.support.images import decoded, plain
 from tests.support.s3 import shared_server
 from tests.support.sftp import connect
+from tests.support.startup import wait_for_jobs
 from tests.support.waiting import eventually, pace
 
 pytestmark = [pytest.mark.postgres, pytest.mark.moto]
@@ -231,6 +232,8 @@ def test_eight_nodes_need_as_much_maintenance_as_one(tmp_path, settings):
     ):
         for node in [eight.add_node().launch() for _ in range(7)]:
             assert node.wait_ready()
+        for node in (*one.nodes, *eight.nodes):
+            wait_for_jobs(node, "clock", "redundancy", "replication")  # their first runs are not counted
         for cluster in (one, eight):
             run(cluster.nodes[0], "status")
         before = {node: operations(node) for node in (*one.nodes, *eight.nodes)}

@@ -25,6 +25,7 @@ from tests.support.cluster import at_once, instance_of, running_cluster
 from tests.support.coded_census import CodedFiles
 from tests.support.daemon import SERVER, Daemon, callfs
 from tests.support.http import file_target
+from tests.support.startup import wait_until_checked
 from tests.support.waiting import eventually
 
 SETTINGS = {
@@ -59,6 +60,7 @@ def files(shared: CodedFiles, request: pytest.FixtureRequest) -> CodedFiles:
         shown_on_failure(request, node)
         if not node.running:
             node.start()
+    wait_until_checked(shared.cluster.nodes[0])
     return shared
 
 

@@ -15,6 +15,7 @@ from tests.support.cluster import running_cluster
 from tests.support.daemon import Daemon, callfs
 from tests.support.damage import flip, sidecar_path
 from tests.support.http import Answer, Client, file_target
+from tests.support.startup import wait_for_jobs
 from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
 
@@ -135,6 +136,7 @@ def test_inline_content(start_daemon: StartDaemon) -> None:
 
 def test_doctor_counts_blobs_without_checksums(start_daemon: StartDaemon) -> None:
     daemon = start_daemon({"integrity": {"strict": True}})
+    wait_for_jobs(daemon, "scrub")  # its first pass would add the checksums again
     client, content = daemon.client(), os.urandom(SIZE)
     for path, data in (("/old", content), ("/new", content[1:]), ("/small", b"small")):
         client.stored(path, data)

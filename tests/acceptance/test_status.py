@@ -28,6 +28,7 @@ from tests.support.limited_daemon import limited
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.route_table import described_routes
 from tests.support.s3 import end_shared_servers
+from tests.support.startup import wait_for_jobs
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(180)
@@ -136,6 +137,7 @@ def test_a_corrupt_shard(start_daemon):
 
 def test_missing_checksums(start_daemon):
     node, content = start_daemon({"integrity": {"strict": True}}), os.urandom(600_000)
+    wait_for_jobs(node, "scrub")  # its first pass would add the checksums again
     node.client().stored("/old", content)
     wait_for(node, "no_redundancy")
     sidecar_path(node.blob_of(content)).unlink()

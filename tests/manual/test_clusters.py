@@ -75,6 +75,7 @@ def test_erasure(new_machine):
     first.run("seq 100000 > disk.img")
     first.run(block("policies", "disk.img"))
     assert len(json.loads(first.run(block("formats", "manifest=true")))["shards"]) == 6
+    first.run("callfs redundancy status --wait 60")  # until the nodes have checked their disks
     for each in blocks("policies", "callfs erasure"):
         assert ", 0 with missing shards" in first.run(each)
     assert second.client().content("/backups/disk.img") == first.path("disk.img").read_bytes()
