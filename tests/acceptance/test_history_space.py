@@ -26,6 +26,7 @@ from tests.support.images import plain
 from tests.support.mounts import SmallDisk
 from tests.support.postgres import PostgresServer
 from tests.support.raftcluster import RaftCluster
+from tests.support.startup import wait_for_jobs
 from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
 
@@ -468,6 +469,7 @@ def cluster(tmp_path, disk):
         discard(first.client(), "/elsewhere", bytes(4 * MIB))
         for number in range(4):
             discard(small.client(), f"/{number}", bytes(4 * MIB), "backend=localfs")  # pinned, so not rebalanced
+        wait_for_jobs(small, "scrub")  # its first run creates a file on that disk
         disk.fill(leave_bytes=MIB)
         yield nodes
     finally:
