@@ -3,7 +3,6 @@
 import re
 from contextlib import closing
 
-from callfs.storage.findings import CHECKING, WALKING
 from tests.support.waiting import eventually_empty
 
 _FINISHED = re.compile(r'^callfs_job_last_finished_timestamp_seconds\{name="(\w+)"\} (\S+)$', re.MULTILINE)
@@ -17,13 +16,13 @@ def wait_until_checked(node):
     """
     headers = {"Authorization": f"Bearer {node.internal_secret}", "Content-Type": "application/json"}
 
-    def in_progress():
+    def gaps():
         with closing(node.client(None)) as client:
             response = client.request("POST", "/v1/internal/redundancy/status", b"{}", headers)
         assert response.status == 200, response.body
-        return [reason for reason in response.json()["incomplete"] if reason.endswith((CHECKING, WALKING))]
+        return response.json()["incomplete"]
 
-    eventually_empty(in_progress, what="the reasons for an incomplete assessment")
+    eventually_empty(gaps, what="the reasons for an incomplete assessment")
 
 
 def wait_for_jobs(node, *names, since=0.0):
