@@ -95,7 +95,7 @@ test-variant: $(VENV)/.variant-installed servers
 	$(PYTEST) -n $(WORKERS) $(if $(LOWEST)$(NEWEST)$(BUNDLED),-m 'not full',--tier libraries)
 
 costs: compile-system-tests ## record the CPU time of the new and changed test files in tests/costs.json; needs root: [ONLY=path]
-	$(PYTEST) -q -n $(WORKERS) --tier system -p tests.costs $(or $(ONLY),--changed-files)
+	$(PYTEST) -q -n $(WORKERS) --tier system -p tests.tiers -p tests.parts -p tests.costs $(or $(ONLY),--changed-files)
 
 next-part: $(VENV)/.test-installed ## make CI run the next quarter of the costly system test files
 	@$(BIN)/python -m tests.parts

@@ -22,12 +22,12 @@ import pytest
 from tests.parts import files_to_measure
 from tests.tiers import COSTS_PATH, name_of
 
-MAX_TOTAL_SECONDS = 7200
+MAX_TOTAL_SECONDS = 6780
 """The limit on the sum of the recorded costs, which is 15% above that of version 0.6.0."""
 
 COLLECTION = "(collection)"
 _SHOWN_FILES = 20
-_REFERENCE_PROBE_SECONDS = 0.005
+_REFERENCE_PROBE_SECONDS = 0.00615
 _PROBE_INTERVAL_SECONDS = 1.0
 
 

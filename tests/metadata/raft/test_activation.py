@@ -25,6 +25,7 @@ KILLED = """
 import os, signal, sys
 from pathlib import Path
 from twisted.internet import reactor, task
+from callfs.encryption.keys import Keyring
 from callfs.metadata.commands import Activate
 from callfs.metadata.raft.state_machine import MetadataState
 from callfs.telemetry.metrics import Metrics
@@ -39,6 +40,7 @@ async def main(reactor):
     state = MetadataState(
         Path(sys.argv[1]), reactor=reactor, pool=pool, query_pool=pool, token_bytes=os.urandom,
         op_timeout_seconds=20, observer=Metrics(), failpoint=failpoint,
+        keys=Keyring(), on_damaged_content=lambda blob_ids: None,
     )
     await state.open()
     await state.apply([step(5, 3, Activate(at=0), version=6)])

@@ -30,6 +30,7 @@ from twisted.internet import task
 from twisted.python.threadpool import ThreadPool
 from callfs.cluster.interfaces import SnapshotMeta, StateUnusable
 from callfs.errors import InsufficientStorage
+from callfs.encryption.keys import Keyring
 from callfs.metadata.sqlite import queries
 from callfs.metadata.raft.state_machine import MetadataState
 from callfs.telemetry.metrics import Metrics
@@ -47,6 +48,7 @@ async def main(reactor):
     state = MetadataState(
         Path(sys.argv[1]), reactor=reactor, pool=pool, query_pool=pool, token_bytes=secrets.token_bytes,
         op_timeout_seconds=20, observer=Metrics(), failpoint=reached,
+        keys=Keyring(), on_damaged_content=lambda blob_ids: None,
     )
     try:
         meta = await state.open()

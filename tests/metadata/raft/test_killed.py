@@ -27,6 +27,7 @@ from callfs.cluster.node import RaftNode
 from callfs.cluster.transport.transport import PeerTransport
 from callfs.cluster.settings import ClusterSettings
 from callfs.errors import FileAlreadyExists
+from callfs.encryption.keys import Keyring
 from callfs.metadata.raft.store import ReplicatedStore
 from callfs.metadata.raft.state_machine import MetadataState
 from callfs.telemetry.metrics import Metrics
@@ -50,6 +51,7 @@ async def main(reactor):
     state = MetadataState(
         folder, reactor=reactor, pool=pool, query_pool=pool, token_bytes=secrets.token_bytes,
         op_timeout_seconds=20, observer=Metrics(), failpoint=reached,
+        keys=Keyring(), on_damaged_content=lambda blob_ids: None,
     )
     node = RaftNode(
         ClusterSettings(
