@@ -6,6 +6,7 @@ import pytest
 
 from callfs.web.compression import MIN_BYTES, compress_listing
 from callfs.web.messages import Response
+from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.support.daemon import Daemon
 from tests.support.s3_api import RawS3, s3_settings
 from tests.support.waiting import completed
@@ -18,9 +19,8 @@ NAMES = [f"{number:03}-{'long name ' * 20}".replace(" ", "_") for number in rang
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    daemon = Daemon(
-        tmp_path_factory.mktemp("node"), s3_settings({"metadata_store": {"initial_keep": "1h"}})
-    ).start()
+    settings = s3_settings({"metadata_store": {"initial_keep": "1h"}, "limits": ROOMY_LIMITS})
+    daemon = Daemon(tmp_path_factory.mktemp("node"), settings).start()
     client = daemon.client("carol")
     daemon.cursor = client.request("GET", "/v1/changes/").json()["cursor"]
     for name in NAMES:
