@@ -32,9 +32,11 @@ class NodeCase(TestCase):
     def setUp(self):
         self.make = Commands()
 
-    async def open_node(self, settings=""):
+    async def open_node(self, settings="", backend=""):
         folder = new_folder(self)
-        config = Folder(folder).load(f"backend: {{localfs_root_path: {folder}/blobs}}\n{settings}").config
+        config = (
+            Folder(folder).load(f"backend: {{localfs_root_path: {folder}/blobs, {backend}}}\n{settings}").config
+        )
         node = build(config, reactor, lambda: succeed({}), no_failpoint, self.fail, ProcessModel())
         node.pools.start()
         self.addCleanup(node.pools.stop)
@@ -86,6 +88,15 @@ class TestSqlite(NodeCase):
         disk = (await self.open_node()).disk
         self.on_purge(self.patch(disk.raw_backend.space, "min_free_bytes", 1 << 60).restore)
         assert (await disk.blobs.store(self.make.blob().id, b"abc")).size == 3
+
+
+class TestBucket(NodeCase):
+    async def test_no_object_is_deleted_before_a_second_database_is_ruled_out(self):
+        keys = "s3_access_key: access-key, s3_secret_key: secret-key"
+        bucket = f"s3_bucket_name: bucket, s3_endpoint: 'http://127.0.0.1:1', {keys}"
+        node = await self.open_node("metadata_store: {sqlite_path: metadata.sqlite3}", bucket)
+        assert not await node.filesystem.context.may_delete_objects()
+        assert not await node.janitor._may_delete_objects()
 
 
 class TestRewind(RedisBinding, NodeCase):

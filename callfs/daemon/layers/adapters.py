@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
-
-from twisted.internet.defer import succeed
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.config.schema import Config
@@ -147,9 +145,9 @@ def _build_rewind_guard(jobs: GetJobs) -> RewindGuard:
         service = jobs().rewind_watch
         return service if isinstance(service, RewindWatch) else None
 
-    def is_sole() -> Awaitable[bool]:
+    async def is_sole() -> bool:
         checks = jobs().bucket_checks
-        return succeed(True) if checks is None else checks.claim.may_delete()
+        return checks is None or await checks.claim.may_delete()
 
     return RewindGuard(watch, is_sole, wall_clock)
 
