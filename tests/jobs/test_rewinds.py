@@ -14,7 +14,7 @@ from twisted.internet.defer import fail, maybeDeferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
-from callfs.errors import Conflict, CursorExpired, InsufficientStorage, PeerUnavailable
+from callfs.errors import Conflict, CursorExpired, InsufficientStorage, MetadataUnavailable, PeerUnavailable
 from callfs.fs.changes.epochs import begin_epoch, check_epoch, current_epoch
 from callfs.fs.feed_entries import latest_cursor
 from callfs.fs.usage.bounds import UsageBounds
@@ -80,7 +80,7 @@ class Rewinds:
         keeper = Keeper(
             place or self.place, lambda: succeed(True), lambda: self.inventories.append(place), lambda: True
         )
-        own = store.receipts if is_writer else receipts.Receipts(None)
+        own = store.receipts if is_writer else receipts.Receipts(store.receipts._look_up)
         return RewindWatch(self.context, own, lambda: store.connections_opened, {backend: keeper}, lambda: None)
 
     async def alarms(self, watch=None):
@@ -225,6 +225,33 @@ class Rewinds:
         assert await self.alarms() == ["rewind_unrecorded"]
         refusing.restore()
         assert await self.alarms() == ["rewind"]
+
+    async def test_such_a_rewind_survives_although_there_was_no_witness_yet(self):
+        rewind = self.checkpoint()
+        await self.create("/lost")
+        rewind()
+        refusing = self.patch(self.store, "apply", lambda command: fail(InsufficientStorage("full")))
+        assert await self.alarms(self.watch(is_writer=True)) == ["rewind_unrecorded"]
+        refusing.restore()
+        assert await self.alarms() == ["rewind"]
+
+    async def stop_without_a_witness_or_a_store(self):
+        down = self.patch(self.store.receipts, "find_loss", lambda: fail(MetadataUnavailable("down")))
+        watch = self.watch(is_writer=True)
+        self.patch(watch, "_jobs", [])
+        await watch.stopService()
+        down.restore()
+
+    async def test_a_stop_leaves_its_receipts_although_there_was_no_witness_yet(self):
+        rewind = self.checkpoint()
+        await self.create("/lost")
+        await self.stop_without_a_witness_or_a_store()
+        rewind()
+        assert await self.alarms() == ["rewind"]
+
+    async def test_those_receipts_raise_no_alarm_without_a_rewind(self):
+        await self.stop_without_a_witness_or_a_store()
+        assert await self.alarms() == []
 
     async def test_cached_totals_follow_a_rewind(self):
         reader = UsageReader()

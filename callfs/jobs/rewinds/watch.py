@@ -32,6 +32,7 @@ from callfs.jobs.rewinds.witness import (
     Witness,
     WitnessPlace,
     current_witness,
+    initial_witness,
     load_witness,
     proves_rewind,
     save_witness,
@@ -280,8 +281,11 @@ class RewindWatch(Service):
                         await _until_saved(self._context, partial(self._add_evidence, keeper.place, receipts))
 
     async def _add_evidence(self, place: WitnessPlace, receipts: Sequence[Receipt]) -> bool:
+        store = self._context.metadata
         if (old := await load_witness(place)) is None:
-            return True
+            if not store.supports(Feature.FORMAT_5):  # older nodes would report a foreign file
+                return True
+            old = initial_witness(store.store_id)
         saw_rewind = old.saw_rewind or self._has_lost_command
         new = msgspec.structs.replace(old, saw_rewind=saw_rewind, receipts=old.receipts.union(receipts))
         changed_at = max(old.changed_at, self._context.now())

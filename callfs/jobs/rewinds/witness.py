@@ -95,6 +95,11 @@ async def save_witness(place: WitnessPlace, witness: Witness) -> bool:
     return await place.write_witness(msgspec.json.encode(witness) + b"\n")
 
 
+def initial_witness(store_id: str) -> Witness:
+    """Return the state of a new store. It proves no rewind until a node adds evidence."""
+    return Witness(store_id=store_id, timeline=0, counter=0, token="", cursor=None, changed_at=0)  # nosec B106
+
+
 async def current_witness(store: IMetadataStore) -> Witness:
     """Return the store's present state."""
     timeline = await read_timeline(store)
