@@ -309,6 +309,13 @@ class ServiceUnavailable(RetryableError):
     code = "SERVICE_UNAVAILABLE"
 
 
+class ServerBusy(ServiceUnavailable):
+    """The node is overloaded, and has not carried out the request. Its detail ``busy`` tells clients so."""
+
+    def __init__(self, message: str, retry_after_seconds: float = 5.0) -> None:
+        super().__init__(message, retry_after_seconds, busy=True, s3_code="SlowDown")
+
+
 class KeyUnavailable(ServiceUnavailable):
     """This node lacks an encryption key. That says nothing about the content, so it is never damage."""
 
