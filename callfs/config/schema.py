@@ -353,6 +353,7 @@ class LimitsConfig:
     auth_failures: Annotated[int, Integer(1)] = 10
     max_connections: Annotated[int, Integer(1)] = 10000
     memory: Annotated[int | str, SizeOr(AUTO, minimum=256 * MIB)] = AUTO
+    queue_timeout: Seconds = 20.0
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -28,6 +28,7 @@ def apply_config(node: Node, config: Config) -> None:
         node.s3_api.reload(config)
     node.certificates.reload(config)
     limits = config.limits
+    node.queues.timeout_seconds = limits.queue_timeout
     node.filesystem.links.lifetime.max_seconds = int(limits.max_link_expiry)
     node.filesystem.policies.max_keep = int(limits.max_retention)
     node.filesystem.context.quotas.protects_fresh_history = limits.protect_fresh_history

@@ -17,6 +17,7 @@ from callfs.locks.interfaces import ILease, ILockService
 from callfs.metadata.quotas import Shortfall
 from callfs.model import MAX_LINK_SECONDS, Link
 from callfs.paths import depth
+from callfs.runtime import requesters
 from callfs.runtime.deferreds import is_settled, release_if_cancelled
 from callfs.runtime.failure_log import log_failed
 from callfs.storage.context import MICROSECONDS, StorageContext
@@ -80,13 +81,17 @@ class FileContext(StorageContext):
         return new_inode_id(self.now(), self.token_bytes)
 
 
-def locked(context: FileContext, *paths: str) -> AbstractAsyncContextManager[None]:
+def locked(
+    context: FileContext, *paths: str, requester: requesters.Requester | None = None
+) -> AbstractAsyncContextManager[None]:
     """
     Return a context manager that holds the locks on ``paths``.
 
+    :param requester: the request that waits for the locks. By default, it is the current one.
     :raises callfs.errors.ResourceLocked: the locks were not all acquired within ``file_op_timeout``.
+    :raises callfs.runtime.requesters.ClientLeft: the client left during the wait.
     """
-    return _Locks(context, paths)
+    return _Locks(context, paths, requester or requesters.current())
 
 
 class _Locks(AbstractAsyncContextManager[None]):
@@ -97,17 +102,26 @@ class _Locks(AbstractAsyncContextManager[None]):
     the lock itself.
     """
 
-    __slots__ = ("_context", "_leases", "_paths")
+    __slots__ = ("_context", "_leases", "_paths", "_requester")
 
-    def __init__(self, context: FileContext, paths: tuple[str, ...]) -> None:
+    def __init__(
+        self, context: FileContext, paths: tuple[str, ...], requester: requesters.Requester | None
+    ) -> None:
         self._context = context
+        self._requester = requester
         self._paths = paths
         self._leases: tuple[ILease, ...] = ()
 
     async def __aenter__(self) -> None:
         context = self._context
         acquiring = context.locks.acquire(self._paths, context.settings.file_op_timeout_seconds)
-        self._leases = await release_if_cancelled(acquiring, self._release)
+        if self._requester is None or is_settled(acquiring):
+            self._leases = await release_if_cancelled(acquiring, self._release)
+            return
+        self._leases = await self._requester.wait(release_if_cancelled(acquiring, self._release))
+        if self._requester.is_abandoned:
+            self._release(self._leases)
+            raise requesters.ClientLeft
 
     async def __aexit__(self, *_exception: object) -> None:
         self._release(self._leases)

@@ -8,12 +8,11 @@ block the others, or its back end.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
 from callfs.model import Principal
-from callfs.runtime.transfer_memory import Visitor
 
 MAX_UPLOADS_PER_SUB = 100
 
@@ -36,13 +35,6 @@ class Uploader(NamedTuple):
     def limit(self, per_user: int) -> int:
         """Return the maximum number of its uploads."""
         return MAX_UPLOADS_PER_SUB if self.sub else per_user
-
-
-def memory_client(principal: Principal) -> Hashable:
-    """Return the client whose memory an upload uses. The visitors of a user's links are apart from that user."""
-    if principal.via == "link":
-        return Visitor("upload", principal.user)
-    return "upload", Uploader.of(principal)
 
 
 class UploadCounts:

@@ -16,6 +16,8 @@ Low-level building blocks that the rest of CallFS runs on.
 ``memory.py``             Measures the memory that this process may use
 ``heap.py``               Returns freed memory to the system
 ``cgroups.py``            Finds the cgroups that limit this process
+``requesters.py``         The client that code works for, and whether it has left
+``fair_queue.py``         Lets clients take turns for a limited resource
 ``transfer_memory.py``    Divides a process's memory for transfers among them
 ``receive_window.py``     Sizes a flow-control window within that memory
 ``http/``                 The HTTP client

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import fcntl
+import select
 import socket
 import struct
+import sys
 import termios
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -169,7 +171,28 @@ def keep_alive(transport: Any) -> None:
             plain.socket.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
+def has_peer_closed(connection: socket.socket) -> bool:
+    """Return whether the peer's close, half-close or reset has arrived, even if data before it is still unread."""
+    if connection.fileno() < 0:
+        return True
+    poll = select.poll()
+    poll.register(connection, select.POLLRDHUP)
+    return bool(poll.poll(0))
+
+
+def round_trip_seconds(connection: socket.socket | None) -> float:
+    """Return the kernel's estimate of a TCP connection's round-trip time, or 0 if there is none."""
+    if connection is None:
+        return 0.0
+    try:
+        information = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_BYTES)
+    except OSError:
+        return 0.0
+    return int.from_bytes(information[_RTT_OFFSET : _RTT_OFFSET + 4], sys.byteorder) / 1_000_000
+
+
 _TCP_INFO_BYTES = 136
+_RTT_OFFSET = 68
 _BYTES_ACKED_OFFSET = 120
 _IOCTL_INT = struct.Struct("i")
 

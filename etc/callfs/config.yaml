@@ -282,6 +282,8 @@ limits:
   #max_connections: 10000
   # Memory for all of the node's processes; auto means the cgroup's limit, or three quarters of the machine's
   #memory: auto
+  # A waiting request gets 503 once its client has made no progress for this long
+  #queue_timeout: 20s
 
 webhooks:
   # Private, loopback and link-local addresses or networks that webhooks may be sent to

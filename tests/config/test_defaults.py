@@ -37,7 +37,7 @@ erasure: {enabled: false, data_shards: 4, parity_shards: 2, automatic: false, mi
 integrity: {verify_reads: true, strict: false, max_backup_age: 48h}
 limits: {link_generate_rate: 100, link_generate_burst: 20, download_rate: 10, download_burst: 5, auth_failures: 10,
   max_link_expiry: 8760h, max_retention: 87672h, max_connections: 10000, protect_fresh_history: false,
-  protect_history_for: null, memory: auto}
+  protect_history_for: null, memory: auto, queue_timeout: 20s}
 auth: {oidc: {issuer: null, client_id: null, client_secret: null, name: single sign-on, scopes: [profile, email],
   create_users: false, name_claim: preferred_username, groups_claim: groups, groups_filter: ["*"],
   allowed_domains: [], allowed_groups: [], userinfo: true}}

@@ -17,7 +17,6 @@ from callfs.auth.authenticator import ApiKeys
 from callfs.jobs.redundancy.monitor import Monitor
 from callfs.jobs.redundancy.walker import Walker
 from callfs.metadata.commands import RegisterInstance
-from callfs.runtime.transfer_memory import TransferMemory
 from callfs.storage.cluster_state import read_cluster
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
@@ -28,6 +27,7 @@ from callfs.web.server.site import CallFSSite
 from tests.support import unguarded
 from tests.support.engine import NODE
 from tests.support.http import Answer, Client
+from tests.support.memory import transfer_memory
 from tests.support.nodes import NODES, NodesCase
 from tests.support.site import Counted
 
@@ -77,7 +77,7 @@ class NodeSiteCase(NodesCase):
             pool=None,
             token_bytes=secrets.token_bytes,
             front_ends=[RestFrontEnd()],
-            memory=TransferMemory(),
+            memory=transfer_memory(),
         )
         self.site.ready = True
         port: IListeningPort = reactor.listenTCP(0, self.site, interface="127.0.0.1")

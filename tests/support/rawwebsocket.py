@@ -19,7 +19,6 @@ from twisted.logger import LogEvent, Logger
 
 from callfs.auth.authenticator import ApiKeys
 from callfs.runtime.tcp import unacked_bytes, underlying_transport
-from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
@@ -31,6 +30,7 @@ from callfs.web.websocket.front_end import WebSocketFrontEnd
 from callfs.web.websocket.transfers import WebSocketTransfers
 from tests.support import unguarded
 from tests.support.engine import EngineCase, settled
+from tests.support.memory import transfer_memory
 from tests.support.websocket import BINARY, CLOSE, PING, TEXT, Frame, frame, websocket_target
 
 ALICE_KEY = "alice-has-this-key-1"
@@ -151,7 +151,7 @@ class WebSocketCase(EngineCase):
             clock=self.clock,
             metrics=self.counted,
             max_transfers=lambda: MOST_OPEN,
-            memory=TransferMemory(),
+            memory=transfer_memory(),
         )
         self.site = CallFSSite(
             [FileResource(self.filesystem, MAX_UPLOAD_BYTES)],
@@ -164,7 +164,7 @@ class WebSocketCase(EngineCase):
             token_bytes=secrets.token_bytes,
             front_ends=[WebSocketFrontEnd(self.transfers.upgrade), RestFrontEnd()],
             log=Logger(namespace="access", observer=self.events.append),
-            memory=TransferMemory(),
+            memory=transfer_memory(),
         )
         self.site.ready = True
         self.port = reactor.listenTCP(0, self.site, interface="127.0.0.1")  # type: ignore[attr-defined]

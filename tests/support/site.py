@@ -26,7 +26,6 @@ from callfs.cli.tls import self_signed_pair
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.errors import AuthenticationFailed
 from callfs.model import ByteRange, Principal
-from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.messages import BlobBody, Request, Response
 from callfs.web.routing import Access, RouteEntry, route
@@ -37,6 +36,7 @@ from callfs.web.server.http.tls_negotiator import HTTP_1, HTTP_2
 from callfs.web.server.site import CallFSSite
 from tests.support.http import Answer, Trust, Wire
 from tests.support.http2 import HTTP2Wire
+from tests.support.memory import transfer_memory
 
 T = TypeVar("T")
 KEY = {"Authorization": "Bearer user"}
@@ -229,7 +229,7 @@ class SiteCase(TestCase):
             front_ends=[*front_ends, RestFrontEnd()],
             log=log,
             tls=self._certificate() if secure else None,
-            memory=TransferMemory(),
+            memory=transfer_memory(),
         )
         self.site.ready = ready
         port: IListeningPort = self.reactor.listenTCP(0, self.site, interface="127.0.0.1")

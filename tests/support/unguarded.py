@@ -26,10 +26,10 @@ from callfs.metadata.history.policy import MAX_KEEP
 from callfs.metadata.raft.state_machine import MetadataState
 from callfs.model import MAX_LINK_SECONDS
 from callfs.runtime.periodic_job import LeaseState
-from callfs.runtime.transfer_memory import TransferMemory
 from callfs.storage.alarms import Alarms
 from callfs.storage.context import QuotaSettings, StorageContext, disk_is_present, never_rewound
 from callfs.web.internal.blobs import InternalBlobResource
+from tests.support.memory import transfer_memory
 
 
 def _storage_guards():
@@ -42,7 +42,7 @@ def _storage_guards():
         "quotas": QuotaSettings(),
         "keys": Keyring(),
         "maintenance": LeaseState(),
-        "memory": TransferMemory(),
+        "memory": transfer_memory(),
     }
 
 

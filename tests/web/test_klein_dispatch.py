@@ -21,7 +21,6 @@ from twisted.logger import Logger
 
 from callfs.auth.authenticator import ApiKeys
 from callfs.errors import BadRequest
-from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry import tracing
 from callfs.web.application import Application, Match
 from callfs.web.credentials import RequestAuthenticator
@@ -34,6 +33,7 @@ from callfs.web.webdav.front_end import WebdavFrontEnd
 from tests.support import unguarded
 from tests.support.engine import NODE
 from tests.support.http import Wire
+from tests.support.memory import transfer_memory
 from tests.support.routes import file_target
 from tests.support.site import KEY, Counted, FileReader, SiteCase
 from tests.web.webdav.case import WebdavCase
@@ -235,7 +235,7 @@ class ShortcutTests(WebdavCase):
             token_bytes=bytes,
             front_ends=front_ends,
             log=Logger(observer=events.append),
-            memory=TransferMemory(),
+            memory=transfer_memory(),
         )
         site.ready = True
         port = reactor.listenTCP(0, site, interface="127.0.0.1")

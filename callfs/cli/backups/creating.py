@@ -51,6 +51,7 @@ from callfs.offline.keys import confirm_directory
 from callfs.offline.lineage import read_lineage
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.saved_secrets import omitted_secrets_note
+from callfs.runtime.fair_queue import Queues
 from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import ThreadRunner
 from callfs.runtime.transfer_memory import TransferMemory
@@ -285,7 +286,7 @@ async def _back_up_cluster(
         credential_clock=None,
         quotas=QuotaSettings(),
         maintenance=LeaseState(is_contested=True),
-        memory=TransferMemory(),
+        memory=TransferMemory(Queues(reactor)),
     )
     builder = ClusterBackup(context, order.directory, set_lease, bool(order.include_s3))
     builder.shares_node_backup = is_on_other_disk(order.directory, config.data_paths())

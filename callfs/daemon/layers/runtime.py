@@ -15,6 +15,7 @@ from callfs.daemon.node_jobs import GetJobs
 from callfs.daemon.process import node_budget
 from callfs.daemon.process_model import ProcessModel
 from callfs.runtime.failpoints import Failpoint
+from callfs.runtime.fair_queue import Queues
 from callfs.runtime.heap import HeapTrimmer
 from callfs.runtime.threads import ResilientThreadPool, ThreadRunner
 from callfs.runtime.transfer_memory import TransferMemory
@@ -65,6 +66,7 @@ class Runtime:
 
     :param processes: the process model, which coordinates with the node's other processes.
     :param budget: the division of the whole node's memory.
+    :param queues: the queues in which this process's requests wait.
     :param memory: this process's memory for transfers.
     :param part_memory: its memory for the parts of uploads to the bucket.
     """
@@ -76,6 +78,7 @@ class Runtime:
     metrics: Metrics
     pools: Pools
     budget: Budget
+    queues: Queues
     memory: TransferMemory
     part_memory: PartMemory
 
@@ -104,8 +107,9 @@ def build_runtime(
     )
     budget = node_budget(config)
     heap = HeapTrimmer(reactor, ThreadRunner(reactor, pools.disk))
-    memory = TransferMemory(budget.transfer_bytes, heap.note_freed)
-    metrics.waiting_transfers(lambda: memory.waiting)
+    queues = Queues(reactor, config.limits.queue_timeout)
+    memory = TransferMemory(queues, budget.transfer_bytes, heap.note_freed)
+    metrics.waiting_transfers(lambda: memory.queue.waiting)
     return Runtime(
         instance_id=instance_id,
         reactor=reactor,
@@ -114,6 +118,7 @@ def build_runtime(
         metrics=metrics,
         pools=pools,
         budget=budget,
+        queues=queues,
         memory=memory,
         part_memory=PartMemory(
             reactor, budget.part_bytes, budget.initial_part_bytes, heap.note_freed, memory.set_congested

@@ -39,7 +39,6 @@ from callfs.fs.handles.upload import Upload
 from callfs.fs.handles.write import HandlePublisher, Stream, despite_outage, store_staged
 from callfs.fs.leftovers import with_room
 from callfs.fs.quotas import check_size
-from callfs.fs.upload_limits import memory_client
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import CHECKSUMS_HEADER, WriteSpec
@@ -51,6 +50,7 @@ from callfs.metadata.system_attributes import RENAMED_FROM
 from callfs.model import FILE_MODE, Inode, Preconditions
 from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.quantities import size_text
+from callfs.runtime.requesters import client_of
 from callfs.sharing import closed, is_private
 from callfs.storage.content.new_content import CopiesPlan
 from callfs.storage.placement.rules import LOCAL_BACKEND
@@ -385,7 +385,7 @@ class File:
             return False
         if LOCAL_BACKEND not in state.context.backends:
             return True  # the staged copy would be in the temporary directory, which may be small or in memory
-        return state.context.memory.would_admit(memory_client(state.principal))
+        return state.context.memory.would_admit(client_of(state.principal), "upload")
 
     async def _stop_streaming(self) -> None:
         if self._stream is not None:

@@ -231,7 +231,8 @@ class Append:
         part.upload, part.max_total, part.expiry_seconds = self._upload, self._length, self._expiry_seconds
         part.offset, part.expected_size = self._offset, max(self._offset, min(end, self._declared_end)) - start
         async with aclosing(self._content(tail, end)) as content:
-            await Write(part).store(Source(content, self._length))
+            # Only the first part waits for memory, because a refusal promises that nothing was stored.
+            await Write(part).store(Source(content, self._length, may_wait=not self._body.taken_bytes))
 
     async def _content(self, tail: Inode | None, end: int) -> AsyncGenerator[bytes, None]:
         """Yield the tail, and then the body until the upload's offset has reached ``end``."""

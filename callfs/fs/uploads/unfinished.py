@@ -35,7 +35,7 @@ from callfs.errors import (
 )
 from callfs.fs.context import FileContext
 from callfs.fs.leftovers import Claim, Endings, in_the_way, make_room
-from callfs.fs.upload_limits import UploadCounts, Uploader, memory_client
+from callfs.fs.upload_limits import UploadCounts, Uploader
 from callfs.fs.uploads.errors import (
     TRANSIENT_ERRORS,
     length_exceeded,
@@ -54,6 +54,7 @@ from callfs.metadata.buckets.multipart import RESULT_RETENTION_SECONDS, offset_m
 from callfs.model import LocalPlacement, Principal
 from callfs.runtime.deferreds import Signal, returns_deferred
 from callfs.runtime.periodic_job import PeriodicJob
+from callfs.runtime.requesters import current_client
 from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.storage.content.copy_blob import iter_chunks
 from callfs.storage.context import microseconds
@@ -337,8 +338,8 @@ class UnfinishedUploads:
             if body.declared_length is not None and body.declared_length > remaining:
                 raise length_exceeded(remaining)
             size = remaining if body.declared_length is None else body.declared_length
-            client = "relayed upload" if is_relayed else memory_client(principal)
-            with await self.context.memory.reserve(client, may_wait=not is_relayed and size > SMALL_BYTES):
+            may_wait = not is_relayed and size > SMALL_BYTES
+            with await self.context.memory.reserve(current_client(principal), "upload", may_wait=may_wait):
                 if upload.plan.deferred or upload.plan.is_through_link:
                     await self._reservation(principal, upload.plan).append(upload.content, body, checksum)
                 else:

@@ -9,7 +9,8 @@ The write pipeline, which stores new content and makes a file reference it.
 
 Steps 1 and 5 belong to a :class:`callfs.fs.write.publisher.Publisher`.
 
-A write cannot be interrupted once its content is complete. Content that is certain not to be published is deleted.
+A write cannot be interrupted once its content is complete, unless its client has left during a long wait; see
+:mod:`callfs.runtime.requesters`. Content that is certain not to be published is deleted.
 
 Content that is already in memory skips steps 1 and 2 if its placement is easy to guess, which saves a query. If it
 then lacks space, it starts over, because only an admitted write may purge history. A small body that is still
@@ -44,7 +45,6 @@ from callfs.errors import (
 )
 from callfs.fs.context import FileContext
 from callfs.fs.types import OpenFile
-from callfs.fs.upload_limits import memory_client
 from callfs.fs.write.publisher import Admission, Publisher, StoredContent
 from callfs.fs.write.spec import CHECKSUMS_HEADER, MAX_COLLECTED_BYTES, ExpectedDigest, Source
 from callfs.ids import key_number
@@ -62,6 +62,8 @@ from callfs.model import (
     LocalPlacement,
     Preconditions,
 )
+from callfs.runtime.fair_queue import Turn
+from callfs.runtime.requesters import current_client
 from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.runtime.unadmitted import AdmissionRequired, Unadmitted
 from callfs.runtime.written_file import set_written_path
@@ -319,12 +321,13 @@ class Write:
     async def _stream(self, writer: CopyWriter | ShardWriter, goal: Goal) -> Written:
         """Stream the body into a staged blob in each location, once there is memory for that."""
         context, size = self.context, self._publisher.size
-        may_wait = self._source.may_wait and (size is None or size > SMALL_BYTES)
-        with await context.memory.reserve(memory_client(self._publisher.principal), writer.memory_bytes, may_wait):
-            await self._fill(writer)
+        may_wait = self._source.may_wait and not self._rewrites and (size is None or size > SMALL_BYTES)
+        client = current_client(self._publisher.principal)
+        with await context.memory.reserve(client, "upload", writer.memory_bytes, may_wait) as turn:
+            await self._fill(writer, turn)
         return await context.background.run(self._commit(writer, goal, self._streamed_bytes))
 
-    async def _fill(self, writer: CopyWriter | ShardWriter) -> None:
+    async def _fill(self, writer: CopyWriter | ShardWriter, turn: Turn) -> None:
         context = self.context
         self._writer, self._streamed_bytes, self._content_crc = writer, 0, 0
         context.metrics.upload_started()
@@ -332,6 +335,7 @@ class Write:
             await writer.stage(self._publisher.size, self._start_hashing(), self._nonce)
             async for chunk in self._source.chunks():
                 self._streamed_bytes += len(chunk)
+                turn.moved_bytes = self._streamed_bytes
                 self._publisher.check_limit(self._streamed_bytes)
                 if self._streamed_bytes <= CHUNK_BYTES:
                     self._content_crc = crc32(chunk, self._content_crc)

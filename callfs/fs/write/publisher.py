@@ -39,6 +39,7 @@ from callfs.model import (
     Principal,
 )
 from callfs.permissions import OTHERS_MAY_READ, Access
+from callfs.runtime import requesters
 from callfs.runtime.quantities import size_text
 from callfs.storage.content.new_content import (
     check_placement,
@@ -109,6 +110,7 @@ class Publisher:
         self.spec = spec
         self.size = spec.size
         self.recheck = recheck
+        self._requester = requesters.current()  # the commit is shielded, and can outlive the request
         # Without a key file, nothing is encrypted and no bucket demands it.
         self.may_be_plaintext = context.keys.path is None and not spec.must_encrypt
 
@@ -211,7 +213,7 @@ class Publisher:
             await self.check_encryption(content.blob)
         if not needs_lock:
             return await self.apply(content)
-        async with locked(self.context, self.path):
+        async with locked(self.context, self.path, requester=self._requester):
             return await self.apply(content)
 
     def apply(self, content: StoredContent) -> Awaitable[Written]:
@@ -220,6 +222,8 @@ class Publisher:
         if content.headers is not None:
             headers = (headers or {}) | content.headers
         context.failpoint("write.before_command")
+        if self._requester is not None:
+            self._requester.check_present()
         ids, self.has_command = context.new_ids(self.path), True
         command = self.command(
             at=context.now(),

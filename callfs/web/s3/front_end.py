@@ -110,7 +110,7 @@ class S3FrontEnd(FrontEnd):
     async def _dispatch(self, incoming: Incoming, address: keys.Address) -> Response:
         services, head = self._services, incoming.head
         principal, payload, headers, query, authenticate_form = await self._authenticate(incoming, address)
-        incoming.attribute_to(principal)
+        incoming.attribute_to(principal, is_presigned=not head.headers.get("authorization"))
         if query or "" in headers.values():
             headers, query = without_empty_options(head.method, headers, query)
         target = OBJECT if address.key else BUCKET if address.bucket else SERVICE

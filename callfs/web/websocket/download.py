@@ -13,6 +13,7 @@ from callfs.errors import CallFSError, InternalError, RangeNotSatisfiable, Servi
 from callfs.fs.session import Session
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.model import Preconditions
+from callfs.runtime.requesters import client_of
 from callfs.runtime.tcp import underlying_socket
 from callfs.runtime.transfer_memory import SMALL_BYTES, TransferMemory
 from callfs.web.errors import internal_error
@@ -126,9 +127,9 @@ class DownloadTransfer:
                 raise RangeNotSatisfiable(
                     f"offset {source.offset} is beyond the end of the file, which has {size} bytes", size
                 )
-            client = "download", self._session.principal.user
+            client = client_of(self._session.principal)
             memory, cost = self._memory, download_cost(opened.reader) + _READ_BYTES
-            with await memory.reserve(client, cost, may_wait=size > SMALL_BYTES), memory.stream():
+            with await memory.reserve(client, "download", cost, may_wait=size > SMALL_BYTES), memory.stream():
                 memory.limit_unsent(underlying_socket(connection.transport))
                 await _send(connection, opened.reader, source.offset, size)
         finally:

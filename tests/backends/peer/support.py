@@ -32,13 +32,13 @@ from callfs.backends.peer.tls import VerifiedPeers
 from callfs.config.secret import Secret
 from callfs.model import Instance
 from callfs.runtime.threads import ThreadRunner
-from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.site import CallFSSite
 from tests.backends.support import start_pool
 from tests.support import unguarded
+from tests.support.memory import transfer_memory
 from tests.support.site import Counted
 
 HERE, THERE = "node-1", "node-2"
@@ -99,7 +99,7 @@ class Holder:
             token_bytes=secrets.token_bytes,
             front_ends=[RestFrontEnd()],
             log=Logger(namespace="test", observer=self.events.append),  # type: ignore[arg-type]
-            memory=TransferMemory(),
+            memory=transfer_memory(),
         )
         self.site.ready = True
         self._port: IListeningPort = (

@@ -19,7 +19,6 @@ from zope.interface import implementer
 
 from callfs.auth.authenticator import ApiKeys, Authenticator
 from callfs.auth.rate_limit import RateLimiter
-from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
@@ -35,6 +34,7 @@ from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.site import CallFSSite
 from tests.support import unguarded
 from tests.support.engine import ALICE, NODE, EngineCase, started
+from tests.support.memory import transfer_memory
 
 KEY, ADMIN_KEY, SECRET = "alice-key-number-1", "carol-key-number-1", "internal-secret-of-peers"
 CONTENT = bytes(range(256)) * 4096
@@ -125,7 +125,7 @@ class HttpCase(EngineCase):
             pool=self.pool,
             token_bytes=secrets.token_bytes,
             front_ends=[RestFrontEnd()],
-            memory=TransferMemory(),
+            memory=transfer_memory(),
         )
         site.ready = True
         port = reactor.listenTCP(0, site, interface="127.0.0.1")

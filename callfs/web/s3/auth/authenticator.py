@@ -123,7 +123,7 @@ class S3Authenticator:
                 )
         claim = signature_v4.form_claim(fields) if is_v4 else signature_v2.form_claim(fields)
         principal, _ = await self._verify(incoming, claim)
-        incoming.attribute_to(principal)
+        incoming.attribute_to(principal, is_presigned=True)
         return principal
 
     async def _find_signer(self, incoming: Incoming, claim: Claim) -> tuple[Principal, Iterable[str]]:

@@ -31,7 +31,7 @@ from zope.interface import implementer
 
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.fs.write.spec import MAX_COLLECTED_BYTES
-from callfs.runtime.tcp import underlying_transport
+from callfs.runtime.tcp import has_peer_closed, round_trip_seconds, underlying_transport
 from callfs.web.server.http.access_log import report_rejection
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.exchange import REQUEST_ID_BYTES, Exchange
@@ -329,6 +329,16 @@ class Channel(ResponseWriter):
             self._read_timer.start(self._context.settings.read_timeout_seconds)
         else:
             self._read_timer.stop()
+
+    # The client's presence.
+
+    def has_left(self) -> bool:
+        """Return whether the client has closed its side, which goes unnoticed while reading is paused."""
+        return self._read_closed or (self._socket is not None and has_peer_closed(self._socket))
+
+    def round_trip_seconds(self) -> float:
+        """Return the connection's round-trip time, or 0 if it is unknown."""
+        return round_trip_seconds(self._socket)
 
     # Transitions after a request.
 

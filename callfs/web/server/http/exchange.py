@@ -8,14 +8,18 @@ from functools import partial
 from types import MappingProxyType
 from typing import Protocol, TypeVar
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
+from callfs.auth.authenticator import ANONYMOUS
+from callfs.auth.rate_limit import client_key
 from callfs.errors import BadRequest, CallFSError
 from callfs.model import INTERNAL_USER, Principal
 from callfs.paths import IS_STRICT
 from callfs.runtime.deferreds import Task
-from callfs.runtime.transfer_memory import SMALL_BYTES, Reservation, Visitor
+from callfs.runtime.fair_queue import Turn
+from callfs.runtime.requesters import Client, ClientLeft, Requester, client_of
+from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.telemetry import tracing
 from callfs.telemetry.audit import AuditDetails, RequestSummary
 from callfs.web.application import Target
@@ -67,6 +71,12 @@ class ExchangeTransport(ResponseStream, Protocol):
     def acked_bytes(self) -> int:
         """Return a counter that increases as long as the client keeps acknowledging response data."""
 
+    def has_left(self) -> bool:
+        """See :class:`callfs.runtime.requesters.Caller`."""
+
+    def round_trip_seconds(self) -> float:
+        """See :class:`callfs.runtime.requesters.Caller`."""
+
     def abort(self) -> None:
         """Abort immediately, so that the client cannot mistake a partial response for a complete one."""
 
@@ -105,8 +115,10 @@ class Exchange:
         self._task: Task[None] | None = None
         self._cancellable = False
         self._upgraded: Upgraded | None = None
-        self._reservation: Reservation | None = None
-        self._has_waited = False
+        self._reservation: Turn | None = None
+        self._principal = ANONYMOUS
+        self._is_presigned = False
+        self._requester = body.requester = Requester(context.clock, self)
 
     def start(self) -> None:
         """Start handling the request. The headers are complete, but the body may still be arriving."""
@@ -146,6 +158,26 @@ class Exchange:
         if self._half_closed:
             self._transport.abort()
 
+    # Implementation of callfs.runtime.requesters.Caller.
+
+    def client(self) -> Client:
+        """Return the party that takes turns for this request."""
+        return client_of(self._principal, client_key(self.client_address), self._is_presigned)
+
+    def has_left(self) -> bool:
+        """Return whether the client has closed or half-closed the connection."""
+        return self._disconnected or self._transport.has_left()
+
+    def moved_bytes(self) -> int:
+        """Return a counter that changes whenever the client sends or accepts data."""
+        return self.body.bytes_received + self._transport.acked_bytes()
+
+    def round_trip_seconds(self) -> float:
+        """Return the connection's round-trip time, or 0 if it is unknown."""
+        return self._transport.round_trip_seconds()
+
+    # Handling the request.
+
     async def _run_with_large_body(self) -> None:
         self.body.memory = self.site.memory
         with self.site.memory.stream():
@@ -153,18 +185,20 @@ class Exchange:
 
     async def _run(self) -> None:
         IS_STRICT.set(self.site.settings.strict_paths)
+        self._requester.enter()
         body_was_complete = self.body.complete
         response: Response | Upgraded | None
         try:
             if not self.site.ready and not self._front_end.is_served_before_ready(self.head):
-                await self._await_cancellable(self.site.wait_until_ready())
+                await self._await_cancellable(self._wait_until_ready())
             response = await self._await_cancellable(self._front_end.respond(self))
             if isinstance(response, Upgraded):
                 self._hand_over(response)
                 return
         except Exception as error:
             response = self._response_for_exception(error)
-        if body_was_complete and not (self._is_long_poll or self._has_waited):
+        has_waited = self._reservation is not None and self._reservation.has_waited
+        if body_was_complete and not (self._is_long_poll or has_waited):
             seconds = self.site.clock.seconds() - self._started_at
             report_if_slow(self.site, self.head.method, self.route, seconds, self.request_id, self.user)
         if response is not None:
@@ -177,9 +211,14 @@ class Exchange:
                 response.on_finish(delivered and await self._wait_until_acked())
         self._finish()
 
+    async def _wait_until_ready(self) -> None:
+        await self._requester.wait(Deferred.fromCoroutine(self.site.wait_until_ready()))
+        self._requester.check_present()
+
     def _hand_over(self, upgraded: Upgraded) -> None:
         if self._disconnected:
             raise CancelledError
+        self._requester.is_answered = True
         self._upgraded = upgraded
         self._status = 101
         self._transport.hand_over(upgraded)
@@ -199,6 +238,7 @@ class Exchange:
 
     def _error_response(self, error: CallFSError) -> Response:
         self._front_end.note_error(self, error)
+        self._truncated = self._truncated or isinstance(error, ClientLeft)
         return self._front_end.error_response(error, self.head, self.request_id)
 
     def client_uses_tls(self) -> bool:
@@ -227,8 +267,9 @@ class Exchange:
             reserve_memory=self._reserve_memory,
         )
 
-    def attribute_to(self, principal: Principal) -> None:
+    def attribute_to(self, principal: Principal, is_presigned: bool = False) -> None:
         """Attribute this request's work to its user or, for a peer request, to the originating user."""
+        self._principal, self._is_presigned = principal, is_presigned
         self.user, self.audit.key_id = principal.user, principal.key_id
         if principal.user == INTERNAL_USER:
             self._origin = tracing.from_headers(self.head.headers)
@@ -250,7 +291,9 @@ class Exchange:
             if self._disconnected:
                 return False
             head = self._head_of(response)
-            if not try_send_immediately(self._transport, head):
+            if try_send_immediately(self._transport, head):
+                self._requester.is_answered = True
+            else:
                 await self._await_cancellable(self._send(head))
             return not self._disconnected
         except (CancelledError, ClientDisconnected):
@@ -267,6 +310,7 @@ class Exchange:
     async def _send(self, head: ResponseHead) -> None:
         """Stream a response."""
         await self._reserve_memory(head.response)
+        self._requester.is_answered = True
         with nullcontext() if self._reservation is None else self.site.memory.stream():
             await send(self._transport, head, self.site.memory)
 
@@ -278,11 +322,9 @@ class Exchange:
         """
         if self._reservation is not None or not (cost := memory_cost(response)):
             return False
-        client = ("download", self.user) if self.user else Visitor("download", self.client_address)
-        reserving = self.site.memory.reserve(client, cost, may_wait=self.user != INTERNAL_USER)
-        self._has_waited = not reserving.called
-        self._reservation = await reserving
-        return self._has_waited
+        may_wait = self.user != INTERNAL_USER
+        self._reservation = await self.site.memory.reserve(self.client(), "download", cost, may_wait)
+        return self._reservation.has_waited
 
     def _release_memory(self) -> None:
         if self._reservation is not None:
@@ -332,6 +374,7 @@ class Exchange:
         self._finish()
 
     def _finish(self) -> None:
+        self._requester.end()
         if not self._status:
             self._status = CLIENT_CLOSED_REQUEST
         received, sent = self.body.bytes_received, self._transport.bytes_sent

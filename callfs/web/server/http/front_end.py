@@ -103,8 +103,12 @@ class Incoming(Protocol):
     def begin_long_poll(self) -> None:
         """Declare that the response may wait for an event; see :class:`callfs.web.routing.RouteEntry`."""
 
-    def attribute_to(self, principal: Principal) -> None:
-        """Attribute the request and all further work to a principal, in the logs and in requests to peers."""
+    def attribute_to(self, principal: Principal, is_presigned: bool = False) -> None:
+        """
+        Attribute the request and all further work to a principal, in the logs, queues and requests to peers.
+
+        :param is_presigned: whether somebody else sends a request that the principal has signed.
+        """
 
     def request(self, principal: Principal, target: Target) -> Request:
         """Return the request for a route, and attribute all further work to the principal."""

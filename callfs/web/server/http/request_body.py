@@ -11,6 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from callfs.errors import CallFSError, Conflict, InternalError, PayloadTooLarge, RetryableError
 from callfs.runtime.quantities import size_text
+from callfs.runtime.requesters import ClientLeft, Requester
 from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.messages import Sender
 
@@ -55,6 +56,8 @@ class BodyStream:
     :param seconds: a monotonic clock.
     :ivar sender: if set, and the route had to wait for the body, the sender is authenticated again before the route
         gets the end of the body. A client can delay that end indefinitely, and its key may have been revoked since.
+    :ivar requester: if set, and the request has waited in a queue, its client must still be there before the route
+        gets the end of the body. A close is hidden behind the data that was sent before it.
     :ivar memory: if set, the buffer shrinks as the transfers of the process become numerous.
     :ivar has_sender_changed: whether that yielded another principal, in which case :meth:`read` fails.
     """
@@ -66,6 +69,7 @@ class BodyStream:
         self.complete = declared_length == 0
         self.bytes_received = 0
         self.sender: Sender | None = None
+        self.requester: Requester | None = None
         self.memory: TransferMemory | None = None
         self._has_waited = False
         self.has_sender_changed = False
@@ -146,9 +150,13 @@ class BodyStream:
             if self._error is not None:
                 raise self._error
             # The declared length counts too, because a peer that is sent this body waits for nothing more.
-            if self._has_waited and (self.complete or self.bytes_received == self.declared_length):
-                await self._reauthenticate()
-                continue
+            if self.complete or self.bytes_received == self.declared_length:
+                if self._has_waited:
+                    await self._reauthenticate()
+                    continue
+                if self.requester is not None and self.requester.has_waited:
+                    await self._check_present(self.requester)
+                    continue
             if self._chunks:
                 return self._pop_chunk()
             if self.complete:
@@ -201,6 +209,14 @@ class BodyStream:
                 self._error = error
                 self.discard()
         self._has_waited = False
+
+    async def _check_present(self, requester: Requester) -> None:
+        self.requester = None
+        try:
+            await requester.check_present_after_body()
+        except ClientLeft as error:
+            self._error = error
+            self.discard()
 
     def request(self) -> None:
         """Respond to ``Expect: 100-continue``, once. Waiting for the body does this automatically."""

@@ -325,6 +325,14 @@ class Stream:
         """Return a counter that increases as long as the connection accepts more data."""
         return self.bytes_sent
 
+    def has_left(self) -> bool:
+        """Return whether the stream is closed."""
+        return self._closed
+
+    def round_trip_seconds(self) -> float:
+        """Return 0, because a reset never waits behind the body."""
+        return 0.0
+
     def send_file(
         self, descriptor: int, start: int, length: int, checksums: Checksums | None
     ) -> Deferred[int] | None:

@@ -17,7 +17,6 @@ from twisted.internet.testing import StringTransport
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.application import Application
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.messages import Request, Response
@@ -25,6 +24,7 @@ from callfs.web.server.http.channel import Channel
 from callfs.web.server.http.context import Context, SiteSettings
 from callfs.web.server.http.front_end import FrontEnds
 from tests.support.examples import examples
+from tests.support.memory import transfer_memory
 from tests.support.site import Counted, Routes, authenticate
 from tests.web.server.http.test_parser_against_h11 import mutated, mutations, requests
 
@@ -78,7 +78,7 @@ class Connection:
             front_ends=FrontEnds((), RestFrontEnd()),
             log=Logger(namespace="test", observer=self.events.append),
             ready=True,
-            memory=TransferMemory(),
+            memory=transfer_memory(),
         )
         self.channel = Channel(context, self._ended)
         self.transport = Transport()

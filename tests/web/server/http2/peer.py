@@ -13,12 +13,12 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.logger import Logger
 
-from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.application import Application
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.server.http.context import Context, SiteSettings
 from callfs.web.server.http.front_end import FrontEnds
 from callfs.web.server.http2.connection import HTTP2Connection
+from tests.support.memory import transfer_memory
 from tests.support.site import Behaviour, Counted, Routes, authenticate
 
 F = TypeVar("F", bound=Frame)
@@ -72,7 +72,7 @@ class Site:
             front_ends=FrontEnds((), RestFrontEnd()),
             log=Logger(namespace="test", observer=self.events.append),
             ready=True,
-            memory=TransferMemory(),
+            memory=transfer_memory(),
         )
 
 

@@ -6,9 +6,9 @@ import pytest
 from hyperframe.frame import DataFrame, GoAwayFrame, RstStreamFrame, SettingsFrame
 from twisted.internet.defer import Deferred
 
-from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.messages import Request, Response
 from callfs.web.server.http2 import windows
+from tests.support.memory import transfer_memory
 from tests.web.server.http2.peer import FIELDS, Peer, Site
 
 MIB = 1024 * 1024
@@ -127,7 +127,7 @@ def test_connection_window() -> None:
 def test_memory_budget(limit: int, expected: int) -> None:
     """Windows grow only into spare memory, and return it."""
     site = Site(behave)
-    site.context.memory = memory = TransferMemory(limit)
+    site.context.memory = memory = transfer_memory(limit)
     peer = Peer(site)
     upload(peer, 1, round_trips=5)
     assert (peer.credit[1] <= expected, memory.used_bytes) == (True, limit // 2)
@@ -138,7 +138,7 @@ def test_memory_budget(limit: int, expected: int) -> None:
 def test_first_windows_are_counted() -> None:
     """However many connections start an upload, their windows fit into the spare memory."""
     site = Site(behave)
-    site.context.memory = TransferMemory(64 * MIB)
+    site.context.memory = transfer_memory(64 * MIB)
     site.context.memory.take_spare(14 * MIB)
     assert sum(upload(Peer(site), 1) - INITIAL for _ in range(5)) == 2 * MIB
 
@@ -147,7 +147,7 @@ def test_first_windows_are_counted() -> None:
 def test_slow_upload_returns_its_window(limit: int, shrinks: bool) -> None:
     """An upload that becomes slow loses its window only if memory is short, and earns it again."""
     site = Site(behave)
-    site.context.memory = memory = TransferMemory(limit)
+    site.context.memory = memory = transfer_memory(limit)
     peer = Peer(site)
     assert upload(peer, 1, round_trips=3) == 8 * MIB
     for _ in range(3):

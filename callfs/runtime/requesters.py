@@ -1,0 +1,204 @@
+"""
+The client that the running code works for: who it is, and whether it is still there.
+
+A front end creates a :class:`Requester` for each request. Work that the request starts inherits it, because a
+coroutine runs in a copy of its caller's context. Every queue waits through :func:`queued`, so that the wait ends
+when its client leaves.
+
+A client that closes its connection cannot be told from one that only half-closes it and still reads the response.
+A close therefore drops a request only if that has waited for over :data:`PATIENCE_SECONDS`.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Any, Literal, NamedTuple, Protocol, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.task import deferLater
+
+from callfs.errors import ServerBusy
+from callfs.model import Principal
+from callfs.runtime.deferreds import is_settled
+
+PATIENCE_SECONDS = 1.0
+_CHECK_SECONDS = 0.25
+"""The time between checks of a connection. While the server does not read, no event reports a close."""
+
+_MIN_CLOSE_DELAY_SECONDS = 0.02
+_MAX_CLOSE_DELAY_SECONDS = 1.0
+
+T = TypeVar("T")
+
+
+class Client(NamedTuple):
+    """
+    A party that takes turns with the others.
+
+    :param kind: a ``user`` has credentials, a ``delegate`` has a token or a presigned URL, and a ``visitor`` has
+        neither.
+    :param name: what tells a delegate from its user's others, or a visitor from other visitors.
+    """
+
+    kind: Literal["user", "delegate", "visitor"]
+    user: str
+    name: str = ""
+
+
+def client_of(principal: Principal, address: str = "", is_presigned: bool = False) -> Client:
+    """
+    Return the client of a request, whatever its protocol and direction.
+
+    :param address: the sender's network address, or its prefix.
+    """
+    if not principal.user or principal.via == "link":
+        return Client("visitor", "", address)
+    if principal.token is not None:
+        return Client("delegate", principal.user, principal.token.sub)
+    if is_presigned:
+        return Client("delegate", principal.user, address)
+    return Client("user", principal.user)
+
+
+class ClientLeft(ServerBusy):
+    """The request was dropped, because its client closed the connection while it was waiting."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "the server is busy, and the connection was closed while the request was waiting; nothing was changed. "
+            "Send it again, and keep the connection open in both directions until the response arrives"
+        )
+
+
+class Caller(Protocol):
+    """The interface that a requester needs from its front end."""
+
+    def client(self) -> Client:
+        """Return the client, as far as it has been authenticated; see :func:`client_of`."""
+
+    def has_left(self) -> bool:
+        """Return whether the client has closed or half-closed its connection, also behind unread data."""
+
+    def moved_bytes(self) -> int:
+        """Return a counter that changes whenever the client sends or accepts data."""
+
+    def round_trip_seconds(self) -> float:
+        """Return the connection's round-trip time, or 0 if it is unknown."""
+
+
+class Requester:
+    """
+    The waits of one request.
+
+    :ivar has_waited: whether the request has waited in any queue.
+    :ivar is_answered: whether its response has begun. Work that continues after that is never dropped.
+    """
+
+    has_waited = False
+    is_answered = False
+    _waited_seconds = 0.0
+    _waiting_since = 0.0
+    _waits: tuple[Deferred[Any], ...] = ()
+    _check: IDelayedCall | None = None
+    _is_dropped = False
+
+    def __init__(self, clock: IReactorTime, caller: Caller) -> None:
+        self._clock = clock
+        self.caller: Caller | None = caller
+        """The front end's side of the request, until :meth:`end`."""
+
+    def enter(self) -> None:
+        """Make this the requester for the rest of this coroutine, and for everything that it starts."""
+        _current.set(self)
+
+    def end(self) -> None:
+        """Record that the request has ended. Unless it was answered, its client has left."""
+        self.caller = None
+
+    @property
+    def has_waited_long(self) -> bool:
+        """Whether a close of the connection drops the request."""
+        running_seconds = self._clock.seconds() - self._waiting_since if self._waits else 0.0
+        return self._waited_seconds + running_seconds > PATIENCE_SECONDS
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the request has waited for long, and its client has left."""
+        if self.is_answered or not self.has_waited_long:
+            return False
+        return self.caller is None or self.caller.has_left()
+
+    def check_present(self) -> None:
+        """Raise :class:`ClientLeft` if the request is abandoned. Call this just before making a change."""
+        if self.has_waited and self.is_abandoned:
+            raise ClientLeft
+
+    async def check_present_after_body(self) -> None:
+        """Like :meth:`check_present`, but first give a close that follows the body the time to arrive."""
+        if self.has_waited_long and self.caller is not None and not self.caller.has_left():
+            delay_seconds = _MIN_CLOSE_DELAY_SECONDS + 2 * self.caller.round_trip_seconds()
+            await deferLater(self._clock, min(delay_seconds, _MAX_CLOSE_DELAY_SECONDS))
+        self.check_present()
+
+    async def wait(self, waiting: Deferred[T]) -> T:
+        """See :func:`queued`."""
+        self.has_waited = True
+        if not self._waits:
+            self._waiting_since = self._clock.seconds()
+            self._check = self._clock.callLater(_CHECK_SECONDS, self._drop_if_abandoned)
+        self._waits += (waiting,)
+        try:
+            return await waiting
+        except CancelledError:
+            if self._is_dropped:
+                raise ClientLeft from None
+            raise
+        finally:
+            self._waits = tuple(each for each in self._waits if each is not waiting)
+            if not self._waits and self._check is not None:
+                self._waited_seconds += self._clock.seconds() - self._waiting_since
+                self._check.cancel()
+                self._check = None
+
+    def _drop_if_abandoned(self) -> None:
+        self._check = self._clock.callLater(_CHECK_SECONDS, self._drop_if_abandoned)
+        if self.is_abandoned:
+            self._is_dropped = True
+            for waiting in self._waits:
+                if waiting in self._waits:  # dropping one wait may have ended another
+                    waiting.cancel()
+
+
+_current: ContextVar[Requester | None] = ContextVar("callfs_requester", default=None)
+
+
+def current() -> Requester | None:
+    """Return the requester, or ``None`` if its request has ended or the node works on its own initiative."""
+    requester = _current.get()
+    return None if requester is None or requester.caller is None else requester
+
+
+def detach() -> None:
+    """Forget the requester in this coroutine. A background job calls this, because a request may start it."""
+    _current.set(None)
+
+
+def current_client(principal: Principal) -> Client:
+    """Return the client of the current request or, without one, of the principal on whose behalf the node works."""
+    requester = _current.get()
+    return client_of(principal) if requester is None or requester.caller is None else requester.caller.client()
+
+
+async def queued(waiting: Deferred[T], requester: Requester | None) -> T:
+    """
+    Wait in a queue, and cancel the wait if the request is abandoned. This also works in shielded code.
+
+    The client can still leave just before the wait ends; see :meth:`Requester.check_present`.
+
+    :param requester: usually the :func:`current` one.
+    :raises ClientLeft: the request was dropped.
+    """
+    if requester is None or is_settled(waiting):
+        return await waiting
+    return await requester.wait(waiting)
