@@ -18,6 +18,7 @@ from callfs.backends.shared_digest import SharedDigest
 from callfs.backends.sidecars import Checksums
 from callfs.errors import PeerUnavailable
 from callfs.model import ByteRange
+from callfs.runtime.downloads import Suspension
 
 
 class Hasher(Protocol):
@@ -162,6 +163,18 @@ async def prepare_read(reader: IBlobReader, offset: int, length: int) -> None:
     """Announce the range that will be read from any reader. See :meth:`ILazyReader.prepare`."""
     if ILazyReader.providedBy(reader):
         await reader.prepare(offset, length)
+
+
+class ISuspendableReader(IBlobReader):
+    """A reader that holds buffers or connections which it can do without while nobody reads."""
+
+    def suspend() -> Suspension:
+        """Release them until the next read. No read may be in flight. A file on a disk stays open."""
+
+
+def suspend_read(reader: IBlobReader) -> Suspension:
+    """Suspend any reader. See :meth:`ISuspendableReader.suspend`."""
+    return reader.suspend() if ISuspendableReader.providedBy(reader) else Suspension.KEPT_OPEN
 
 
 class IRangeReader(IBlobReader):

@@ -38,6 +38,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint
 from callfs.runtime.threads import JobRunner, ThreadRunner
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
@@ -239,6 +240,7 @@ def build_peer_clients(
     pool: ThreadPool,
     metrics: Metrics,
     store: IMetadataStore,
+    memory: TransferMemory,
     suspected: SuspicionTable | None = None,
 ) -> PeerClients:
     """
@@ -252,6 +254,7 @@ def build_peer_clients(
         reactor,
         secrets=config.auth.internal_proxy_secret,
         uses_tokens=lambda: accepts_node_tokens(store),
+        buffer_bytes=lambda: memory.buffer_bytes,
         policy=VerifiedPeers(),
         connect_seconds=config.server.file_op_timeout,
     )

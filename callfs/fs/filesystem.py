@@ -28,6 +28,7 @@ from callfs.fs.listing import Listing
 from callfs.fs.people import People
 from callfs.fs.policies import Policies
 from callfs.fs.publishing import Publishing
+from callfs.fs.read import download_cost
 from callfs.fs.readers.previews import Previews
 from callfs.fs.readers.private_files import only_private_files
 from callfs.fs.session import Session
@@ -195,6 +196,15 @@ class Filesystem:
         :param below: also return the locks on its descendants.
         """
         return await write_locks.locks_at(self.context, path, below)
+
+    def download_cost(self, inode: Inode) -> int:
+        """See :func:`callfs.fs.read.download_cost`."""
+        return download_cost(self.context, inode)
+
+    @property
+    def is_memory_short(self) -> bool:
+        """Whether so much memory for transfers is in use that reading ahead should be avoided."""
+        return self.context.memory.is_short
 
     async def redeem_link(self, token: str) -> OpenFile:
         """

@@ -13,7 +13,7 @@ from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.entry_points import candidates_of
 from callfs.fs.grants import change_grants
-from callfs.fs.read import open_with_retry
+from callfs.fs.read import Admit, open_with_retry
 from callfs.fs.types import OpenFile
 from callfs.grants import ANYONE, settings_of
 from callfs.metadata.buckets.objects import bucket_of
@@ -64,14 +64,14 @@ class Publishing:
         """Return a public file, or raise :class:`FileNotFound`."""
         return public_file(await self._context.metadata.get_chain(path), path)
 
-    async def open(self, path: str) -> OpenFile:
+    async def open(self, path: str, admit: Admit | None = None) -> OpenFile:
         """Open a public file. Raises the errors of :meth:`stat` and :func:`callfs.fs.read.open_with_retry`."""
 
         async def find() -> StoredFile:
             chain, content = await self._context.metadata.get_likely_chain(path, True)
             return StoredFile(public_file(chain, path), content)
 
-        opened = await open_with_retry(self._context, find)
+        opened = await open_with_retry(self._context, find, admit)
         self._context.metrics.file_operation("read", backend_type(opened.inode))
         return opened
 

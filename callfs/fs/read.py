@@ -13,9 +13,11 @@ from callfs.errors import ContentLost, FileNotFound, NotADirectory, PeerUnavaila
 from callfs.fs.access import access_to, find_readable, readable_or_waypoint
 from callfs.fs.context import FileContext
 from callfs.fs.types import OpenFile
+from callfs.ids import key_number
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import ByteRange, Inode, Level, Principal
+from callfs.model import ByteRange, Inode, Level, LocalPlacement, Principal
+from callfs.runtime.transfer_memory import READER_BYTES, SMALL_BYTES, TRANSFER_BYTES
 from callfs.storage.content.on_demand import OnDemandReader, opens_on_demand
 from callfs.storage.content.one_copy import intact_inline
 from callfs.storage.content.one_copy import open_copy as open_copy
@@ -25,6 +27,16 @@ from callfs.storage.placement.rules import backend_type
 
 MAX_LOOKUP_ATTEMPTS = 8
 """Maximum number of consecutive times that a file may change between looking up its inode and opening its blob."""
+
+Admit = Callable[[Inode], Awaitable[bool]]
+"""A function that waits until there is memory to send a large file, and returns whether it had to."""
+
+
+def download_cost(context: FileContext, inode: Inode) -> int:
+    """Return the memory to reserve for sending a file."""
+    here = LocalPlacement(context.settings.instance_id)
+    is_plain_file = any(copy.placement == here and not key_number(copy.id) for copy in require_blob(inode).copies())
+    return TRANSFER_BYTES if is_plain_file else TRANSFER_BYTES + READER_BYTES
 
 
 async def stat(context: FileContext, principal: Principal, path: str, directory_expected: bool = False) -> Inode:
@@ -56,7 +68,11 @@ def _check_type(inode: Inode, directory_expected: bool) -> None:
 
 
 async def open_file(
-    context: FileContext, principal: Principal, path: str, directory_expected: bool = False
+    context: FileContext,
+    principal: Principal,
+    path: str,
+    directory_expected: bool = False,
+    admit: Admit | None = None,
 ) -> OpenFile:
     """
     Open a file for reading. If its blob disappears before the first byte is read, look the inode up again.
@@ -73,7 +89,7 @@ async def open_file(
         _check_type(found.inode, directory_expected)
         return found
 
-    opened = await open_with_retry(context, find)
+    opened = await open_with_retry(context, find, admit)
     context.metrics.file_operation("read", backend_type(opened.inode))
     return opened
 
@@ -90,19 +106,24 @@ async def open_by_id(context: FileContext, inode_id: str) -> OpenFile:
     return await open_with_retry(context, find)
 
 
-async def open_with_retry(context: FileContext, find: Callable[[], Awaitable[StoredFile]]) -> OpenFile:
+async def open_with_retry(
+    context: FileContext, find: Callable[[], Awaitable[StoredFile]], admit: Admit | None = None
+) -> OpenFile:
     """
     Open the file that ``find`` returns. Repeat the lookup if its copies change before the first byte is read.
 
     Large content in the bucket is opened by the first use of the reader, which then raises these errors.
 
     :param find: a function that looks up the inode and may also return its inline content. Its errors propagate.
+    :param admit: awaited before anything is opened. After a wait, the file is looked up again.
     :raises callfs.errors.NotAFile: the inode is a directory.
     :raises callfs.errors.PeerUnavailable: the content is temporarily unreadable. This is never reported as "not
         found", because the file exists.
     :raises callfs.errors.ContentLost: every holder of the content reports it missing or damaged.
     """
     found = await find()
+    if admit is not None and found.inode.size > SMALL_BYTES and await admit(found.inode):
+        found = await find()
     for _ in range(MAX_LOOKUP_ATTEMPTS):
         inode, blob = found.inode, require_blob(found.inode)
         marked = damaged_ids(inode)

@@ -25,7 +25,7 @@ from callfs.fs.history_items import Item
 from callfs.fs.listing import Listing, list_page, open_listing
 from callfs.fs.recent import RecentFiles, recent_files
 from callfs.fs.search import Criteria, search
-from callfs.fs.tree_reader import Filter, TreeReader
+from callfs.fs.tree_reader import READ_AHEAD_BYTES, Filter, TreeReader
 from callfs.fs.types import MoveRequest, OpenFile, Page, Replacement
 from callfs.fs.write.free_name import FreeNamePublisher
 from callfs.fs.write.pipeline import Write
@@ -88,9 +88,11 @@ class Session(msgspec.Struct, frozen=True):
 
     # Reading.
 
-    def open(self, path: str, directory_expected: bool = False) -> Operation[OpenFile]:
+    def open(
+        self, path: str, directory_expected: bool = False, admit: read.Admit | None = None
+    ) -> Operation[OpenFile]:
         """Open a file for reading. See :func:`callfs.fs.read.open_file`."""
-        return read.open_file(self._context, self.principal, path, directory_expected)
+        return read.open_file(self._context, self.principal, path, directory_expected, admit)
 
     def list_page(
         self, path: str, recursive: bool = False, max_depth: int | None = None, after: str = "", limit: int = 1000
@@ -121,9 +123,11 @@ class Session(msgspec.Struct, frozen=True):
         """See :func:`callfs.fs.actions.actions_in`."""
         return actions_in(self._context.metadata, self.principal, page)
 
-    def read_tree(self, path: str, includes: Filter | None = None) -> TreeReader:
+    def read_tree(
+        self, path: str, includes: Filter | None = None, read_ahead_bytes: int = READ_AHEAD_BYTES
+    ) -> TreeReader:
         """Return an iterator over a directory and its descendants. It raises the errors of :meth:`list_page`."""
-        return TreeReader(self._context, self.principal, path, includes)
+        return TreeReader(self._context, self.principal, path, includes, read_ahead_bytes=read_ahead_bytes)
 
     # Writing.
 

@@ -50,7 +50,9 @@ class TreeReader:
         path: str,
         includes: Filter | None = None,
         opens_files: bool = True,
+        read_ahead_bytes: int = READ_AHEAD_BYTES,
     ) -> None:
+        self._read_ahead_bytes = read_ahead_bytes
         self._context = context
         self._includes = includes
         self._opens_files = opens_files
@@ -66,7 +68,7 @@ class TreeReader:
         yield await self._directory(first.directory)
         inodes = self._inodes(first, pages)
         entries = (
-            read_ahead(inodes, self._visit)
+            read_ahead(inodes, self._visit, self._read_ahead_bytes)
             if self._opens_files
             else (await self._visit(each) async for each in inodes)
         )
@@ -155,7 +157,7 @@ class TreeReader:
 
 
 def read_ahead(
-    inodes: Iterable[Inode] | AsyncIterable[Inode], open_entry: Callable[[Inode], Awaitable[Entry]]
+    inodes: Iterable[Inode] | AsyncIterable[Inode], open_entry: Callable[[Inode], Awaitable[Entry]], max_bytes: int
 ) -> AsyncGenerator[Entry, None]:
     """
     Open several entries at once, and yield them in order. The caller closes the readers and the generator.
@@ -165,11 +167,11 @@ def read_ahead(
 
     async def load(inode: Inode) -> Entry:
         entry = await open_entry(inode)
-        if isinstance(entry, OpenFile) and entry.inode.size <= min(inode.size, READ_AHEAD_BYTES):
+        if isinstance(entry, OpenFile) and entry.inode.size <= min(inode.size, max_bytes):
             return await _in_memory(entry)
         return entry
 
-    return in_order(inodes, load, share=lambda inode: inode.size / READ_AHEAD_BYTES, release=_close)
+    return in_order(inodes, load, share=lambda inode: inode.size / max_bytes, release=_close)
 
 
 async def _in_memory(opened: OpenFile) -> OpenFile:

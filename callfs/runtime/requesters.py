@@ -11,6 +11,7 @@ A close therefore drops a request only if that has waited for over :data:`PATIEN
 
 from __future__ import annotations
 
+import math
 from contextvars import ContextVar
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
@@ -23,7 +24,7 @@ from callfs.model import Principal
 from callfs.runtime.deferreds import is_settled
 
 PATIENCE_SECONDS = 1.0
-_CHECK_SECONDS = 0.25
+CHECK_SECONDS = 0.25
 """The time between checks of a connection. While the server does not read, no event reports a close."""
 
 _MIN_CLOSE_DELAY_SECONDS = 0.02
@@ -104,7 +105,7 @@ class Requester:
     _is_dropped = False
 
     def __init__(self, clock: IReactorTime, caller: Caller) -> None:
-        self._clock = clock
+        self.clock = clock
         self.caller: Caller | None = caller
         """The front end's side of the request, until :meth:`end`."""
 
@@ -119,7 +120,7 @@ class Requester:
     @property
     def has_waited_long(self) -> bool:
         """Whether a close of the connection drops the request."""
-        running_seconds = self._clock.seconds() - self._waiting_since if self._waits else 0.0
+        running_seconds = self.clock.seconds() - self._waiting_since if self._waits else 0.0
         return self._waited_seconds + running_seconds > PATIENCE_SECONDS
 
     @property
@@ -128,6 +129,10 @@ class Requester:
         if self.is_answered or not self.has_waited_long:
             return False
         return self.caller is None or self.caller.has_left()
+
+    def note_long_wait(self) -> None:
+        """Record that the request has waited for long in another process."""
+        self.has_waited, self._waited_seconds = True, math.inf
 
     def check_present(self) -> None:
         """Raise :class:`ClientLeft` if the request is abandoned. Call this just before making a change."""
@@ -138,15 +143,15 @@ class Requester:
         """Like :meth:`check_present`, but first give a close that follows the body the time to arrive."""
         if self.has_waited_long and self.caller is not None and not self.caller.has_left():
             delay_seconds = _MIN_CLOSE_DELAY_SECONDS + 2 * self.caller.round_trip_seconds()
-            await deferLater(self._clock, min(delay_seconds, _MAX_CLOSE_DELAY_SECONDS))
+            await deferLater(self.clock, min(delay_seconds, _MAX_CLOSE_DELAY_SECONDS))
         self.check_present()
 
     async def wait(self, waiting: Deferred[T]) -> T:
         """See :func:`queued`."""
         self.has_waited = True
         if not self._waits:
-            self._waiting_since = self._clock.seconds()
-            self._check = self._clock.callLater(_CHECK_SECONDS, self._drop_if_abandoned)
+            self._waiting_since = self.clock.seconds()
+            self._check = self.clock.callLater(CHECK_SECONDS, self._drop_if_abandoned)
         self._waits += (waiting,)
         try:
             return await waiting
@@ -157,12 +162,12 @@ class Requester:
         finally:
             self._waits = tuple(each for each in self._waits if each is not waiting)
             if not self._waits and self._check is not None:
-                self._waited_seconds += self._clock.seconds() - self._waiting_since
+                self._waited_seconds += self.clock.seconds() - self._waiting_since
                 self._check.cancel()
                 self._check = None
 
     def _drop_if_abandoned(self) -> None:
-        self._check = self._clock.callLater(_CHECK_SECONDS, self._drop_if_abandoned)
+        self._check = self.clock.callLater(CHECK_SECONDS, self._drop_if_abandoned)
         if self.is_abandoned:
             self._is_dropped = True
             for waiting in self._waits:

@@ -37,6 +37,18 @@ def buffered_bytes(transport: object) -> int:
     return buffered
 
 
+def discard_unsent(transport: object) -> None:
+    """
+    Free the write buffer of a closed socket's transport.
+
+    Twisted's transports are part of reference cycles. The garbage collector counts objects, not bytes, so it would
+    leave them for a long time.
+    """
+    if isinstance(transport, Connection) and not transport.connected:
+        transport.dataBuffer, transport.offset = b"", 0
+        transport._tempDataBuffer, transport._tempDataLen = [], 0
+
+
 _MAX_DIRECT_BYTES = 4 * 1024 * 1024
 
 
@@ -169,6 +181,21 @@ def keep_alive(transport: Any) -> None:
         plain.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in _KEEPALIVE_SECONDS.items():
             plain.socket.setsockopt(socket.IPPROTO_TCP, option, value)
+
+
+_SO_BUF_LOCK = 72
+_SOCK_RCVBUF_LOCK = 2
+
+
+def freeze_receive_buffer(transport: object, is_frozen: bool) -> None:
+    """
+    Keep the kernel from enlarging a connection's receive buffer, or allow it again. This needs Linux 5.14.
+
+    The buffer grows to 6 MiB while data is read quickly, and fills up when the reader pauses.
+    """
+    if _is_tcp(transport):
+        with suppress(OSError):
+            transport.socket.setsockopt(socket.SOL_SOCKET, _SO_BUF_LOCK, _SOCK_RCVBUF_LOCK if is_frozen else 0)
 
 
 def has_peer_closed(connection: socket.socket) -> bool:

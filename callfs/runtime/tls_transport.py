@@ -21,7 +21,7 @@ from OpenSSL import SSL
 from twisted.internet.interfaces import IConsumer, IHalfCloseableProtocol, IPushProducer, ITransport
 from zope.interface import implementer
 
-from callfs.runtime.tcp import DirectWriter, buffered_bytes
+from callfs.runtime.tcp import DirectWriter, buffered_bytes, discard_unsent
 
 _RECORD_BYTES = 16 * 1024
 
@@ -127,6 +127,8 @@ class TLSTransport:
     def connectionLost(self, reason: Any) -> None:
         """Notify the protocol that the TCP connection has closed."""
         self._read_closed = self._write_closed = True
+        del self._tls  # its buffers must not wait for the garbage collector
+        discard_unsent(self.transport)
         protocol, self.protocol = self.protocol, None
         if protocol is not None:
             protocol.connectionLost(reason)

@@ -13,12 +13,14 @@ there is none. Three rules keep that wait harmless:
 
 from __future__ import annotations
 
+import resource
 import socket
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Literal
 
+from callfs.runtime.downloads import Downloads
 from callfs.runtime.fair_queue import FairQueue, Queues, Turn
 from callfs.runtime.requesters import Client
 
@@ -26,6 +28,9 @@ Direction = Literal["upload", "download"]
 
 TRANSFER_BYTES = 512 * 1024
 """The cost of an ordinary transfer with the smallest buffers, including its TLS connection."""
+
+READER_BYTES = 1024 * 1024
+"""The further cost of a download whose reader fetches, decodes or decrypts its content."""
 
 SMALL_BYTES = 256 * 1024
 """A transfer up to this size is neither counted nor delayed."""
@@ -36,6 +41,8 @@ FEW_TRANSFERS = 4
 _TCP_NOTSENT_LOWAT: int = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 """Builds of Python for old C libraries, such as the self-contained file's, lack Linux's constant."""
 
+_DESCRIPTORS_PER_SUSPENDED = 6
+"""A suspended download holds up to four descriptors. The rest is left for everything else."""
 _BUFFER_SHARE = 16
 """The sum of the transfers' buffer sizes is the limit divided by this. Each has up to four such buffers."""
 _MIN_SPARE_BYTES = 16 * 1024 * 1024
@@ -50,6 +57,7 @@ class TransferMemory:
 
     :param on_freed: called with an estimate of the freed bytes, whenever the number of transfers has halved.
     :ivar buffer_bytes: the size that a transfer's buffers should not exceed at the moment.
+    :ivar has_small_buffers: whether that is less than the usual size of a read.
     :ivar queue_bytes: the same for the queue of received data that a transfer has yet to process.
     :ivar read_bytes: the same for one read from a socket.
     """
@@ -59,13 +67,15 @@ class TransferMemory:
     ) -> None:
         self.limit_bytes = limit_bytes
         self.queue = FairQueue(queues, "transfers", "memory for transfers", limit_bytes, self._ceiling)
+        max_suspended = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // _DESCRIPTORS_PER_SUSPENDED
+        self.downloads = Downloads(queues.clock, self.queue, lambda: self.is_short, max_suspended)
         self._on_freed = on_freed
         self._streams = self._peak_streams = 0
         self._reported_streams = 0
         """The number of streams at their latest peak, or when they have last halved since."""
         self._spare_bytes = 0
         self._is_congested = False
-        self._count_streams(0)
+        self.count_streams(0)
 
     @property
     def used_bytes(self) -> int:
@@ -80,22 +90,24 @@ class TransferMemory:
     @contextmanager
     def stream(self) -> Iterator[None]:
         """Count a large body while it is being received or sent. Their number determines the buffer sizes."""
-        self._count_streams(1)
+        self.count_streams(1)
         try:
             yield
         finally:
-            self._count_streams(-1)
+            self.count_streams(-1)
 
     def set_congested(self, is_congested: bool) -> None:
         """Set whether uploads are waiting for their storage. If so, reading ahead would only occupy memory."""
         self._is_congested = is_congested
-        self._count_streams(0)
+        self.count_streams(0)
 
-    def _count_streams(self, change: int) -> None:
+    def count_streams(self, change: int) -> None:
+        """Change the number of streams; see :meth:`stream`."""
         self._streams += change
         streams = max(1, self._streams)
         share = self.limit_bytes // _BUFFER_SHARE // streams
         self.buffer_bytes = max(MIN_BUFFER_BYTES, min(share, MAX_BUFFER_BYTES))
+        self.has_small_buffers = self.buffer_bytes < SMALL_BYTES
         self.queue_bytes = max(MIN_BUFFER_BYTES, min(_MAX_QUEUED_BYTES // streams, self.buffer_bytes))
         self.read_bytes = self.buffer_bytes
         if self._is_congested:

@@ -11,6 +11,7 @@ This package works on blobs and inodes that its caller has already looked up, an
 - ``content/``: writes, reads and relocates content of any form
 - ``cluster_state``: reads the state of the nodes
 - ``stalls``: gives up on a node that freezes during a write
+- ``reopening``: decides whether a paused read may close its object or shards
 - ``marks``: records which copies and shards are damaged
 - ``discard``: disposes of blobs that will never be published
 - ``tree_walk``: traverses trees of any depth

@@ -10,6 +10,7 @@ import msgspec
 
 from callfs.backends.interfaces import IBlobReader
 from callfs.model import ByteRange, Principal
+from callfs.runtime.downloads import Suspension
 from callfs.telemetry.audit import AuditDetails
 
 
@@ -54,8 +55,11 @@ class Body(Protocol):
         """
 
 
-async def _reserve_nothing(_response: Response) -> bool:
-    return False
+ReserveMemory = Callable[[int], Awaitable[bool]]
+"""
+A function that waits until a response has the given memory, and returns whether it had to. Only the first call
+reserves. The transport does this itself, but a route must call it before it opens content.
+"""
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -70,8 +74,6 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     :param secure: whether the connection to the client uses TLS.
     :param headers: the headers by lowercase name. The values of a repeated header are joined with ``, ``.
     :param parameters: the decoded query parameters. For a repeated name, the last value wins.
-    :param reserve_memory: waits for the memory to send a response, and returns whether it had to. The transport
-        does this itself, so only a route that reads content before it responds has to call it.
     """
 
     method: str
@@ -86,8 +88,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     headers: Mapping[str, str]
     parameters: Mapping[str, str]
     body: Body
+    reserve_memory: ReserveMemory
     audit: AuditDetails = msgspec.field(default_factory=AuditDetails)
-    reserve_memory: Callable[[Response], Awaitable[bool]] = _reserve_nothing
 
     def header(self, name: str) -> str | None:
         """Return the value of a header. The name is case-insensitive."""
@@ -167,6 +169,18 @@ class Transfer(Protocol):
 ResponseBody = bytes | BlobBody | AsyncIterator[bytes]
 
 
+class IteratorMemory(msgspec.Struct, frozen=True):
+    """
+    The memory of a response whose body is an iterator.
+
+    :param suspend: releases the buffers while the client does not read, so that ``suspended_bytes`` remain.
+    """
+
+    running_bytes: int
+    suspended_bytes: int
+    suspend: Callable[[], Suspension]
+
+
 class Response(msgspec.Struct, frozen=True, kw_only=True):
     """
     The response returned by a route.
@@ -175,7 +189,7 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
     For HEAD, a route sets ``content_length`` and leaves the body empty.
 
     :param headers: the headers by name. Each name appears at most once.
-    :param memory_bytes: the memory to reserve for streaming an iterator. If it is 0, the response never waits.
+    :param memory: the memory to reserve for streaming an iterator. Without it, the response never waits.
     :param on_start: called with the :class:`Transfer` just before the response is sent.
     :param on_finish: called after the response has ended, with whether the client acknowledged all of it.
     """
@@ -186,6 +200,6 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
     content_length: int | None = None
     policy: Policy = Policy.OWN
     audience: Audience = Audience.CALLER
-    memory_bytes: int = 0
+    memory: IteratorMemory | None = None
     on_start: Callable[[Transfer], None] | None = None
     on_finish: Callable[[bool], Any] | None = None

@@ -11,7 +11,7 @@ from callfs.fs.copies import copy_tree
 from callfs.fs.copies.selection import Selected, Settings
 from callfs.fs.types import Replacement
 from callfs.runtime.in_flight import IN_FLIGHT
-from callfs.web.rest.files.directory_archive import archive
+from callfs.web.rest.files.directory_archive import Closed, Reading, archive
 from tests.fs.limited_rollback import LAPTOP, OWNER, LimitedRollbackCase
 from tests.support.engine import ADMIN
 
@@ -86,8 +86,9 @@ class TestCopies(TreeCase):
 
 
 class TestArchives(TreeCase):
-    async def names(self, tops=()):
-        chunks = [each async for each in archive(self.filesystem, ADMIN, "/s/d", tops=tops)]
+    async def names(self, tops=(), ahead_bytes=tree_reader.READ_AHEAD_BYTES):
+        reading = Reading(ahead_bytes)
+        chunks = [each async for each in archive(self.filesystem, ADMIN, "/s/d", Closed.NAMED, tops, None, reading)]
         return [f"/s/{each}" for each in zipfile.ZipFile(io.BytesIO(b"".join(chunks))).namelist()]
 
     async def test_a_directory(self):
@@ -99,8 +100,7 @@ class TestArchives(TreeCase):
 
     async def test_the_read_ahead_is_limited_in_bytes(self):
         for limit, expected in ((4 * len(CONTENT), 4), (len(CONTENT) - 1, 1)):
-            self.patch(tree_reader, "READ_AHEAD_BYTES", limit)
-            assert (await self.in_flight(self.backend.steps, "open", self.names()))[0] == expected
+            assert (await self.in_flight(self.backend.steps, "open", self.names(ahead_bytes=limit)))[0] == expected
 
     async def test_cancellation_closes_everything(self):
         self.backend.steps.hold("read")

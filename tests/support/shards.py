@@ -141,7 +141,7 @@ class MemoryShards:
 
     def reader(self, content: CodedContent, **options: Any) -> CodedReader:
         """Open content in shards."""
-        return CodedReader(self.access(**options), content)
+        return CodedReader(self.access(**options), content, may_reopen=lambda: True)
 
 
 def content_of(placement: ErasurePlacement, coded: CodedBlob) -> CodedContent:

@@ -15,6 +15,8 @@ from callfs.backends.interfaces import (
     ICachedReader,
     ILazyReader,
     IRangeReader,
+    ISuspendableReader,
+    suspend_read,
 )
 from callfs.encryption.keys import Key
 from callfs.encryption.messages import (
@@ -28,6 +30,7 @@ from callfs.encryption.messages import (
 )
 from callfs.model import ByteRange
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.downloads import Suspension
 from callfs.runtime.threads import JobRunner
 
 _MAX_UNTHREADED_BYTES = 288 * 1024
@@ -52,7 +55,7 @@ async def open_message(stored: IBlobReader, key: Key, context: bytes, jobs: JobR
     return _DecryptingReader(stored, size, key, context, jobs)
 
 
-@implementer(ICachedReader, ILazyReader, IRangeReader)
+@implementer(ICachedReader, ILazyReader, IRangeReader, ISuspendableReader)
 class _DecryptingReader:
     """A reader that authenticates the chunks that each read touches, and raises :class:`BlobDamaged` otherwise."""
 
@@ -123,6 +126,10 @@ class _DecryptingReader:
     def announce(self, span: ByteRange) -> None:
         if IRangeReader.providedBy(self._stored):
             self._stored.announce(ByteRange(*stored_range(span.start, span.end, self.size)))
+
+    def suspend(self) -> Suspension:
+        self._last = b""
+        return suspend_read(self._stored)
 
     def fileno(self) -> int | None:
         return None

@@ -36,6 +36,7 @@ class PeerClient:
     :param policy: the certificate verification policy. See :mod:`callfs.backends.peer.tls`.
     :param connect_seconds: the connection timeout.
     :param uses_tokens: returns whether all nodes accept the tokens of :mod:`callfs.config.node_token`.
+    :param buffer_bytes: returns the size that a transfer's buffers should not exceed at the moment.
     """
 
     def __init__(
@@ -46,7 +47,9 @@ class PeerClient:
         policy: IPolicyForHTTPS,
         connect_seconds: float,
         uses_tokens: Callable[[], bool],
+        buffer_bytes: Callable[[], int],
     ) -> None:
+        self.buffer_bytes = buffer_bytes
         self.uses_tokens = uses_tokens
         self._secrets = tuple(secrets)
         self._closed = False
@@ -57,6 +60,7 @@ class PeerClient:
             connect_seconds=connect_seconds,
             idle_connections=MAX_IDLE_CONNECTIONS,
             retry_stale=True,
+            buffer_bytes=buffer_bytes,
         )
         self.replace_policy = self._client.replace_policy
         self.socket_paused_by = self._client.socket_paused_by

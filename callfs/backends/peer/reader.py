@@ -44,10 +44,16 @@ def open_stream(peer: PeerSession, response: IResponse, position: int, length: i
         response,
         context.clock,
         context.timeout_seconds,
-        buffer_bytes=MAX_BUFFER_BYTES,
-        first_bytes=INITIAL_BUFFER_BYTES,
+        buffer_bytes=_buffer_bytes(peer),
+        first_bytes=min(INITIAL_BUFFER_BYTES, _buffer_bytes(peer)),
         position=position,
     )
+
+
+def _buffer_bytes(peer: PeerSession) -> int:
+    """Return the buffer limit. A paused download keeps this buffer, so it shrinks with those of transfers."""
+    limit = peer.context.client.buffer_bytes()
+    return MAX_BUFFER_BYTES if limit >= MAX_BUFFER_BYTES else limit // 2
 
 
 class _DetachedBody:
@@ -104,6 +110,8 @@ class PeerReader:
         stream = self._stream
         if not length:
             return succeed(b"")
+        if stream is not None:
+            stream.buffer_bytes = _buffer_bytes(self._peer)
         if (
             not self._lock.locked
             and stream is not None

@@ -7,12 +7,13 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred, DeferredLock, DeferredSemaphore, fail, succeed
 from zope.interface import implementer
 
-from callfs.backends.interfaces import IRangeReader
+from callfs.backends.interfaces import IRangeReader, ISuspendableReader
 from callfs.backends.s3.errors import S3Fault, S3Unreachable
 from callfs.backends.s3.objects import OpenObject, S3Objects
 from callfs.errors import PeerUnavailable
 from callfs.model import ByteRange
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.downloads import Suspension
 from callfs.runtime.http.response_body import BodyFailed
 
 FIRST_REQUEST_BYTES = 1 << 20
@@ -138,7 +139,7 @@ class SequentialRead:
         return self._end
 
 
-@implementer(IRangeReader)
+@implementer(IRangeReader, ISuspendableReader)
 class S3BlobReader:
     """
     A reader for a blob in S3.
@@ -181,6 +182,14 @@ class S3BlobReader:
 
     def announce(self, span: ByteRange) -> None:
         self._announced = span
+
+    def suspend(self) -> Suspension:
+        if self._run is not None:
+            self._run.close()
+            self._run = None
+        if not self._announced.length:
+            self._announced = ByteRange(0, self.size)  # so that one request suffices for the rest
+        return Suspension.CLOSED
 
     def fileno(self) -> int | None:
         return None

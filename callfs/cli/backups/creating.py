@@ -266,7 +266,8 @@ async def _back_up_cluster(
     if (bucket := build_shared_bucket(config, reactor, pool, metrics, wall_clock, keys=order.keys)) is not None:
         bucket.gate.open_gate()  # the bucket is only read, and everything that is read is verified
         backends[S3_BACKEND] = bucket.blobs
-    clients = build_peer_clients(config, reactor, pool, metrics, store)
+    memory = TransferMemory(Queues(reactor))
+    clients = build_peer_clients(config, reactor, pool, metrics, store, memory)
     context = StorageContext(
         metadata=store,
         backends=backends,
@@ -286,7 +287,7 @@ async def _back_up_cluster(
         credential_clock=None,
         quotas=QuotaSettings(),
         maintenance=LeaseState(is_contested=True),
-        memory=TransferMemory(Queues(reactor)),
+        memory=memory,
     )
     builder = ClusterBackup(context, order.directory, set_lease, bool(order.include_s3))
     builder.shares_node_backup = is_on_other_disk(order.directory, config.data_paths())

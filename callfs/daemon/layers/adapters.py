@@ -121,7 +121,9 @@ def build_adapters(config: Config, runtime: Runtime, failed: Callable[[str], Non
             membership.recent_view(raw_store), metrics.metadata_query, reactor.seconds
         )
         raft_tls = membership.tls
-    peer_clients = build_peer_clients(config, reactor, pools.disk, metrics, store, processes.suspected)
+    peer_clients = build_peer_clients(
+        config, reactor, pools.disk, metrics, store, runtime.memory, processes.suspected
+    )
     return Adapters(
         keyring=keyring,
         internal_secrets=internal_secrets,

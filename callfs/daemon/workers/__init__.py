@@ -12,6 +12,7 @@ Worker processes that serve a node's clients (``server.workers``).
 - ``connections``: passes an accepted connection to a worker
 - ``datagrams``: runs HTTP/3 in a dedicated worker
 - ``requests``: forwards requests that only the main process can handle
+- ``presence``: tells the main process that the client of such a request has left
 - ``bucket``: shares the state of the S3 bucket among the processes
 - ``body_writer``: lets a worker write the body of a forwarded request directly to disk
 - ``semaphore``: a semaphore that is shared by all processes

@@ -120,7 +120,7 @@ class MainProcessModel(ProcessModel):
         :param extra_handlers: additional handlers for the worker's calls.
         :param lost: called after the worker has exited and everything it held in this process has been released.
         """
-        requests, permits = ForwardedRequestHandler(self._resources), WorkerPermits(self._semaphore)
+        requests, permits = ForwardedRequestHandler(self._resources, self._reactor), WorkerPermits(self._semaphore)
         port_connections = PortConnectionTracker(node.site)
         cluster, release_locks = cluster_handlers(node.membership, node.locks.raw_service)
         channel: Channel

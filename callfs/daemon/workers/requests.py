@@ -9,16 +9,19 @@ back-pressure, and a body that is not needed is never sent.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from functools import partial
 from itertools import count
 from typing import Any
 
 import msgspec
 from msgspec.structs import asdict, replace
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from callfs.daemon.workers.body_writer import BodyWriter, WriteInstruction, write_in_worker
 from callfs.daemon.workers.channel import Channel
+from callfs.daemon.workers.presence import LEFT, WAITED, RemoteCaller, reporting_close
 from callfs.errors import (
     AuthenticationFailed,
     BadRequest,
@@ -31,15 +34,18 @@ from callfs.errors import (
 from callfs.fs.accounts.writer import CALLER
 from callfs.model import INTERNAL_USER, Principal
 from callfs.paths import IS_STRICT
+from callfs.runtime import requesters
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import IpcHandlers
+from callfs.runtime.requesters import Client, Requester
 from callfs.telemetry import tracing
 from callfs.telemetry.audit import AuditDetails
 from callfs.web.errors import error_response, internal_error
 from callfs.web.messages import BlobBody, Policy, Request, Response, ResponseBody
 from callfs.web.routing import RouteEntry, entries_of
+from callfs.web.server.http.paced_output import CHUNK_BYTES
 from callfs.web.server.http.request_body import BodyStream
-from callfs.web.server.http.response_body import CHUNK_BYTES, prepare_body, release
+from callfs.web.server.http.response_body import prepare_body, release
 
 _MAX_BUFFERED_BODY_BYTES = 64 * 1024
 _log = Logger()
@@ -61,6 +67,7 @@ class _ForwardedRequest(msgspec.Struct, frozen=True):
     directory_expected: bool
     captured: dict[str, str]
     principal: Principal
+    client: Client
     request_id: str
     client_address: str
     secure: bool
@@ -155,6 +162,7 @@ class RequestForwarder:
             directory_expected=request.directory_expected,
             captured=dict(request.captured),
             principal=request.principal,
+            client=requesters.current_client(request.principal),
             request_id=request.request_id,
             client_address=request.client_address,
             secure=request.secure,
@@ -168,9 +176,9 @@ class RequestForwarder:
         )
         self._bodies[number] = request.body
         try:
-            reply = msgspec.msgpack.decode(
-                await self._channel.call("request", _encode(forwarded)), type=_ForwardedResponse
-            )
+            with reporting_close(requesters.current(), partial(self._channel.notify, LEFT, _encode(number))):
+                answer = await self._channel.call("request", _encode(forwarded))
+            reply = msgspec.msgpack.decode(answer, type=_ForwardedResponse)
         except CancelledError:
             self._channel.notify("gone", _encode(number))
             raise
@@ -226,6 +234,12 @@ class RequestForwarder:
             return _encode(_Chunk(error=(error.code, error.message)))
         return _encode(_Chunk(written=written) if isinstance(written, int) else _Chunk(written))
 
+    def note_long_wait(self, number: bytes) -> None:
+        """Channel handler: record that a request has waited for long in the main process."""
+        body = self._bodies.get(msgspec.msgpack.decode(number))
+        if body is not None and body.requester is not None:
+            body.requester.note_long_wait()
+
     def cancel_write(self, number: bytes) -> None:
         """Channel handler: cancel a pending write."""
         self.writer.cancel(msgspec.msgpack.decode(number))
@@ -251,7 +265,13 @@ class _NullBodySource:
 
 
 class _RemoteBody(BodyStream):
-    """A request body that is pulled from a worker."""
+    """
+    A request body that is pulled from a worker.
+
+    :ivar bytes_written: the bytes that the worker wrote to a file instead of sending them.
+    """
+
+    bytes_written = 0
 
     def __init__(self, forwarded: _ForwardedRequest, channel: Channel) -> None:
         super().__init__(forwarded.declared_length, _NullBodySource())
@@ -270,6 +290,7 @@ class _RemoteBody(BodyStream):
             reply, self._cancelled = await write_in_worker(self._channel, instruction)
             chunk = msgspec.msgpack.decode(reply, type=_Chunk)
             if chunk.written:
+                self.bytes_written += chunk.written
                 return chunk.written
             if self._cancelled is not None:
                 raise self._cancelled
@@ -297,7 +318,9 @@ class ForwardedRequestHandler:
     :param resources: the resources that requests can be forwarded to, by class name.
     """
 
-    def __init__(self, resources: Mapping[str, object]) -> None:
+    def __init__(self, resources: Mapping[str, object], clock: IReactorTime) -> None:
+        self._clock = clock
+        self._callers: dict[int, RemoteCaller] = {}
         self._resources = resources
         self._running: dict[int, Deferred[Response]] = {}
         self._open: dict[int, tuple[Response, AsyncIterator[bytes]]] = {}
@@ -306,6 +329,7 @@ class ForwardedRequestHandler:
         self.handlers: IpcHandlers = {
             "request": self._handle,
             "gone": self._cancel,
+            LEFT: self._note_left,
             "content": self._next_chunk,
             "over": self._finish,
         }
@@ -344,7 +368,15 @@ class ForwardedRequestHandler:
         CALLER.set(forwarded.principal)
         IS_STRICT.set(forwarded.strict_paths)
         route = getattr(self._resources[forwarded.resource], forwarded.route)
-        running = self._running[forwarded.number] = Deferred.fromCoroutine(route(self._request(forwarded)))
+        body = _RemoteBody(forwarded, self.channel)
+        caller = self._callers[forwarded.number] = RemoteCaller(
+            forwarded.client,
+            lambda: body.bytes_received + body.bytes_written,
+            partial(self.channel.notify, WAITED, _encode(forwarded.number)),
+        )
+        requester = Requester(self._clock, caller)
+        requester.enter()
+        running = self._running[forwarded.number] = Deferred.fromCoroutine(route(_request(forwarded, body)))
         try:
             return await running
         except CallFSError as error:
@@ -355,29 +387,19 @@ class ForwardedRequestHandler:
             _log.failure("request {request_id} failed", request_id=forwarded.request_id)
             return error_response(internal_error())
         finally:
-            del self._running[forwarded.number]
+            requester.is_answered = forwarded.number not in self._cancelled_numbers
+            requester.end()
+            del self._running[forwarded.number], self._callers[forwarded.number]
 
-    def _request(self, forwarded: _ForwardedRequest) -> Request:
-        return Request(
-            method=forwarded.method,
-            path=forwarded.path,
-            audit=forwarded.audit,
-            directory_expected=forwarded.directory_expected,
-            captured=forwarded.captured,
-            principal=forwarded.principal,
-            request_id=forwarded.request_id,
-            client_address=forwarded.client_address,
-            secure=forwarded.secure,
-            host=forwarded.host,
-            headers=forwarded.headers,
-            parameters=forwarded.parameters,
-            body=_RemoteBody(forwarded, self.channel),
-        )
+    def _note_left(self, number: bytes) -> None:
+        if (caller := self._callers.get(msgspec.msgpack.decode(number))) is not None:
+            caller.is_gone = True
 
     @returns_deferred
     async def _cancel(self, data: bytes) -> None:
         """Cancel a request whose client disconnected before the worker received the response."""
         number = msgspec.msgpack.decode(data)
+        self._note_left(data)
         running = self._running.get(number)
         if running is not None:
             self._cancelled_numbers.add(number)
@@ -406,6 +428,30 @@ class ForwardedRequestHandler:
         while self._open:
             number = next(iter(self._open))
             await self._finish(_encode((number, False)))
+
+
+def _request(forwarded: _ForwardedRequest, body: _RemoteBody) -> Request:
+    return Request(
+        method=forwarded.method,
+        path=forwarded.path,
+        audit=forwarded.audit,
+        directory_expected=forwarded.directory_expected,
+        captured=forwarded.captured,
+        principal=forwarded.principal,
+        request_id=forwarded.request_id,
+        client_address=forwarded.client_address,
+        secure=forwarded.secure,
+        host=forwarded.host,
+        headers=forwarded.headers,
+        parameters=forwarded.parameters,
+        body=body,
+        reserve_memory=_reserve_nothing,
+    )
+
+
+async def _reserve_nothing(_cost: int) -> bool:
+    """Return at once. The routes that send files run in the workers."""
+    return False
 
 
 async def _iter_chunks(body: ResponseBody) -> AsyncIterator[bytes]:

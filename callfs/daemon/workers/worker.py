@@ -33,6 +33,7 @@ from callfs.daemon.workers.channel import Channel, connect, unpack
 from callfs.daemon.workers.command_link import CommandSender
 from callfs.daemon.workers.connections import ConnectionReceiver
 from callfs.daemon.workers.datagrams import serve_port
+from callfs.daemon.workers.presence import WAITED
 from callfs.daemon.workers.rate_limits import SharedRateLimiter
 from callfs.daemon.workers.requests import RequestForwarder
 from callfs.daemon.workers.semaphore import RemoteSemaphore
@@ -187,6 +188,7 @@ class Worker:
             "body": lambda number: self._requests.body(number),
             WRITE: lambda order: self._requests.write(order),
             CANCEL_WRITE: lambda number: self._requests.cancel_write(number),
+            WAITED: lambda number: self._requests.note_long_wait(number),
         }
         # Exit if the main process is gone: nothing can be acknowledged without it, and a new one may be starting.
         self.channel = Channel(handlers, lambda: os._exit(1))

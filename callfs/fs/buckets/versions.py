@@ -14,7 +14,7 @@ from callfs.fs.buckets.version_listing import Entry, newest_record, position_of_
 from callfs.fs.context import FileContext
 from callfs.fs.namespace import apply_locked
 from callfs.fs.prefetch import Prefetched
-from callfs.fs.read import open_with_retry
+from callfs.fs.read import Admit, open_with_retry
 from callfs.fs.types import OpenFile
 from callfs.metadata.buckets.versioning import (
     VERSIONS,
@@ -117,13 +117,13 @@ class Versions:
         item = await metadata.get(record.value.item_path)
         return None if item is None else replace(item, path=path)
 
-    async def open(self, principal: Principal, path: str, version_id: str) -> OpenFile:
+    async def open(self, principal: Principal, path: str, version_id: str, admit: Admit | None = None) -> OpenFile:
         """Open a version. Raises the errors of :meth:`find` and :func:`callfs.fs.read.open_with_retry`."""
 
         async def find() -> StoredFile:
             return StoredFile(await self.find(principal, path, version_id))
 
-        opened = await open_with_retry(self._context, find)
+        opened = await open_with_retry(self._context, find, admit)
         self._context.metrics.file_operation("read", backend_type(opened.inode))
         return opened
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -59,6 +60,7 @@ class HttpClient:
     :param connect_seconds: the connection timeout.
     :param idle_connections: the maximum number of idle connections kept per server.
     :param retry_stale: whether to resend a request without a body if a pooled connection turns out to be closed.
+    :param buffer_bytes: returns the size that one read from a connection should not exceed at the moment.
     :ivar short: a faster way to send requests whose bodies are in memory.
     """
 
@@ -71,6 +73,7 @@ class HttpClient:
         connect_seconds: float,
         idle_connections: int,
         retry_stale: bool,
+        buffer_bytes: Callable[[], int] = lambda: sys.maxsize,
     ) -> None:
         self._reactor = reactor
         self._clock = clock
@@ -78,7 +81,7 @@ class HttpClient:
         self._pool.maxPersistentPerHost = idle_connections
         self._pool.cachedConnectionTimeout = _IDLE_SECONDS
         self._pool.retryAutomatically = retry_stale
-        self._connections = Connections(reactor, policy, connect_seconds)
+        self._connections = Connections(reactor, policy, connect_seconds, buffer_bytes)
         self._agent = Agent.usingEndpointFactory(reactor, self._connections, self._pool)
         self.short = ShortRequests(clock, self._connections, _IDLE_SECONDS)
         self._pending: set[Deferred[IResponse]] = set()

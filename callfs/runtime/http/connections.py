@@ -23,7 +23,7 @@ from twisted.web.client import URI
 from twisted.web.iweb import IAgentEndpointFactory, IPolicyForHTTPS
 from zope.interface import implementer
 
-from callfs.runtime.tcp import underlying_transport
+from callfs.runtime.tcp import discard_unsent, freeze_receive_buffer, underlying_transport
 from callfs.runtime.tls_endpoints import TLSEndpoint
 from callfs.runtime.tls_hostnames import HostnameVerifier
 
@@ -43,13 +43,23 @@ class _Connection(ProtocolWrapper):
     connection open indefinitely.
     """
 
+    _tcp: Any
+    _is_window_frozen = False
+
     def makeConnection(self, transport: Any) -> None:
         tcp = underlying_transport(transport)
         if ITCPTransport.providedBy(tcp):
             tcp.setTcpKeepAlive(True)
-        # Read fewer, larger chunks. Per-chunk overhead accounts for half the time of a large download.
-        tcp.bufferSize = _READ_BYTES
+        self._tcp = tcp
+        self._adapt_read_size()
         super().makeConnection(transport)  # type: ignore[no-untyped-call]
+
+    def _adapt_read_size(self) -> None:
+        # Read fewer, larger chunks. Per-chunk overhead accounts for half the time of a large download.
+        size = self._tcp.bufferSize = min(_READ_BYTES, self.factory.connections.buffer_bytes())
+        if (size < _READ_BYTES) != self._is_window_frozen:
+            self._is_window_frozen = size < _READ_BYTES
+            freeze_receive_buffer(self._tcp, self._is_window_frozen)
 
     def connectionMade(self) -> None:
         self.factory.connections.open.add(self)
@@ -60,11 +70,13 @@ class _Connection(ProtocolWrapper):
         # Twisted has no public way to accept a header of over 16 KiB. Without the private name, that limit applies.
         if (parser := getattr(protocol, "_parser", None)) is not None:
             parser.MAX_LENGTH = _MAX_HEADER_BYTES
+        self._adapt_read_size()
         protocol.dataReceived(data)
 
     def connectionLost(self, reason: Failure = Failure(ConnectionDone())) -> None:
         self.disconnecting = 1
         self.factory.connections.open.discard(self)
+        discard_unsent(self._tcp)
         if self.wrappedProtocol is not None:
             super().connectionLost(reason)  # type: ignore[no-untyped-call]
 
@@ -123,12 +135,20 @@ class Connections:
 
     :param policy: the certificate verification policy.
     :param connect_seconds: the connection timeout.
+    :param buffer_bytes: returns the size that one read should not exceed at the moment.
     :ivar open: all open connections.
     :ivar is_closed: whether :meth:`close` has been called.
     :ivar paused: the most recently paused connection.
     """
 
-    def __init__(self, reactor: Any, policy: IPolicyForHTTPS, connect_seconds: float) -> None:
+    def __init__(
+        self,
+        reactor: Any,
+        policy: IPolicyForHTTPS,
+        connect_seconds: float,
+        buffer_bytes: Callable[[], int] = lambda: _READ_BYTES,
+    ) -> None:
+        self.buffer_bytes = buffer_bytes
         self.open: set[_Connection] = set()
         self.is_closed = False
         self.paused: _Connection | None = None

@@ -38,6 +38,7 @@ class ResponseBody(Protocol):
     :param first_bytes: the buffer limit before the first read, since the reader may want to start at another
         offset.
     :param position: the offset of the body's first byte in the full content.
+    :ivar buffer_bytes: the buffer limit from the next read on.
     :ivar position: the offset of the next byte to be read.
     :ivar was_paused_long: whether the last pause was so long that the server may have timed out.
     """
@@ -59,7 +60,7 @@ class ResponseBody(Protocol):
         self._remaining: float = response.length if isinstance(response.length, int) else float("inf")
         self._clock = clock
         self._inactivity_seconds = inactivity_seconds
-        self._buffer_bytes = buffer_bytes
+        self.buffer_bytes = buffer_bytes
         self._limit_bytes = buffer_bytes if first_bytes is None else first_bytes
         self._chunks: deque[bytes] = deque()
         self._buffered = 0
@@ -132,7 +133,7 @@ class ResponseBody(Protocol):
             size += len(chunk)
         self._buffered -= size
         self.position += size
-        self._limit_bytes = self._buffer_bytes
+        self._limit_bytes = self.buffer_bytes
         self._resume()
         return taken[0] if len(taken) == 1 else b"".join(taken)
 

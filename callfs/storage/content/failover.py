@@ -24,17 +24,20 @@ from callfs.backends.interfaces import (
     DetachedSocket,
     ILazyReader,
     ISocketReader,
+    ISuspendableReader,
     IVerifyingReader,
 )
 from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, Checksums
 from callfs.errors import CallFSError, ContentLost, PeerUnavailable
 from callfs.model import BlobRef, ByteRange, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import Signal, is_settled, returns_deferred
+from callfs.runtime.downloads import Suspension
 from callfs.storage.content.one_copy import open_copy, report_corrupt
 from callfs.storage.content.verified import CopyReader, store_sidecar
 from callfs.storage.context import StorageContext
 from callfs.storage.erasure.reader import HEDGE_DELAY_SECONDS, S3_HEDGE_DELAY_SECONDS
 from callfs.storage.marks import log_corrupt
+from callfs.storage.reopening import Reopening
 
 _log = Logger()
 
@@ -139,7 +142,7 @@ class _InFlightHash:
     sources: dict[str, BlobRef]
 
 
-@implementer(ILazyReader, ISocketReader, IVerifyingReader)
+@implementer(ILazyReader, ISocketReader, ISuspendableReader, IVerifyingReader)
 class FailoverReader:
     """
     A reader for a blob of several chunks that tries all copies for each chunk.
@@ -164,6 +167,7 @@ class FailoverReader:
         self._marked = set(marked)
         self._readers: dict[str, CopyReader] = {}
         self._unusable: dict[str, BlobDamaged | BlobMissing] = {}
+        self._reopening = Reopening(context, blob)
         self._lock = DeferredLock()
         self._is_full_download = False
         self._span: ByteRange | None = None  # the range that is being read, unless that is everything
@@ -194,7 +198,10 @@ class FailoverReader:
         if not self._is_full_download and not self._current.is_verified:
             self._prepared = 0, b""
         self._announce(ByteRange(offset, offset + length))
-        self._prepared = offset, await self.read(offset, min(length, CHUNK_BYTES))
+        self._prepared = (
+            offset,
+            await self.read(offset, min(length, CHUNK_BYTES, self._context.memory.buffer_bytes)),
+        )
 
     def _announce(self, span: ByteRange) -> None:
         # Players and mounts announce the whole content, but often read only its start.
@@ -247,6 +254,24 @@ class FailoverReader:
         if detached is None or len(self._copies) - len(self._unusable) < 2:
             return detached
         return msgspec.structs.replace(detached, timeout_seconds=HEDGE_DELAY_SECONDS)
+
+    def suspend(self) -> Suspension:
+        """See :meth:`ISuspendableReader.suspend`."""
+        current, *others = (copy for copy in self._copies if copy.id in self._readers)
+        for copy in others:
+            self._suspend_copy(copy)
+        suspension = self._suspend_copy(current)
+        # Hashed data must be the data that is sent, and another node cannot always go back.
+        if self._hash is None and peer_of(self._context, current) is None and suspension is not Suspension.REFUSED:
+            self._prepared = 0, b""
+        return suspension
+
+    def _suspend_copy(self, copy: BlobRef) -> Suspension:
+        if peer_of(self._context, copy) is not None:
+            return Suspension.KEPT_OPEN  # only the open response keeps a deleted file readable; its buffer is small
+        if isinstance(copy.placement, S3Placement) and not self._reopening.is_safe():
+            return Suspension.REFUSED
+        return self._readers[copy.id].suspend()
 
     def close(self) -> None:
         """See :meth:`IBlobReader.close`."""

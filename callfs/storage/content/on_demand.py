@@ -7,11 +7,19 @@ from collections.abc import Awaitable, Callable
 from twisted.internet.defer import Deferred, DeferredLock
 from zope.interface import implementer
 
-from callfs.backends.interfaces import IBlobReader, ILazyReader, IRangeBackend, prepare_read
+from callfs.backends.interfaces import (
+    IBlobReader,
+    ILazyReader,
+    IRangeBackend,
+    ISuspendableReader,
+    prepare_read,
+    suspend_read,
+)
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import PeerUnavailable
 from callfs.model import BlobRef, ByteRange, S3Placement
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.downloads import Suspension
 from callfs.storage.content.read import readable_copies
 from callfs.storage.context import StorageContext
 
@@ -29,7 +37,7 @@ def opens_on_demand(context: StorageContext, blob: BlobRef) -> bool:
     return any(isinstance(copy.placement, S3Placement) for copy in readable_copies(context, blob)[:1])
 
 
-@implementer(ILazyReader)
+@implementer(ILazyReader, ISuspendableReader)
 class OnDemandReader:
     """
     A reader whose first :meth:`prepare` or :meth:`read` opens the content, and raises any error of that.
@@ -54,6 +62,10 @@ class OnDemandReader:
         if self._reader is None:
             return self._open_and_read(offset, length)
         return self._reader.read(offset, length)
+
+    def suspend(self) -> Suspension:
+        """See :meth:`ISuspendableReader.suspend`."""
+        return Suspension.KEPT_OPEN if self._reader is None else suspend_read(self._reader)
 
     def fileno(self) -> int | None:
         """See :meth:`IBlobReader.fileno`. Always returns ``None``."""

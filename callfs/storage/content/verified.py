@@ -28,13 +28,16 @@ from callfs.backends.interfaces import (
     IRangeReader,
     ISidecarBackend,
     ISocketReader,
+    ISuspendableReader,
     IVerifyingReader,
     prepare_read,
+    suspend_read,
 )
 from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, Checksums, parse_sidecar
 from callfs.errors import PeerUnavailable
 from callfs.model import BlobRef, ByteRange
 from callfs.runtime.deferreds import Signal, returns_deferred
+from callfs.runtime.downloads import Suspension
 from callfs.runtime.in_flight import map_in_order
 from callfs.runtime.threads import JobRunner
 from callfs.storage.context import do_nothing
@@ -49,7 +52,7 @@ Pace = Callable[[int], Awaitable[object]]
 """A function that is awaited with the number of bytes after each read, to limit the rate."""
 
 
-@implementer(ILazyReader, IRangeReader, ISocketReader, IVerifyingReader)
+@implementer(ILazyReader, IRangeReader, ISocketReader, ISuspendableReader, IVerifyingReader)
 class CopyReader:
     """
     A reader for one copy, which reads and verifies the whole chunks that each read touches.
@@ -140,6 +143,11 @@ class CopyReader:
             span = ByteRange(*self.checksums.covering(span.start, span.end))
         if IRangeReader.providedBy(self._reader):
             self._reader.announce(span)
+
+    def suspend(self) -> Suspension:
+        """See :meth:`ISuspendableReader.suspend`. The next read may go back to the start of its chunk."""
+        self._data = b""
+        return suspend_read(self._reader)
 
     def fileno(self) -> int | None:
         """See :meth:`IBlobReader.fileno`."""

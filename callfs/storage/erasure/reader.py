@@ -9,10 +9,11 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.interfaces import IReactorTime
 from zope.interface import implementer
 
-from callfs.backends.interfaces import ILazyReader
+from callfs.backends.interfaces import ILazyReader, ISuspendableReader
 from callfs.errors import CallFSError, ContentLost, InsufficientShards
 from callfs.model import ErasurePlacement, Shard
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.downloads import Suspension
 from callfs.runtime.threads import JobRunner
 from callfs.storage.erasure.codec import decode
 from callfs.storage.erasure.interfaces import ShardStorage
@@ -102,6 +103,13 @@ class StripeReader:
         for source in self._sources:
             source.close()
 
+    def suspend(self) -> None:
+        """Close all shards until the next read, but remember their health."""
+        self.close()
+        closed, self._sources = self._sources, [self._source(each.shard) for each in self._sources]
+        for source, previous in zip(self._sources, closed, strict=True):
+            source.health = previous.health
+
     async def _fetch(self, stripe: int, wanted: Collection[int]) -> Mapping[int, bytes]:
         access, needed = self._access, self._placement.data_shards
         fetch = StripeFetch(self._sources, stripe, wanted, needed, access.clock, access.hedge_delay_seconds)
@@ -145,17 +153,20 @@ class StripeReader:
         return InsufficientShards("too few of the file's shards are currently readable")
 
 
-@implementer(ILazyReader)
+@implementer(ILazyReader, ISuspendableReader)
 class CodedReader:
     """
     A reader for erasure-coded content.
 
     A sequential read fetches whole stripes and prefetches the next one. Any other read fetches only the chunks that
     it needs.
+
+    :param may_reopen: returns whether shards that are closed now can be opened again after a pause.
     """
 
-    def __init__(self, access: ShardAccess, content: CodedContent) -> None:
+    def __init__(self, access: ShardAccess, content: CodedContent, may_reopen: Callable[[], bool]) -> None:
         self.size = content.size
+        self._may_reopen = may_reopen
         self._reader = StripeReader(access, content)
         self._stripes = self._reader.stripes
         self._lock = DeferredLock()
@@ -190,6 +201,15 @@ class CodedReader:
         rest_of_stripe = self._stripes.full_length - offset % self._stripes.full_length
         await self.read(offset, min(length, rest_of_stripe))
         self._position = offset if length > rest_of_stripe else -1
+
+    def suspend(self) -> Suspension:
+        """See :meth:`ISuspendableReader.suspend`."""
+        if not self._may_reopen():
+            return Suspension.REFUSED
+        self._cancel_prefetch()
+        self._reader.suspend()
+        self._chunks = {}
+        return Suspension.CLOSED
 
     def fileno(self) -> int | None:
         """Return ``None``, because the content spans several files. See :meth:`IBlobReader.fileno`."""

@@ -35,6 +35,7 @@ from callfs.storage.erasure.stripes import Stripes
 from callfs.storage.marks import report_damaged
 from callfs.storage.placement.cluster import ShardTargets
 from callfs.storage.placement.shards import spread
+from callfs.storage.reopening import Reopening
 from callfs.storage.shards.rebuild import rebuild
 from callfs.storage.shards.shard_storage import BackendShardStorage
 from callfs.storage.shards.staged_shards import StagedShards
@@ -228,4 +229,4 @@ async def open_coded(
         else HEDGE_DELAY_SECONDS,
     )
     content = CodedContent(placement=placement, size=blob.size, shards=blob.shards, checksums=chunk_checksums)
-    return CodedReader(access, content)
+    return CodedReader(access, content, Reopening(context, blob).is_safe)

@@ -106,6 +106,7 @@ class PublicResource:
         elif (unchanged := download.not_modified_response(request, inode)) is not None:
             response = unchanged
         else:
+            await download.reserve_memory(request, self._filesystem, inode)
             opened = await self._filesystem.publishing.open(request.path)
             response = download.get_response(request, opened, "", as_attachment=as_attachment)
         headers = {name: value for name, value in response.headers.items() if not name.startswith("X-CallFS-")}

@@ -22,7 +22,7 @@ from callfs.web.rest.files import download as file_download
 from callfs.web.rest.files.directory_archive import Closed, archive_response
 from callfs.web.rest.files.thumbnail import is_thumbnail_request, thumbnail_response
 from callfs.web.semantics import conditional, ranges, representation
-from callfs.web.server.http.response_body import prepare_body
+from callfs.web.server.http.response_body import memory_cost, prepare_body
 from callfs.web.ui.gallery import media_kind
 
 _PUBLIC_HEADERS = ("X-CallFS-Type", "X-CallFS-Size", "X-CallFS-MTime")
@@ -58,10 +58,13 @@ class LinkTransfers:
         try:
             if inode.is_directory:
                 response = await self._archive(request, found, inode)
-                if await request.reserve_memory(response):  # the link may have gone during the wait
+                if await request.reserve_memory(memory_cost(response)):  # the link may have gone during the wait
                     found = await self._links.find(request.captured["token"])
                     response = await self._archive(request, found, inode)
                 return self._track_use(response, await self._links.begin_use(found), True)
+            # A waiting download holds neither content nor a use.
+            if await file_download.reserve_memory(request, self._filesystem, inode):
+                found = await self._links.find(request.captured["token"])
             if not self._links.counts_uses:
                 opened = await self._filesystem.redeem_link(request.captured["token"])
                 self._metrics.link_consumed("success")
@@ -91,17 +94,13 @@ class LinkTransfers:
         try:
             response = self._content(request, opened)
             assert isinstance(response.body, BlobBody)
-            if not await request.reserve_memory(response):  # a waiting download holds neither content nor a use
-                await prepare_body(response.body)
-                delivery = _delivery(response.body, opened.inode.size)
-                use = await self._links.begin_use(found, delivery)
-                return self._track_use(response, use, delivery.has_last_byte)
+            await prepare_body(response.body)
+            delivery = _delivery(response.body, opened.inode.size)
+            use = await self._links.begin_use(found, delivery)
+            return self._track_use(response, use, delivery.has_last_byte)
         except BaseException:
             opened.reader.close()
             raise
-        # The link or the file may have gone during the wait. The second pass has its memory.
-        opened.reader.close()
-        return await self._send_file(request, await self._links.find(request.captured["token"]))
 
     async def _archive(self, request: Request, found: FoundLink, directory: Inode) -> Response:
         """Return an archive of the files that the link shows."""

@@ -292,6 +292,7 @@ class HistoryResource:
 
     def __init__(self, filesystem: Filesystem, instance_id: str) -> None:
         self._history = filesystem.history
+        self._filesystem = filesystem
         self._trash_access = filesystem.trash_access
         self._instance_id = instance_id
 
@@ -374,6 +375,7 @@ class HistoryResource:
             return download.head_response(request, file, self._instance_id, as_attachment=as_attachment)
         if (response := download.not_modified_response(request, file)) is not None:
             return response
+        await download.reserve_memory(request, self._filesystem, file)
         opened = await self._history.open(request.principal, request.path, version)
         opened = OpenFile(_uncacheable(opened.inode), opened.reader)
         return download.get_response(request, opened, self._instance_id, as_attachment=as_attachment)

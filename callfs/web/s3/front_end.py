@@ -139,6 +139,7 @@ class S3FrontEnd(FrontEnd):
             audit=incoming.audit,
             host=head.host,
             secure=incoming.client_uses_tls(),
+            reserve_memory=incoming.reserve_memory,
             is_virtual_host=address.is_virtual_host,
             authenticate_form=authenticate_form,
         )

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 from callfs.backends.interfaces import ContentReader
 from callfs.errors import FileNotFound, NotAFile, PermissionDenied
+from callfs.fs.read import Admit
 from callfs.fs.types import OpenFile
 from callfs.metadata.buckets.objects import is_implicit
 from callfs.model import Inode, Level
@@ -50,7 +52,7 @@ async def find_object(request: S3Request, name: ObjectName | None = None) -> Ino
     raise await _missing(request, name, path)
 
 
-async def open_object(request: S3Request, name: ObjectName | None = None) -> OpenFile:
+async def open_object(request: S3Request, name: ObjectName | None = None, admit: Admit | None = None) -> OpenFile:
     """Like :func:`stat_object`, but also open the content. The caller must close the reader."""
     name = name or name_of(request)
     path = _path(request, name)
@@ -58,8 +60,9 @@ async def open_object(request: S3Request, name: ObjectName | None = None) -> Ope
         return OpenFile(await find_object(request, name), ContentReader(b""))
     try:
         if name.version_id is not None:
-            return await versioning.open_version(request, path, name.version_id)
-        return await _own_or_public(request, path, request.session.open, request.fs.publishing.open)
+            return await versioning.open_version(request, path, name.version_id, admit)
+        own, public = partial(request.session.open, admit=admit), partial(request.fs.publishing.open, admit=admit)
+        return await _own_or_public(request, path, own, public)
     except (FileNotFound, NotAFile):
         raise await _missing(request, name, path) from None
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -15,6 +16,7 @@ from callfs.metadata.system_attributes import RETENTION
 from callfs.metadata.user_attributes import encode_tags, tags_in
 from callfs.model import ByteRange, Inode
 from callfs.passive_types import is_passive
+from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.web import write_options
 from callfs.web.messages import Audience, BlobBody, Policy, Response
 from callfs.web.s3 import attributes, content, encryption, keys, lifecycle, versioning
@@ -73,7 +75,7 @@ async def put_directory(request: S3Request, path: str, given: attributes.ObjectA
 @OPERATIONS.add("GetObject", "GET", OBJECT, parameters=_READ_PARAMETERS, anonymous=True)
 async def get_object(request: S3Request) -> Response:
     """Send an object, a range or a part."""
-    opened = await open_object(request)
+    opened = await open_object(request, admit=partial(_reserve_memory, request))
     inode, reader = opened.inode, opened.reader
     try:
         extra = await lifecycle.expiration_headers(request, inode)
@@ -96,6 +98,11 @@ async def get_object(request: S3Request) -> Response:
     return Response(
         status=status, headers=headers, body=data, policy=_policy(request, inode), audience=Audience.AS_STORED
     )
+
+
+async def _reserve_memory(request: S3Request, inode: Inode) -> bool:
+    _, _, part = _describe(request, inode, {})
+    return part.length > SMALL_BYTES and await request.reserve_memory(request.fs.download_cost(inode))
 
 
 @OPERATIONS.add("HeadObject", "HEAD", OBJECT, parameters=_READ_PARAMETERS, anonymous=True)

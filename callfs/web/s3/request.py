@@ -15,6 +15,7 @@ from callfs.fs.session import Session
 from callfs.model import Principal
 from callfs.runtime.threads import JobRunner
 from callfs.telemetry.audit import AuditDetails
+from callfs.web.messages import ReserveMemory
 from callfs.web.s3 import keys
 from callfs.web.s3.errors import invalid_argument
 
@@ -116,6 +117,7 @@ class S3Request(msgspec.Struct, frozen=True, kw_only=True):
     audit: AuditDetails
     host: str
     secure: bool
+    reserve_memory: ReserveMemory
     is_virtual_host: bool = False
     authenticate_form: AuthenticateForm | None = None
 

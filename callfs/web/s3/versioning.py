@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from callfs.fs.buckets.versions import IsDeleteMarker
+from callfs.fs.read import Admit
 from callfs.fs.types import OpenFile
 from callfs.metadata.buckets.versioning import is_version_id, is_versioned, lock_in, own_versioning
 from callfs.metadata.buckets.versions import Deleted
@@ -83,10 +84,10 @@ async def find_version(request: S3Request, path: str, version_id: str) -> Inode:
         return await request.fs.buckets.versions.find(request.principal, path, check_version_id(version_id))
 
 
-async def open_version(request: S3Request, path: str, version_id: str) -> OpenFile:
+async def open_version(request: S3Request, path: str, version_id: str, admit: Admit | None) -> OpenFile:
     """Open a version of a file."""
     with _refusing_markers(request):
-        return await request.fs.buckets.versions.open(request.principal, path, check_version_id(version_id))
+        return await request.fs.buckets.versions.open(request.principal, path, check_version_id(version_id), admit)
 
 
 async def change_version(request: S3Request, path: str, version_id: str, changes: dict[str, str]) -> Inode:

@@ -8,6 +8,7 @@ File transfers over WebSockets.
 ``connection.py``    The WebSocket protocol on one connection
 ``download.py``      Sending a file
 ``upload.py``        Storing a file
+``caller.py``        The client, as the queues see it
 ``backpressure.py``  Back-pressure for writers
 ``close_codes.py``   Mapping of errors to close codes
 ===================  ============================================

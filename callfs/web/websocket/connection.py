@@ -30,7 +30,7 @@ from txaio import tx
 from zope.interface import implementer
 
 from callfs.runtime.quantities import size_text
-from callfs.runtime.tcp import bytes_acked, underlying_socket, underlying_transport
+from callfs.runtime.tcp import bytes_acked, discard_unsent, underlying_socket, underlying_transport
 from callfs.web.server.http.idle_timer import MIN_READ_RATE, IdleTimer, SlowReaderTimer
 from callfs.web.websocket.backpressure import WriteFlowControl
 from callfs.web.websocket.close_codes import MESSAGE_TOO_BIG, NORMAL_CLOSURE, truncate_reason
@@ -114,6 +114,7 @@ class TransferConnection(WebSocketServerProtocol):
         clock: IReactorTime,
     ) -> None:
         super().__init__()
+        self.clock = clock
         self.bytes_received = 0
         self.bytes_sent = 0
         self._flushed = 0
@@ -137,7 +138,7 @@ class TransferConnection(WebSocketServerProtocol):
         self._socket: socket.socket | None = None
         self._flow_control = WriteFlowControl(self._buffer_filled, self._buffer_drained)
         self._input_timer = IdleTimer(clock, transfer.read_timed_out)
-        self._output_timer = SlowReaderTimer(clock, self._stalled, self._count_acked, limits.min_read_rate)
+        self._output_timer = SlowReaderTimer(clock, self._stalled, self.acked_bytes, limits.min_read_rate)
 
     # Connection lifecycle.
 
@@ -151,6 +152,8 @@ class TransferConnection(WebSocketServerProtocol):
         self._input_timer.close()
         self._output_timer.close()
         self._socket = None
+        self._input_ended = True
+        discard_unsent(self.transport)
         super().connectionLost(reason)
         self._flow_control.close()
         self._transfer.connection_closing()
@@ -262,15 +265,19 @@ class TransferConnection(WebSocketServerProtocol):
         is_live: bool = self.state == self.STATE_OPEN
         return is_live
 
-    def send(self, message: bytes) -> Deferred[None] | None:
-        """
-        Send a binary message.
+    @property
+    def has_input_ended(self) -> bool:
+        """Whether the client has closed or half-closed the connection."""
+        return self._input_ended
 
-        :return: a Deferred that fires when more data can be written, or ``None`` if it already can.
-        """
+    def send(self, message: bytes) -> None:
+        """Send a binary message."""
         if self.is_live and not self._close_pending:
             self.bytes_sent += len(message)
             self.sendMessage(message, isBinary=True)  # type: ignore[no-untyped-call]
+
+    def drained(self) -> Deferred[None] | None:
+        """Return a Deferred that fires when more data can be written, or ``None`` if it already can."""
         return self._flow_control.drained()
 
     def send_text(self, text: str) -> None:
@@ -377,7 +384,7 @@ class TransferConnection(WebSocketServerProtocol):
         if pong is not None:
             self.sendPong(pong)  # type: ignore[no-untyped-call]
 
-    def _count_acked(self) -> int:
+    def acked_bytes(self) -> int:
         """Return the bytes acknowledged by the client or, without a TCP socket, flushed by the transport."""
         acknowledged = None if self._socket is None else bytes_acked(self._socket)
         return self._flushed if acknowledged is None else acknowledged
@@ -388,7 +395,7 @@ class TransferConnection(WebSocketServerProtocol):
 
     def progress(self) -> tuple[int, int, int]:
         """Return counters that change whenever the transfer makes progress."""
-        return self.bytes_received, self.bytes_sent, self._count_acked()
+        return self.bytes_received, self.bytes_sent, self.acked_bytes()
 
 
 def _minimal_request(handshake: Handshake) -> bytes:

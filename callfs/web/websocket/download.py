@@ -2,27 +2,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from callfs.backends.interfaces import IBlobReader, prepare_read
+from callfs.backends.interfaces import prepare_read
 from callfs.errors import CallFSError, InternalError, RangeNotSatisfiable, ServiceUnavailable
 from callfs.fs.session import Session
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
-from callfs.model import Preconditions
-from callfs.runtime.requesters import client_of
+from callfs.model import ByteRange, Inode, Preconditions
+from callfs.runtime.downloads import Suspendable
+from callfs.runtime.fair_queue import Turn
+from callfs.runtime.requesters import current_client
 from callfs.runtime.tcp import underlying_socket
-from callfs.runtime.transfer_memory import SMALL_BYTES, TransferMemory
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.errors import internal_error
-from callfs.web.server.http.response_body import download_cost
+from callfs.web.server.http.paced_output import PacedOutput, SourceFailed
+from callfs.web.websocket.caller import working_for
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
 from callfs.web.websocket.connection import TransferConnection
 
 MESSAGE_BYTES = 64 * 1024
-_READ_BYTES = 4 * MESSAGE_BYTES
 
 _log = Logger()
 
@@ -45,14 +50,18 @@ class DownloadSource:
 class DownloadTransfer:
     """A download that sends as fast as the client reads. Messages from the client are ignored, except Close."""
 
-    def __init__(self, session: Session, source: DownloadSource, memory: TransferMemory) -> None:
+    def __init__(
+        self, session: Session, source: DownloadSource, memory: TransferMemory, cost_of: Callable[[Inode], int]
+    ) -> None:
         self.done: Deferred[None] = Deferred()
         """Fires when the file has been released."""
 
         self._session = session
         self._source = source
         self._memory = memory
+        self._cost_of = cost_of
         self._connection: TransferConnection | None = None
+        self._turn: Turn | None = None
         self._work: Deferred[None] | None = None
 
     # Implementation of callfs.web.websocket.connection.Transfer.
@@ -119,37 +128,37 @@ class DownloadTransfer:
 
     async def _transfer(self, connection: TransferConnection) -> None:
         source = self._source
-        opened = await self._session.open(source.path)
-        try:
+        with working_for(connection, self._session.principal), ExitStack() as stack:
+            opened = await self._session.open(source.path, admit=partial(self._reserve_memory, stack))
+            stack.callback(opened.reader.close)
             check_preconditions(opened.inode, Preconditions(if_match=source.if_match))
             size = opened.inode.size
             if source.offset > size:
                 raise RangeNotSatisfiable(
                     f"offset {source.offset} is beyond the end of the file, which has {size} bytes", size
                 )
-            client = client_of(self._session.principal)
-            memory, cost = self._memory, download_cost(opened.reader) + _READ_BYTES
-            with await memory.reserve(client, "download", cost, may_wait=size > SMALL_BYTES), memory.stream():
-                memory.limit_unsent(underlying_socket(connection.transport))
-                await _send(connection, opened.reader, source.offset, size)
-        finally:
-            opened.reader.close()
+            output = PacedOutput(self._memory, connection.send, connection.drained, MESSAGE_BYTES)
+            stack.callback(output.close)
+            if self._turn is not None:
+                suspendable = Suspendable(partial(output.suspend, opened.reader), connection.acked_bytes)
+                output.download = stack.enter_context(self._memory.downloads.track(self._turn, suspendable))
+            self._memory.limit_unsent(underlying_socket(connection.transport))
+            await prepare_read(opened.reader, source.offset, size - source.offset)
+            try:
+                await output.copy(opened.reader, ByteRange(source.offset, size))
+            except SourceFailed:
+                raise InternalError("the file could not be read to its end") from None
+            await output.flush()
+
+    async def _reserve_memory(self, stack: ExitStack, inode: Inode) -> bool:
+        """See :data:`callfs.fs.read.Admit`. The memory is released with the stack."""
+        client, cost = current_client(self._session.principal), self._cost_of(inode)
+        turn = self._turn = stack.enter_context(await self._memory.reserve(client, "download", cost))
+        stack.enter_context(self._memory.stream())
+        return turn.has_waited
 
     def _unexpected_failure(self, failure: Failure) -> None:
         """Log an unexpected failure and abort the connection, so that a bug in this module cannot leak it."""
         _log.failure("download {request_id} failed", failure, request_id=self._source.request_id)
         if self._connection is not None:
             self._connection.abort()
-
-
-async def _send(connection: TransferConnection, reader: IBlobReader, position: int, end: int) -> None:
-    await prepare_read(reader, position, end - position)
-    while position < end:
-        data = await reader.read(position, min(_READ_BYTES, end - position))
-        if len(data) != min(_READ_BYTES, end - position):
-            raise InternalError("the file could not be read to its end")
-        position += len(data)
-        for start in range(0, len(data), MESSAGE_BYTES):
-            drained = connection.send(data[start : start + MESSAGE_BYTES])
-            if drained is not None:
-                await drained

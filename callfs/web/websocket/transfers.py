@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
-from callfs.errors import ServiceUnavailable
+from callfs.errors import ServerBusy, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.model import Principal
 from callfs.runtime.transfer_memory import TransferMemory
@@ -105,7 +105,7 @@ class WebSocketTransfers:
         if self._stopped is not None:
             raise ServiceUnavailable("the server is stopping")
         if len(self._open) >= self._max_transfers():
-            raise ServiceUnavailable("there are too many WebSockets; try again soon", retry_after_seconds=5)
+            raise ServerBusy("there are too many WebSockets; try again soon")
         connection = TransferConnection(handshake, self._headers(request), transfer, self._limits, self._clock)
         connection.factory = self._factory
         connection.opened.addCallback(
@@ -123,7 +123,7 @@ class WebSocketTransfers:
             header = request.header("if-match")
             if_match = None if header is None else entity_tags(header) or (header,)
             source = DownloadSource(path=path, offset=handshake.offset, if_match=if_match, request_id=request_id)
-            return DownloadTransfer(session, source, self._memory)
+            return DownloadTransfer(session, source, self._memory, self._filesystem.download_cost)
         target = UploadTarget(
             sender=sender,
             path=path,

@@ -16,6 +16,7 @@ from callfs.telemetry.audit import AuditDetails
 from callfs.web.errors import internal_error
 from callfs.web.messages import Sender
 from callfs.web.server.http.request_body import BodyStream
+from callfs.web.websocket.caller import working_for
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
 from callfs.web.websocket.connection import TransferConnection
 
@@ -135,7 +136,7 @@ class UploadTransfer:
     async def _store(self, connection: TransferConnection) -> None:
         target = self._target
         try:
-            with self._memory.stream():
+            with working_for(connection, self._session.principal) as self._body.requester, self._memory.stream():
                 written = await self._session.write(
                     target.path, target.spec, Source(aiter(self._body), target.max_size, target.size)
                 )
@@ -151,6 +152,7 @@ class UploadTransfer:
             self._finish(connection, NORMAL_CLOSURE, "")
 
     def _finish(self, connection: TransferConnection, code: int, reason: str) -> None:
+        self._body.discard()
         self._target.audit.close_code = code
         connection.finish(code, reason)
 

@@ -164,6 +164,7 @@ def make_client(
         policy=policy or VerifiedPeers(),
         connect_seconds=timeout_seconds,
         uses_tokens=lambda: False,
+        buffer_bytes=lambda: transfer_memory().buffer_bytes,
     )
     case.addCleanup(client.close)
     return client

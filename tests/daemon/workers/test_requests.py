@@ -6,6 +6,7 @@ from typing import Any
 
 from klein import Klein
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.daemon.workers.requests import ForwardedRequestHandler, RequestForwarder
@@ -63,7 +64,7 @@ class RequestTests(SynchronousTestCase):
     def setUp(self) -> None:
         """A worker and its main process."""
         self.notes = Notes()
-        main = ForwardedRequestHandler({"Notes": self.notes})
+        main = ForwardedRequestHandler({"Notes": self.notes}, Clock())
         main.channel, worker = immediate_channels(main.handlers, {"body": lambda number: asked.body(number)})
         asked = RequestForwarder(worker)
         self.standing_in: Any = asked.make_proxy(self.notes)
@@ -83,6 +84,7 @@ class RequestTests(SynchronousTestCase):
             "headers": {},
             "parameters": {},
             "body": MemoryBody(b""),
+            "reserve_memory": None,
         }
         return Request(**{**fields, **changes})
 

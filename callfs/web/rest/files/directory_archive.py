@@ -13,15 +13,17 @@ from enum import Enum, auto
 from itertools import groupby
 
 from callfs import paths
-from callfs.backends.interfaces import prepare_read
+from callfs.backends.interfaces import IBlobReader, prepare_read, suspend_read
 from callfs.errors import BadRequest, FileNotFound, InvalidPath, PeerUnavailable
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.tree_reader import Entry, read_ahead
+from callfs.fs.tree_reader import READ_AHEAD_BYTES, Entry, read_ahead
 from callfs.fs.types import OpenFile
 from callfs.model import Inode, Principal
 from callfs.permissions import may_read_entry
+from callfs.runtime.downloads import Suspension
 from callfs.runtime.in_flight import map_in_order
-from callfs.web.messages import Policy, Request, Response
+from callfs.runtime.transfer_memory import READER_BYTES
+from callfs.web.messages import IteratorMemory, Policy, Request, Response
 from callfs.web.query import LIST_SEPARATORS
 from callfs.web.semantics.representation import attachment
 from callfs.web.semantics.zip_stream import ZipStream
@@ -30,8 +32,10 @@ ZIP = "zip"
 CHUNK_BYTES = 256 * 1024
 _ROOT_NAME = "files"
 _SECOND = 1_000_000
-_MEMORY_BYTES = 5 * 1024 * 1024
-"""The memory of one download, most of which holds the files that are read ahead."""
+_SHORT_READ_AHEAD_BYTES = 64 * 1024
+"""The content that is read ahead if memory is short. A paused download keeps it."""
+_SUSPENDED_BYTES = 512 * 1024
+"""The other memory that a paused download keeps: a chunk, a page of the listing, and its connection."""
 
 _FLUSH_BYTES = 64 * 1024
 
@@ -45,6 +49,26 @@ class Closed(Enum):
     """Only those descendants are included."""
     SKIPPED = auto()
     """Nothing is included, so the archive does not reveal the paths of those descendants."""
+
+
+class Reading:
+    """
+    The files that an archive is reading.
+
+    :ivar current: the reader of the file that is being sent.
+    """
+
+    def __init__(self, ahead_bytes: int) -> None:
+        self.ahead_bytes = ahead_bytes
+        self.current: IBlobReader | None = None
+
+    def memory(self) -> IteratorMemory:
+        """Return the memory of the download."""
+        suspended_bytes = self.ahead_bytes + _SUSPENDED_BYTES
+        return IteratorMemory(suspended_bytes + READER_BYTES, suspended_bytes, self._suspend)
+
+    def _suspend(self) -> Suspension:
+        return Suspension.KEPT_OPEN if self.current is None else suspend_read(self.current)
 
 
 def archive_name(path: str) -> str:
@@ -113,17 +137,19 @@ async def archive_response(
         "Cache-Control": "no-store",
     }
     is_head = request.method == "HEAD"
-    body = b"" if is_head else archive(filesystem, principal, path, closed, list(tops.values()), includes)
-    return Response(headers=headers, body=body, policy=Policy.STORED, memory_bytes=_MEMORY_BYTES)
+    reading = Reading(_SHORT_READ_AHEAD_BYTES if filesystem.is_memory_short else READ_AHEAD_BYTES)
+    body = b"" if is_head else archive(filesystem, principal, path, closed, list(tops.values()), includes, reading)
+    return Response(headers=headers, body=body, policy=Policy.STORED, memory=reading.memory())
 
 
 async def archive(
     filesystem: Filesystem,
     principal: Principal,
     directory: str,
-    closed: Closed = Closed.NAMED,
-    tops: Sequence[Inode] = (),
-    includes: Callable[[Inode], Awaitable[bool]] | None = None,
+    closed: Closed,
+    tops: Sequence[Inode],
+    includes: Callable[[Inode], Awaitable[bool]] | None,
+    reading: Reading,
 ) -> AsyncIterator[bytes]:
     """
     Stream a ZIP archive of everything in a directory that the principal may read.
@@ -141,7 +167,7 @@ async def archive(
 
     async def tree_entries(path: str) -> AsyncGenerator[Inode | OpenFile, None]:
         nonlocal unreadable
-        tree, skipped = session.read_tree(path, includes), set[str]()
+        tree, skipped = session.read_tree(path, includes, reading.ahead_bytes), set[str]()
         async with aclosing(tree.__aiter__()) as found:
             async for entry in found:
                 inode = entry.inode if isinstance(entry, OpenFile) else entry
@@ -159,12 +185,12 @@ async def archive(
         if is_directory:
             parts += (tree_entries(top.path) for top in group)
         else:
-            parts.append(read_ahead(list(group), lambda top: session.open(top.path)))
+            parts.append(read_ahead(list(group), lambda top: session.open(top.path), reading.ahead_bytes))
 
     # Batch small files into larger writes.
     buffered, buffered_bytes = [], 0
     for part in parts:
-        async with aclosing(part), aclosing(_entry_chunks(stream, part, directory)) as chunks:
+        async with aclosing(part), aclosing(_entry_chunks(stream, part, directory, reading)) as chunks:
             async for chunk in chunks:
                 buffered.append(chunk)
                 buffered_bytes += len(chunk)
@@ -180,13 +206,15 @@ async def archive(
 
 
 async def _entry_chunks(
-    stream: ZipStream, entries: AsyncIterator[Entry], directory: str
+    stream: ZipStream, entries: AsyncIterator[Entry], directory: str, reading: Reading
 ) -> AsyncGenerator[bytes, None]:
     prefix_length = 1 if directory == paths.ROOT else len(paths.subtree_start(paths.parent(directory)))
     async for entry in entries:
         if isinstance(entry, OpenFile):
+            reading.current = entry.reader
             async for chunk in _file_entry(stream, entry, prefix_length):
                 yield chunk
+            reading.current = None
         elif entry is not None and entry.path != paths.ROOT:
             yield stream.add_directory(f"{entry.path[prefix_length:]}/", entry.mode, entry.mtime / _SECOND)
 

@@ -8,9 +8,12 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.backends.interfaces import ContentReader, IBlobReader
+from callfs.errors import RangeNotSatisfiable
+from callfs.fs.filesystem import Filesystem
 from callfs.fs.types import OpenFile
 from callfs.model import ByteRange, Inode
 from callfs.passive_types import is_passive
+from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.web import write_options
 from callfs.web.messages import Audience, BlobBody, Policy, Request, Response
 from callfs.web.query import Parameter
@@ -60,6 +63,23 @@ def not_modified_response(request: Request, inode: Inode, *, derived: bool = Fal
             status=304, headers=representation.validators(inode) | DERIVED_HEADERS, policy=Policy.STORED
         )
     return _not_modified(request, inode)
+
+
+async def reserve_memory(request: Request, filesystem: Filesystem, inode: Inode) -> bool:
+    """Wait for the memory to send what a request selects of a file. See :data:`callfs.fs.read.Admit`."""
+    is_large = selects_large_body(request, inode, inode.size)
+    return is_large and await request.reserve_memory(filesystem.download_cost(inode))
+
+
+def selects_large_body(request: Request, inode: Inode, size: int) -> bool:
+    """Return whether a response needs memory, given the size of the file or of its shard."""
+    header, parts = request.header("range"), None
+    if header and conditional.range_applies(request.headers, inode.etag, conditional.identifying_date(inode)):
+        try:
+            parts = ranges.select(header, size)
+        except RangeNotSatisfiable:
+            return False
+    return (size if parts is None else sum(part.length for part in parts)) > SMALL_BYTES
 
 
 def get_response(request: Request, opened: OpenFile, instance_id: str, *, as_attachment: bool = False) -> Response:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from contextlib import suppress
+from functools import partial
 from typing import Any, Literal
 from urllib.parse import urlsplit
 
@@ -168,9 +169,10 @@ class FileResource:
             inode = await self._stat(request)
             if not inode.is_directory and (response := download.not_modified_response(request, inode)) is not None:
                 return response
+        admit = partial(download.reserve_memory, request, self._filesystem)
         try:
             opened = await self._filesystem.session(request.principal).open(
-                request.path, request.directory_expected
+                request.path, request.directory_expected, admit
             )
         except NotAFile:
             return await self._list(request)

@@ -9,6 +9,7 @@ from callfs.errors import BadRequest, NotAFile, ShardNotFound
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import DEFAULT_CONTENT_TYPE, ByteRange, ErasurePlacement, Inode, LocalPlacement
+from callfs.runtime.transfer_memory import READER_BYTES, TRANSFER_BYTES
 from callfs.storage.erasure.stripes import Stripes
 from callfs.web import response_headers
 from callfs.web.messages import BlobBody, Policy, Request, Response
@@ -144,6 +145,9 @@ class ShardResource:
             return Response(headers=headers, content_length=shard.size, policy=Policy.STORED)
         use_range = conditional.range_applies(request.headers, inode.etag, conditional.identifying_date(inode))
         parts = ranges.select(request.header("range"), shard.size) if use_range else None
+        is_large = download.selects_large_body(request, inode, shard.size)
+        if is_large and await request.reserve_memory(TRANSFER_BYTES + READER_BYTES):
+            return await self.read(request)  # the file may have changed during the wait
         reader = await self._filesystem.open_shard(inode, shard)
         if parts is not None:
             return download.partial_response(reader, headers, parts, shard.size, f"callfs-{request.request_id}")

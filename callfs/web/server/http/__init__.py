@@ -16,6 +16,7 @@ or HTTP/3.
 ``front_end.py``       The interface of the protocols that a site serves
 ``request_body.py``    Streaming a request body to the route, with back-pressure
 ``response_body.py``   Sending a response body, with back-pressure
+``paced_output.py``    Writing content as fast as its client reads
 ``writer.py``          The output side of an HTTP/1 connection, and its write timeout
 ``batching.py``        Batched processing of small requests
 ``headers.py``         The status line and response headers

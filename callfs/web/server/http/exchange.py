@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping
-from contextlib import nullcontext
 from functools import partial
 from types import MappingProxyType
 from typing import Protocol, TypeVar
@@ -29,6 +28,7 @@ from callfs.web.query import query_parameters
 from callfs.web.server.http.access_log import NO_ROUTE, OTHER_METHOD, report, report_if_slow
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.front_end import Upgraded
+from callfs.web.server.http.paced_output import PacedOutput
 from callfs.web.server.http.request_body import BodyStream
 from callfs.web.server.http.request_head import RequestHead
 from callfs.web.server.http.response_body import (
@@ -39,6 +39,7 @@ from callfs.web.server.http.response_body import (
     memory_cost,
     release,
     send,
+    suspendable,
     try_send_immediately,
 )
 
@@ -264,7 +265,7 @@ class Exchange:
             parameters=query_parameters(head.query) if head.query else _NO_PARAMETERS,
             body=self.body,
             audit=self.audit,
-            reserve_memory=self._reserve_memory,
+            reserve_memory=self.reserve_memory,
         )
 
     def attribute_to(self, principal: Principal, is_presigned: bool = False) -> None:
@@ -309,26 +310,35 @@ class Exchange:
 
     async def _send(self, head: ResponseHead) -> None:
         """Stream a response."""
-        await self._reserve_memory(head.response)
+        if cost := memory_cost(head.response):
+            await self.reserve_memory(cost)
         self._requester.is_answered = True
-        with nullcontext() if self._reservation is None else self.site.memory.stream():
-            await send(self._transport, head, self.site.memory)
+        transport, memory = self._transport, self.site.memory
+        output = PacedOutput(memory, transport.write, transport.drained)
+        if not cost or self._reservation is None:
+            self._release_memory()
+            await send(transport, head, output)
+            return
+        source = suspendable(head.response, output, transport.acked_bytes, self.user != INTERNAL_USER)
+        with memory.downloads.track(self._reservation, source) as output.download:
+            try:
+                await send(transport, head, output)
+            finally:
+                output.close()
 
-    async def _reserve_memory(self, response: Response) -> bool:
-        """
-        Reserve a response's memory, once, and return whether it had to wait.
-
-        File content waits, unless it is small or another node needs it.
-        """
-        if self._reservation is not None or not (cost := memory_cost(response)):
+    async def reserve_memory(self, cost: int) -> bool:
+        """See :data:`callfs.web.messages.ReserveMemory`. Another node's request never waits."""
+        if self._reservation is not None:
             return False
-        may_wait = self.user != INTERNAL_USER
-        self._reservation = await self.site.memory.reserve(self.client(), "download", cost, may_wait)
+        memory = self.site.memory
+        self._reservation = await memory.reserve(self.client(), "download", cost, self.user != INTERNAL_USER)
+        memory.count_streams(1)
         return self._reservation.has_waited
 
     def _release_memory(self) -> None:
         if self._reservation is not None:
             reservation, self._reservation = self._reservation, None
+            self.site.memory.count_streams(-1)
             reservation.release()
 
     def _delivery_failed(self, error: Exception) -> None:
@@ -375,6 +385,7 @@ class Exchange:
 
     def _finish(self) -> None:
         self._requester.end()
+        self.body.discard()
         if not self._status:
             self._status = CLIENT_CLOSED_REQUEST
         received, sent = self.body.bytes_received, self._transport.bytes_sent

@@ -110,6 +110,9 @@ class Incoming(Protocol):
         :param is_presigned: whether somebody else sends a request that the principal has signed.
         """
 
+    async def reserve_memory(self, cost: int) -> bool:
+        """See :data:`callfs.web.messages.ReserveMemory`."""
+
     def request(self, principal: Principal, target: Target) -> Request:
         """Return the request for a route, and attribute all further work to the principal."""
 

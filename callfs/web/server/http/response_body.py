@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
+from functools import partial
 from typing import Any, Protocol
 
 import msgspec
@@ -11,25 +12,20 @@ from twisted.internet.defer import Deferred
 from callfs.backends.interfaces import DetachedSocket, IBlobReader, ISocketReader, IVerifyingReader, prepare_read
 from callfs.backends.sidecars import Checksums
 from callfs.model import ByteRange
-from callfs.runtime.transfer_memory import SMALL_BYTES, TRANSFER_BYTES, TransferMemory
+from callfs.runtime.downloads import Suspendable
+from callfs.runtime.transfer_memory import READER_BYTES, SMALL_BYTES, TRANSFER_BYTES
 from callfs.web.messages import BlobBody, Response, ResponseBody
 from callfs.web.server.http.caching import CREDENTIAL_HEADERS, with_cache_headers
+from callfs.web.server.http.paced_output import CHUNK_BYTES, PacedOutput, SourceFailed, read_exactly
+from callfs.web.server.http.sendfile import Pace
 
-CHUNK_BYTES = 256 * 1024
 SMALL_BODY_BYTES = 64 * 1024
 """A body up to this size is sent in the same write as the headers."""
 
 _MIN_SPLICE_BYTES = 4 * 1024 * 1024
 """The minimum range size for splicing, which costs a new connection to the node that holds the blob."""
 
-_READER_BYTES = 1024 * 1024
-"""The buffers of a reader that fetches, decodes or decrypts its content."""
-
 _BODYLESS_STATUSES = frozenset((204, 304))
-
-
-class SourceFailed(Exception):
-    """The source of a body produced the wrong number of bytes, so the response cannot be completed."""
 
 
 class ClientDisconnected(Exception):
@@ -65,7 +61,7 @@ class ResponseStream(Protocol):
         """Return a Deferred that fires when more data can be written, or ``None`` if it already can."""
 
     def send_file(
-        self, descriptor: int, start: int, length: int, checksums: Checksums | None
+        self, descriptor: int, start: int, length: int, checksums: Checksums | None, pace: Pace
     ) -> Deferred[int] | None:
         """
         Send a range of a file with zero-copy I/O.
@@ -79,7 +75,7 @@ class ResponseStream(Protocol):
     def can_splice(self) -> bool:
         """Return whether this connection supports :meth:`send_socket`."""
 
-    def send_socket(self, source: DetachedSocket, length: int) -> Deferred[int] | None:
+    def send_socket(self, source: DetachedSocket, length: int, pace: Pace) -> Deferred[int] | None:
         """
         Forward data from a socket with zero-copy I/O.
 
@@ -141,18 +137,23 @@ def memory_cost(response: Response) -> int:
     """Return the memory to reserve for streaming a response, or 0 if it is negligible."""
     body = response.body
     if not isinstance(body, BlobBody):
-        return response.memory_bytes
+        return 0 if response.memory is None else response.memory.running_bytes
     if body.length <= SMALL_BYTES:
         return 0
-    return download_cost(body.reader)
+    return TRANSFER_BYTES if body.reader.fileno() is not None else TRANSFER_BYTES + READER_BYTES
 
 
-def download_cost(reader: IBlobReader) -> int:
-    """Return the memory to reserve for sending a reader's content."""
-    return TRANSFER_BYTES if reader.fileno() is not None else TRANSFER_BYTES + _READER_BYTES
+def suspendable(
+    response: Response, output: PacedOutput, acked_bytes: Callable[[], int], may_wait: bool
+) -> Suspendable:
+    """Return the means to suspend a response that has a :func:`memory_cost`."""
+    if isinstance(response.body, BlobBody):
+        return Suspendable(partial(output.suspend, response.body.reader), acked_bytes, may_wait=may_wait)
+    assert response.memory is not None
+    return Suspendable(response.memory.suspend, acked_bytes, response.memory.suspended_bytes, may_wait)
 
 
-async def send(stream: ResponseStream, head: ResponseHead, memory: TransferMemory) -> None:
+async def send(stream: ResponseStream, head: ResponseHead, output: PacedOutput) -> None:
     """
     Stream a response with back-pressure.
 
@@ -161,12 +162,12 @@ async def send(stream: ResponseStream, head: ResponseHead, memory: TransferMemor
     """
     body = head.response.body
     if isinstance(body, BlobBody):
-        await _send_blob(stream, head, body, memory)
+        await _send_blob(stream, head, body, output)
     elif isinstance(body, bytes):
         stream.begin(head, body)
-        await _wait_for_drain(stream)
     else:
-        await _send_iterator(stream, head, body)
+        await _send_iterator(stream, head, body, output)
+    await output.flush()
     stream.end()
 
 
@@ -178,39 +179,45 @@ async def prepare_body(body: BlobBody) -> None:
             break
 
 
-async def _send_blob(stream: ResponseStream, head: ResponseHead, body: BlobBody, memory: TransferMemory) -> None:
+async def _send_blob(stream: ResponseStream, head: ResponseHead, body: BlobBody, output: PacedOutput) -> None:
     # Open the source before sending the headers, so that a read failure can still set the status.
     await prepare_body(body)
     if body.length <= SMALL_BODY_BYTES:
-        parts = [part if isinstance(part, bytes) else await _read(body.reader, part) for part in body.parts]
+        parts = [part if isinstance(part, bytes) else await read_exactly(body.reader, part) for part in body.parts]
         stream.begin(head, parts[0] if len(parts) == 1 else b"".join(parts))
         return
     stream.begin(head)
     for part in body.parts:
+        await output.proceed()
         if isinstance(part, bytes):
             stream.write(part)
         elif part.length <= SMALL_BODY_BYTES:
-            stream.write(await _read(body.reader, part))
+            stream.write(await read_exactly(body.reader, part))
         else:
             if len(body.parts) > 1:
                 await prepare_read(body.reader, part.start, part.length)
-            await _send_range(stream, body.reader, part, memory)
-        await _wait_for_drain(stream)
+            await _send_range(stream, body.reader, part, output)
 
 
-async def _send_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange, memory: TransferMemory) -> None:
+async def _send_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange, output: PacedOutput) -> None:
     descriptor = reader.fileno()
     checksums = reader.checksums if IVerifyingReader.providedBy(reader) else None
-    sending = None if descriptor is None else stream.send_file(descriptor, part.start, part.length, checksums)
+    sending = (
+        None
+        if descriptor is None
+        else stream.send_file(descriptor, part.start, part.length, checksums, output.proceed)
+    )
     if sending is None:
-        rest = await _splice_range(stream, reader, part)
+        rest = await _splice_range(stream, reader, part, output)
     else:
         rest = ByteRange(part.start + await sending, part.end)
     # If zero-copy I/O stopped early, the reader continues from another copy or raises the reason.
-    await _copy_range(stream, reader, rest, memory)
+    await output.copy(reader, rest)
 
 
-async def _splice_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange) -> ByteRange:
+async def _splice_range(
+    stream: ResponseStream, reader: IBlobReader, part: ByteRange, output: PacedOutput
+) -> ByteRange:
     """
     Splice a range from a remote source to the client, if both support it.
 
@@ -221,43 +228,24 @@ async def _splice_range(stream: ResponseStream, reader: IBlobReader, part: ByteR
     """
     if part.length < _MIN_SPLICE_BYTES or not stream.can_splice() or not ISocketReader.providedBy(reader):
         return part
+    if output.memory.has_small_buffers:
+        return part  # a paused download would keep its pipe
     first = ByteRange(part.start, part.start + CHUNK_BYTES)
-    stream.write(await _read(reader, first))
-    await _wait_for_drain(stream)
+    stream.write(await read_exactly(reader, first))
+    await output.proceed()
     detached = reader.detach_socket(first.end, part.end - first.end)
     if detached is None:
         return ByteRange(first.end, part.end)
     stream.write(detached.buffered)
-    await _wait_for_drain(stream)
+    await output.proceed()
     position = first.end + len(detached.buffered)
-    sending = stream.send_socket(detached, part.end - position)
+    sending = stream.send_socket(detached, part.end - position, output.proceed)
     return ByteRange(position + (await sending if sending is not None else 0), part.end)
 
 
-async def _copy_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange, memory: TransferMemory) -> None:
-    """Copy a range to the stream, reading the next chunk while the previous one is being sent."""
-    position = part.start
-    data = b""
-    while position < part.end or data:
-        if len(data) > memory.buffer_bytes:
-            await _write_in_slices(stream, data, memory.buffer_bytes)
-        elif data:
-            stream.write(data)
-        # Reads are cheapest if they match the chunks that have checksums.
-        length = min(CHUNK_BYTES - position % CHUNK_BYTES, part.end - position)
-        data = await _read(reader, ByteRange(position, position + length)) if length else b""
-        position += length
-        await _wait_for_drain(stream)
-
-
-async def _write_in_slices(stream: ResponseStream, data: bytes, slice_bytes: int) -> None:
-    """Write data so that a client that stops reading pins only one copy of it, and no further chunk."""
-    for start in range(0, len(data), slice_bytes):
-        stream.write(data[start : start + slice_bytes])
-        await _wait_for_drain(stream)
-
-
-async def _send_iterator(stream: ResponseStream, head: ResponseHead, body: AsyncIterator[bytes]) -> None:
+async def _send_iterator(
+    stream: ResponseStream, head: ResponseHead, body: AsyncIterator[bytes], output: PacedOutput
+) -> None:
     remaining = head.length
     headers_sent = False
     async for data in body:
@@ -266,28 +254,15 @@ async def _send_iterator(stream: ResponseStream, head: ResponseHead, body: Async
             if remaining < 0:
                 raise SourceFailed("the body is longer than its declared length")
         if headers_sent:
-            stream.write(data)
+            await output.write(data)
         else:
             headers_sent = True
             stream.begin(head, data)
-        await _wait_for_drain(stream)
+            await output.proceed()
     if remaining:
         raise SourceFailed("the body is shorter than its declared length")
     if not headers_sent:
         stream.begin(head)
-
-
-async def _wait_for_drain(stream: ResponseStream) -> None:
-    waiting = stream.drained()
-    if waiting is not None:
-        await waiting
-
-
-async def _read(reader: IBlobReader, part: ByteRange) -> bytes:
-    data = await reader.read(part.start, part.length)
-    if len(data) != part.length:
-        raise SourceFailed("the blob is shorter than its recorded size")
-    return data
 
 
 async def release(response: Response) -> None:

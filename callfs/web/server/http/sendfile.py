@@ -18,7 +18,7 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
@@ -229,6 +229,10 @@ def plain_tcp_socket(transport: Any) -> socket.socket | None:
     return handle if isinstance(handle, socket.socket) else None
 
 
+Pace = Callable[[Awaitable[None]], Awaitable[None]]
+"""A function that takes a wait for the client, and returns when the transfer may continue."""
+
+
 class Sender:
     """
     The driver that runs a :class:`Flow` to completion.
@@ -244,7 +248,9 @@ class Sender:
         pool: ThreadPool,
         on_sent: Callable[[int], object],
         on_waiting: Callable[[bool], object],
+        pace: Pace,
     ) -> None:
+        self._pace = pace
         self._reactor = reactor
         self._pool = pool
         self._on_sent = on_sent
@@ -281,11 +287,7 @@ class Sender:
     async def _wait_until_ready(self, flow: Flow, stop: StopReason, timeout_seconds: float) -> bool:
         """Wait until the end that blocked the job is ready. Return false if the source timed out."""
         if stop is StopReason.TARGET_FULL:
-            self._on_waiting(True)
-            try:
-                await writable(self._reactor, flow.target)
-            finally:
-                self._on_waiting(False)
+            await self._pace(self._wait_for_client(flow))
         elif stop is StopReason.SOURCE_EMPTY:
             source_ready = readable(self._reactor, flow.source)
             try:
@@ -293,6 +295,13 @@ class Sender:
             except _SourceTimeout:
                 return False
         return True
+
+    async def _wait_for_client(self, flow: Flow) -> None:
+        self._on_waiting(True)
+        try:
+            await writable(self._reactor, flow.target)
+        finally:
+            self._on_waiting(False)
 
 
 async def send_file(

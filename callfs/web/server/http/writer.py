@@ -15,14 +15,21 @@ from zope.interface import implementer
 from callfs.backends.interfaces import DetachedSocket
 from callfs.backends.sidecars import Checksums
 from callfs.runtime.deferreds import returns_deferred
-from callfs.runtime.tcp import DirectWriter, buffered_bytes, bytes_acked, underlying_socket, wait_until_acked
+from callfs.runtime.tcp import (
+    DirectWriter,
+    buffered_bytes,
+    bytes_acked,
+    discard_unsent,
+    underlying_socket,
+    wait_until_acked,
+)
 from callfs.web.server.http import splice
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.forwarded import normalize_address
 from callfs.web.server.http.headers import header_lines, static_block, status_line
 from callfs.web.server.http.idle_timer import SlowReaderTimer
 from callfs.web.server.http.response_body import ClientDisconnected, ResponseHead
-from callfs.web.server.http.sendfile import Sender, plain_tcp_socket, send_file
+from callfs.web.server.http.sendfile import Pace, Sender, plain_tcp_socket, send_file
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 LAST_CHUNK = b"0\r\n\r\n"
@@ -123,6 +130,7 @@ class ResponseWriter(Protocol):
         self._is_producer = False
         self._plain_socket = self._socket = None
         self._pending_response = b""
+        discard_unsent(self.transport)
 
     def _register_producer(self) -> None:
         self._is_producer = True
@@ -217,40 +225,43 @@ class ResponseWriter(Protocol):
         self.complete = True
 
     def send_file(
-        self, descriptor: int, start: int, length: int, checksums: Checksums | None
+        self, descriptor: int, start: int, length: int, checksums: Checksums | None, pace: Pace
     ) -> Deferred[int] | None:
         """Send a range of a file with zero-copy I/O, if the connection is plain TCP."""
         return self._bypass_transport(
-            lambda sender, target: send_file(sender, target, descriptor, start, length, checksums)
+            lambda sender, target: send_file(sender, target, descriptor, start, length, checksums), pace
         )
 
     def can_splice(self) -> bool:
         """Return whether this connection supports :meth:`send_socket`."""
         return splice.AVAILABLE and self._can_bypass_transport()
 
-    def send_socket(self, source: DetachedSocket, length: int) -> Deferred[int] | None:
+    def send_socket(self, source: DetachedSocket, length: int, pace: Pace) -> Deferred[int] | None:
         """Forward data from a socket with zero-copy I/O, if the connection is plain TCP."""
         return self._bypass_transport(
             lambda sender, target: splice.send_socket(
                 sender, target, source.descriptor, length, source.timeout_seconds
-            )
+            ),
+            pace,
         )
 
     def _can_bypass_transport(self) -> bool:
         return self._plain_socket is not None and self._context.pool is not None and not self._chunked
 
-    def _bypass_transport(self, send: _DirectSend) -> Deferred[int] | None:
+    def _bypass_transport(self, send: _DirectSend, pace: Pace) -> Deferred[int] | None:
         """Let ``send`` write directly to the socket once the transport's buffer is empty."""
         return (
-            Deferred.fromCoroutine(self._send_bypassing_transport(send)) if self._can_bypass_transport() else None
+            Deferred.fromCoroutine(self._send_bypassing_transport(send, pace))
+            if self._can_bypass_transport()
+            else None
         )
 
-    async def _send_bypassing_transport(self, send: _DirectSend) -> int:
+    async def _send_bypassing_transport(self, send: _DirectSend, pace: Pace) -> int:
         if buffered_bytes(self.transport) and self._plain_socket is not None:
-            await self._wait_for_flush()
+            await pace(self._wait_for_flush())
         if self._plain_socket is None or self._context.pool is None:
             raise ClientDisconnected
-        sender = Sender(self._context.clock, self._context.pool, self._count_sent, self._wait_for_client)
+        sender = Sender(self._context.clock, self._context.pool, self._count_sent, self._wait_for_client, pace)
         try:
             return await send(sender, self._plain_socket.fileno())
         except (ConnectionError, TimeoutError):

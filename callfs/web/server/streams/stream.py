@@ -35,6 +35,7 @@ from callfs.web.server.http.idle_timer import IdleTimer, SlowReaderTimer
 from callfs.web.server.http.request_body import BodyStream
 from callfs.web.server.http.request_head import RequestHead
 from callfs.web.server.http.response_body import SMALL_BODY_BYTES, ResponseHead, head_of, try_send_immediately
+from callfs.web.server.http.sendfile import Pace
 
 MAX_STREAMS = 100
 """The maximum number of concurrent requests. One that the client has reset counts until its exchange ends."""
@@ -43,7 +44,7 @@ MAX_ANSWERED_STREAMS = 1000
 """The maximum number of further exchanges that have sent their response, and wait for its acknowledgment."""
 
 MAX_QUEUED_BYTES = 256 * 1024
-"""The amount of queued response data at which the route has to wait."""
+"""The amount of queued response data at which the route has to wait, unless buffers have shrunk."""
 
 QUANTUM_BYTES = 256 * 1024
 """The maximum number of bytes that a stream sends before yielding to the next stream."""
@@ -292,10 +293,14 @@ class Stream:
     def drained(self) -> Deferred[None] | None:
         """Return a Deferred that fires when more data can be written, or ``None`` if it already can."""
         self._connection.schedule(self)
-        if self._queued < MAX_QUEUED_BYTES or self._closed:
+        if self._has_room or self._closed:
             return None
         self._drain_waiter = Deferred()
         return self._drain_waiter
+
+    @property
+    def _has_room(self) -> bool:
+        return self._queued < min(MAX_QUEUED_BYTES, self._context.memory.buffer_bytes)
 
     def end(self) -> None:
         """Mark the body as complete. Reset the stream if the body does not match its declared length."""
@@ -334,7 +339,7 @@ class Stream:
         return 0.0
 
     def send_file(
-        self, descriptor: int, start: int, length: int, checksums: Checksums | None
+        self, descriptor: int, start: int, length: int, checksums: Checksums | None, pace: Pace
     ) -> Deferred[int] | None:
         """Return ``None``, because framed output cannot use ``sendfile``."""
         return None
@@ -343,7 +348,7 @@ class Stream:
         """Return false, because framed output cannot use ``splice``."""
         return False
 
-    def send_socket(self, source: DetachedSocket, length: int) -> Deferred[int] | None:
+    def send_socket(self, source: DetachedSocket, length: int, pace: Pace) -> Deferred[int] | None:
         """Return ``None``, because framed output cannot use ``splice``."""
         return None
 
@@ -419,7 +424,7 @@ class Stream:
         self._write_timer.stop()
 
     def _wake_writer(self) -> None:
-        if self._queued < MAX_QUEUED_BYTES:
+        if self._has_room:
             waiter, self._drain_waiter = self._drain_waiter, None
             if waiter is not None and not waiter.called:
                 waiter.callback(None)

@@ -49,7 +49,7 @@ class SenderTests(TestCase):
     def send(self, start: int, length: int) -> Deferred[int]:
         """Begin to send."""
         reactor: Any = global_reactor
-        sender = Sender(reactor, self.pool, self.sent.append, self.waiting.append)
+        sender = Sender(reactor, self.pool, self.sent.append, self.waiting.append, lambda blocked: blocked)
         return Deferred.fromCoroutine(send_file(sender, self.server.fileno(), self.file.fileno(), start, length))
 
     def receive(self, size: int) -> Deferred[bytes]:

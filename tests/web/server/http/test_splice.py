@@ -61,7 +61,7 @@ class SendSocketTests(TestCase):
 
     def send(self, length: int, timeout_seconds: float = 20.0) -> Deferred[int]:
         """Begin to send."""
-        sender = Sender(reactor, self.pool, self.sent.append, self.waiting.append)
+        sender = Sender(reactor, self.pool, self.sent.append, self.waiting.append, lambda blocked: blocked)
         return Deferred.fromCoroutine(
             send_socket(sender, self.target.fileno(), self.source.fileno(), length, timeout_seconds)
         )
