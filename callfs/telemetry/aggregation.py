@@ -16,6 +16,7 @@ _SUMMED_GAUGES = frozenset(
         "callfs_open_uploads",
         "callfs_open_websockets",
         "callfs_waiting_transfers",
+        "callfs_suspended_downloads",
         "callfs_active_locks",
         "process_virtual_memory_bytes",
         "process_resident_memory_bytes",

@@ -75,6 +75,9 @@ class Metrics(MetricRegistry):
         self._rate_limited = self._counters("callfs_rate_limited_total", "Requests refused with 429.", "limit")
         self._open_uploads = self._gauge("callfs_open_uploads", "Uploads in flight.")
         self._waiting_transfers = self._gauge("callfs_waiting_transfers", "Transfers that are waiting for memory.")
+        self._suspended_downloads = self._gauge(
+            "callfs_suspended_downloads", "Paused downloads that have released their memory."
+        )
         self._unfinished_uploads = self._gauge(
             "callfs_unfinished_uploads", "Unfinished resumable uploads on this node."
         )
@@ -319,6 +322,10 @@ class Metrics(MetricRegistry):
     def waiting_transfers(self, count: Callable[[], int]) -> None:
         """Set the function that returns the number of transfers that are waiting for memory."""
         self._waiting_transfers.set_function(count)
+
+    def suspended_downloads(self, count: Callable[[], int]) -> None:
+        """Set the function that returns the number of paused downloads that have released their memory."""
+        self._suspended_downloads.set_function(count)
 
     def unfinished_uploads(self, count: int) -> None:
         """Set the number of unfinished resumable uploads."""

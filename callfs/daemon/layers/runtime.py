@@ -110,6 +110,7 @@ def build_runtime(
     queues = Queues(reactor, config.limits.queue_timeout)
     memory = TransferMemory(queues, budget.transfer_bytes, heap.note_freed)
     metrics.waiting_transfers(lambda: memory.queue.waiting)
+    metrics.suspended_downloads(lambda: memory.downloads.suspended)
     return Runtime(
         instance_id=instance_id,
         reactor=reactor,
