@@ -6,6 +6,7 @@ import json
 import re
 import ssl
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from http import HTTPStatus
 from types import TracebackType
 from typing import Any, Self
@@ -90,8 +91,16 @@ class BaseClient:
     def _send_once(self, request: Request) -> Response:
         response = self._connections.send(request)
         if response.status < HTTPStatus.MULTIPLE_CHOICES:
+            if response.is_large_transfer:
+                self._retries.note_admission()
             return response
-        raise parse_error_response(response.status, response.reason, response.headers, response.read())
+        error = parse_error_response(response.status, response.reason, response.headers, response.read())
+        if request.method == "HEAD" and error.status == HTTPStatus.SERVICE_UNAVAILABLE:
+            # A HEAD response has no body to say that the server is busy. Such a server refuses any request.
+            with suppress(CallFSError):
+                if (refusal := self._connections.probe()) is not None and refusal.is_busy:
+                    error = refusal
+        raise error
 
     def _retry_predicate(self, request: Request) -> Any:
         is_uncertain = False

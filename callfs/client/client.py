@@ -42,10 +42,12 @@ class Client(
     If the server or the network is temporarily unavailable, requests that are safe to repeat are retried: reads,
     ``mkdir``, ``change``, an unconditional ``write``, and any request that the server reports it did not execute.
     Any other change whose response was lost may have taken effect, and the caller must decide how to proceed.
+    If the server stays overloaded, the error's ``is_busy`` is true.
 
     :param url: the server's base URL, such as ``https://files.example:8443``.
     :param key: an API key.
-    :param timeout_seconds: how long a connection may stall.
+    :param timeout_seconds: how long a connection may stall. A transfer that the server has queued waits longer
+        while another large transfer of this client moves, at most 60 times as long.
     :param patience_seconds: how long a request is retried. Requests are not retried until the server has responded
         at least once.
     :param tls: the trusted certificates and any client certificate. The default is the system's trust store.

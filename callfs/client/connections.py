@@ -4,24 +4,29 @@ An HTTP/1.1 client with a pool of keep-alive connections.
 It is built on the standard library, because a small client without dependencies starts quickly and can be installed
 anywhere. It handles a response that arrives before the whole request body is sent, and connections that were closed
 while idle.
+
+An overloaded server queues large transfers. It neither reads nor answers them until it admits or refuses them, and
+does not refuse them while another transfer of the same client moves. The timeout is extended in the same way.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import select
 import socket
 import ssl
 import time
-from collections.abc import Mapping
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from dataclasses import dataclass, field
-from io import BufferedIOBase
+from http import HTTPStatus
+from io import BufferedIOBase, BufferedReader
 from urllib.parse import urlsplit
 
 from callfs.client import calls
 from callfs.client.bodies import EMPTY, Body
-from callfs.client.errors import CallFSError, ConnectionFailed, ConnectionTimedOut
+from callfs.client.errors import ApiError, CallFSError, ConnectionFailed, ConnectionTimedOut, parse_error_response
 from callfs.client.wire import InvalidResponse, ResponseReader, decompress, request_head
 
 MAX_IDLE_SECONDS = 10.0
@@ -29,7 +34,12 @@ MAX_IDLE_SECONDS = 10.0
 MUTATION_TIMEOUT_SECONDS = 3600.0
 """The response timeout for requests that change data. A large server-side copy can take a long time."""
 NAME_MISMATCHES = (62, 64)  # OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH
+MAX_UNQUEUED_BYTES = 256 * 1024
+"""The maximum size of a transfer that a server never queues."""
+MAX_QUEUED_TIMEOUTS = 60
+"""The number of timeouts for which a transfer waits while others move. By default, that is an hour."""
 
+_PROBE_SECONDS = 5.0
 _READ_BYTES = 16 * 1024
 _TLS_RECORD_BYTES = 16 * 1024
 _KEEPALIVE = (("TCP_KEEPIDLE", 20), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 4))
@@ -44,6 +54,7 @@ class Request:
     :param repeatable: whether the request may be retried if its outcome is unknown.
     :param wait_seconds: how long the server is asked to hold the request, which extends the response timeout.
     :param is_listing: whether to ask for a compressed response, which :meth:`Response.read` then decodes.
+    :param is_download: whether the response is the content of a file, for which the request may be queued.
     """
 
     method: str
@@ -53,10 +64,15 @@ class Request:
     repeatable: bool = False
     wait_seconds: float = 0.0
     is_listing: bool = False
+    is_download: bool = False
 
 
 class Response:
-    """An HTTP response whose body is read on demand. The caller must :meth:`close` it."""
+    """
+    An HTTP response whose body is read on demand. The caller must :meth:`close` it.
+
+    :ivar is_large_transfer: whether the request or the response has a body for which a server may queue it.
+    """
 
     def __init__(
         self,
@@ -64,17 +80,20 @@ class Response:
         connection: socket.socket,
         file: BufferedIOBase,
         reader: ResponseReader,
-        is_listing: bool,
+        request: Request,
     ) -> None:
         self._pool = pool
         self._connection = connection
         self._file = file
         self._reader = reader
         # A file has this header too if it was stored with it.
-        self._is_compressed = is_listing and reader.headers.get("content-encoding", "").lower() == "gzip"
+        self._is_compressed = request.is_listing and reader.headers.get("content-encoding", "").lower() == "gzip"
         self.status = reader.status
         self.reason = reader.reason
         self.headers: Mapping[str, str] = reader.headers
+        length = reader.headers.get("content-length", "")
+        is_small = length.isdecimal() and int(length) <= MAX_UNQUEUED_BYTES
+        self.is_large_transfer = _is_large(request.body) or (request.is_download and not is_small)
 
     def readinto(self, buffer: memoryview) -> int:
         """
@@ -86,7 +105,7 @@ class Response:
             return 0
         try:
             with _interruptible(self._connection):
-                return self._reader.readinto(buffer)
+                count = self._reader.readinto(buffer)
         except calls.Canceled:
             self._reader.keeps_alive = False
             self.close()
@@ -94,6 +113,9 @@ class Response:
         except OSError as error:
             self.close()
             raise _connection_lost(error) from error
+        if self.is_large_transfer and self.status < HTTPStatus.MULTIPLE_CHOICES:
+            self._pool.moved_seconds = time.monotonic()
+        return count
 
     def read(self) -> bytes:
         """
@@ -119,6 +141,13 @@ class Response:
             self._pool.release(self._connection)
         else:
             self._connection.close()
+
+
+class _Stalled(Exception):
+    """A transfer that the server may have queued has timed out. ``sent`` is as for ``ConnectionFailed``."""
+
+    def __init__(self, *, sent: bool) -> None:
+        self.sent = sent
 
 
 class ConnectionPool:
@@ -160,6 +189,8 @@ class ConnectionPool:
         """Each idle connection, with the time of its release and the ID of the process that used it."""
         self.has_responded = False
         """Whether the server has responded at least once."""
+        self.moved_seconds = -math.inf
+        """The last time at which a large transfer has sent or received data."""
 
     def send(self, request: Request) -> Response:
         """
@@ -172,16 +203,53 @@ class ConnectionPool:
         file = connection.makefile("rb")
         try:
             with _interruptible(connection):
-                sent_all = self._write_request(connection, request)
-                reader = self._read_response_head(connection, file, request)
-        except BaseException:
+                sent_all = self._write_request(connection, file, request)
+                waits = 1
+                while request.is_download and not _starts_in_time(file):
+                    if not self._keeps_waiting(waits):
+                        raise _Stalled(sent=True)
+                    file.close()  # it cannot be read after a timeout
+                    file, waits = connection.makefile("rb"), waits + 1
+                reader = self._read_response_head(connection, file, request, sent_all)
+        except BaseException as error:
             file.close()
             connection.close()
+            if isinstance(error, _Stalled):
+                raise self._stall_error(sent=error.sent) from None
             raise
         # A proxy may still be waiting for the rest of the body and would mistake the next request for it.
         reader.keeps_alive &= sent_all
         self.has_responded = True
-        return Response(self, connection, file, reader, request.is_listing)
+        return Response(self, connection, file, reader, request)
+
+    def probe(self) -> ApiError | None:
+        """
+        Send a request that is never queued, on a new connection. Return its error response, if any.
+
+        :raises ConnectionFailed: the server has not responded within a few seconds.
+        """
+        timeout_seconds = min(self._timeout_seconds, _PROBE_SECONDS)
+        pool = ConnectionPool(self.url, {}, timeout_seconds, self._tls, address=self._address)
+        with closing(pool):
+            response = pool.send(Request(method="GET", target="/health"))
+            body = response.read()
+        self.has_responded = True
+        if response.status < HTTPStatus.MULTIPLE_CHOICES:
+            return None
+        return parse_error_response(response.status, response.reason, response.headers, body)
+
+    def _keeps_waiting(self, waits: int) -> bool:
+        """Return whether a transfer that has stalled for a number of timeouts may be queued behind another."""
+        return waits < MAX_QUEUED_TIMEOUTS and time.monotonic() - self.moved_seconds < self._timeout_seconds
+
+    def _stall_error(self, *, sent: bool) -> ConnectionTimedOut:
+        """Return the error for a stalled transfer. If the server responds to other requests, it is busy."""
+        with suppress(ConnectionFailed):
+            if (refusal := self.probe()) is None or refusal.is_busy:
+                error = ConnectionTimedOut("the server is busy: the transfer timed out while it waited", sent=sent)
+                error.is_busy = True
+                return error
+        return ConnectionTimedOut("the connection was lost before the response was complete: timed out", sent=sent)
 
     def release(self, connection: socket.socket) -> None:
         """Return a connection to the pool after its response has been read completely."""
@@ -216,7 +284,7 @@ class ConnectionPool:
         except OSError as error:
             raise _failure_class(error)(f"cannot connect to {self.url}: {_reason(error)}", sent=False) from error
 
-    def _write_request(self, connection: socket.socket, request: Request) -> bool:
+    def _write_request(self, connection: socket.socket, file: BufferedReader, request: Request) -> bool:
         """Send the request. Return whether the whole body was sent, or false if the server stopped it early."""
         headers, size = {**self._headers, **request.headers}, request.body.size
         if request.is_listing:
@@ -228,29 +296,42 @@ class ConnectionPool:
         head = request_head(request.method, self._prefix + request.target, headers)
         chunks = iter(request.body)
         start = head + _frame(next(chunks, b""), size)
-        try:
-            _send_together(connection, start)
-        except OSError as error:
-            raise _connection_lost(error) from error
-        for chunk in chunks:
-            if not self._send_chunk(connection, _frame(chunk, size)):
+        if size is not None and len(start) == len(head) + size <= _TLS_RECORD_BYTES:
+            try:
+                connection.sendall(start)
+            except OSError as error:
+                raise _connection_lost(error) from error
+            return True
+        connection.setblocking(False)  # to notice a response while the server does not read
+        with _corked(connection):
+            if not self._send_chunk(connection, file, start):
                 return False
-        return size is not None or self._send_chunk(connection, b"0\r\n\r\n")
+        for chunk in chunks:
+            if not self._send_chunk(connection, file, _frame(chunk, size)):
+                return False
+            self.moved_seconds = time.monotonic()
+        return size is not None or self._send_chunk(connection, file, b"0\r\n\r\n")
 
-    def _send_chunk(self, connection: socket.socket, chunk: bytes) -> bool:
-        """Send one chunk. Return whether to continue, since the server may already have rejected the request."""
-        # With TLS, a readable socket does not imply a response, so a rejection is detected when the connection
-        # closes.
-        if self._tls is None and _readable(connection):
-            return False
+    def _send_chunk(self, connection: socket.socket, file: BufferedReader, chunk: bytes) -> bool:
+        """Send one chunk. Return false if the server has rejected the request before the chunk's end."""
+        rest, waits, has_waited = memoryview(chunk), 0, True
         try:
-            connection.sendall(chunk)
-        except OSError:
+            while rest:
+                if has_waited and _readable(connection) and _has_response(connection, file):
+                    return False
+                try:
+                    rest, waits, has_waited = rest[connection.send(rest) :], 0, False
+                except (BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError):
+                    has_waited = True
+                    while not _wait_to_send(connection, self._timeout_seconds):
+                        if not self._keeps_waiting(waits := waits + 1):
+                            raise _Stalled(sent=False) from None
+        except OSError:  # the response can still be readable
             return False
         return True
 
     def _read_response_head(
-        self, connection: socket.socket, file: BufferedIOBase, request: Request
+        self, connection: socket.socket, file: BufferedIOBase, request: Request, sent_all: bool
     ) -> ResponseReader:
         is_read = request.method in ("GET", "HEAD")
         try:
@@ -261,8 +342,36 @@ class ConnectionPool:
             reader = ResponseReader(file, request.method)
             _set_timeout(connection, self._timeout_seconds)
         except OSError as error:
-            raise _connection_lost(error) from error
+            raise _connection_lost(error, sent=sent_all) from error  # an incomplete request is never executed
         return reader
+
+
+def _is_large(body: Body) -> bool:
+    return body.size is None or body.size > MAX_UNQUEUED_BYTES
+
+
+def _starts_in_time(file: BufferedReader) -> bool:
+    """Wait for the first byte of a response, and return false after a timeout."""
+    try:
+        file.peek(1)
+    except OSError as error:
+        if isinstance(error, TimeoutError) and error.errno is None:  # otherwise, TCP has given up
+            return False
+        raise _connection_lost(error) from error
+    return True
+
+
+def _has_response(connection: socket.socket, file: BufferedReader) -> bool:
+    """Return whether a readable, non-blocking connection has ended or has a response. Interim ones are skipped."""
+    try:
+        start = file.peek(1)
+        while start.startswith(b"HTTP/1.1 1") and (end := start.find(b"\r\n\r\n")) >= 0:
+            file.read(end + 4)
+            if not (start := file.peek(1)):
+                return _readable(connection)
+    except ssl.SSLWantReadError:  # TLS has messages of its own, such as session tickets
+        return False
+    return True
 
 
 def _interruptible(connection: socket.socket) -> AbstractContextManager[None]:
@@ -296,14 +405,18 @@ def _set_timeout(sock: socket.socket, seconds: float) -> None:
         sock.settimeout(seconds)
 
 
-def _send_together(sock: socket.socket, data: bytes) -> None:
-    """Send the headers and the first chunk so that they reach the server together, even in several TLS records."""
-    corks = len(data) > _TLS_RECORD_BYTES and hasattr(socket, "TCP_CORK")
-    if corks:
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, True)
-    sock.sendall(data)
-    if corks:
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, False)
+@contextmanager
+def _corked(sock: socket.socket) -> Iterator[None]:
+    """Let the headers and the first chunk reach the server together, even in several TLS records."""
+
+    def set_cork(is_on: bool) -> None:
+        if hasattr(socket, "TCP_CORK"):
+            with suppress(OSError):  # sending reports a broken connection
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, is_on)
+
+    set_cork(True)
+    yield
+    set_cork(False)
 
 
 def _frame(chunk: bytes, size: int | None) -> bytes:
@@ -321,9 +434,18 @@ def _readable(sock: socket.socket) -> bool:
     return bool(poll.poll(0))
 
 
-def _connection_lost(error: Exception) -> ConnectionFailed:
+def _wait_to_send(sock: socket.socket, seconds: float) -> bool:
+    """Wait until a socket is writable or readable, and return false after a timeout."""
+    if not hasattr(select, "poll"):
+        return any(select.select([sock], [sock], [], seconds))
+    poll = select.poll()
+    poll.register(sock, select.POLLIN | select.POLLOUT)
+    return bool(poll.poll(min(seconds * 1000, 2**31 - 1)))
+
+
+def _connection_lost(error: Exception, *, sent: bool = True) -> ConnectionFailed:
     reason = str(error) or type(error).__name__
-    return _failure_class(error)(f"the connection was lost before the response was complete: {reason}", sent=True)
+    return _failure_class(error)(f"the connection was lost before the response was complete: {reason}", sent=sent)
 
 
 def _failure_class(error: Exception) -> type[ConnectionFailed]:

@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime
 from errno import (
     EACCES,
     ECONNABORTED,
@@ -42,7 +43,15 @@ from typing import Any, TypeGuard
 
 
 class CallFSError(Exception):
-    """The base class of the exceptions that a request can raise."""
+    """
+    The base class of the exceptions that a request can raise.
+
+    :ivar is_busy: whether the server is overloaded. It has then not carried out the last attempt.
+    :ivar is_lasting: whether it has been busy for so long that further requests would probably fail too.
+    """
+
+    is_busy = False
+    is_lasting = False
 
     def __init__(self, *args: object) -> None:
         super().__init__(*args)
@@ -113,10 +122,12 @@ class ApiError(CallFSError):
     :ivar status: the HTTP status.
     :ivar request_id: the ID of the request in the server's log.
     :ivar retry_after_seconds: how long to wait before retrying, or ``None`` if the server did not specify it.
+    :ivar retry_date_seconds: the time until the date that a proxy has specified instead, or 0.
     :ivar details: additional fields of the response, such as ``existing_path``.
     """
 
     code = ""
+    retry_date_seconds = 0.0
 
     def __init__(
         self,
@@ -134,6 +145,7 @@ class ApiError(CallFSError):
         self.request_id = request_id
         self.retry_after_seconds = retry_after_seconds
         self.details = dict(details or {})
+        self.is_busy = self.details.get("busy") is True
 
 
 class BadRequest(ApiError):
@@ -376,7 +388,7 @@ class InsufficientShards(Unavailable):
 
 
 class ServiceUnavailable(Unavailable):
-    """The server is starting or stopping, or has too many connections."""
+    """The server is starting, stopping or busy."""
 
     code = "SERVICE_UNAVAILABLE"
 
@@ -405,9 +417,11 @@ def parse_error_response(status: int, reason: str, headers: Mapping[str, str], b
             message += "; a proxy probably limits requests, and must allow 100 MB"
         if "Location" in headers:
             message += f"; it may have moved to {headers['Location']}"
+    if details.get("busy") is True and "busy" not in message:
+        message = f"the server is busy: {message}"
     retry_after = headers.get("Retry-After") or ""
     kind = _BY_CODE.get(code) or (Unavailable if status == HTTPStatus.SERVICE_UNAVAILABLE else ApiError)
-    return kind(
+    error = kind(
         message,
         code=code,
         status=status,
@@ -415,3 +429,20 @@ def parse_error_response(status: int, reason: str, headers: Mapping[str, str], b
         retry_after_seconds=float(retry_after) if retry_after.isdecimal() else None,
         details=details,
     )
+    if retry_after and error.retry_after_seconds is None:
+        error.retry_date_seconds = _seconds_until(retry_after, headers.get("Date"))
+    return error
+
+
+def _seconds_until(date: str, now: str | None) -> float:
+    """Return the time until an HTTP date, by the sender's clock if it is known. An invalid date has passed."""
+    from email.utils import parsedate_to_datetime  # it is slow to import, and rarely needed
+
+    def parse(text: str) -> datetime:
+        parsed = parsedate_to_datetime(text)
+        return parsed.replace(tzinfo=parsed.tzinfo or UTC)
+
+    try:
+        return max((parse(date) - (parse(now) if now else datetime.now(UTC))).total_seconds(), 0.0)
+    except (ValueError, OverflowError):
+        return 0.0

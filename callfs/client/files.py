@@ -203,7 +203,9 @@ class FileMethods(ReaderMethods):
 
     def _fetcher(self, path: ServerPath, version: str | None) -> Fetch:
         target = _version_target(path, version)
-        return lambda headers: self._send(Request(method="GET", target=target, headers=headers, repeatable=True))
+        return lambda headers: self._send(
+            Request(method="GET", target=target, headers=headers, repeatable=True, is_download=True)
+        )
 
     def mkdir(self, path: ServerPath, *, private: bool = False, if_private: ServerPath | None = None) -> bool:
         """

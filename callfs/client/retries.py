@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import random
 import time
 from collections.abc import Callable
+from contextvars import ContextVar
+from http import HTTPStatus
 from typing import TypeVar
 
 from callfs.client import calls
@@ -15,6 +18,15 @@ INITIAL_DELAY_SECONDS = 0.2
 MAX_DELAY_SECONDS = 10.0
 GATEWAY_STATUSES = (502, 503, 504)
 """The statuses that a proxy returns when its upstream server is unavailable."""
+MAX_RETRY_AFTER_SECONDS = 300.0
+"""The limit on a requested delay, so that one absurd value cannot stop a caller whose timeout is endless."""
+MAX_JITTER = 0.5
+"""The share by which a delay can grow, so that the clients of a busy server do not return all at once."""
+LASTING_TIMEOUTS = 2
+"""The number of timeouts after which an overload is lasting. One item alone can use up the first."""
+
+on_busy: ContextVar[Callable[[], object] | None] = ContextVar("callfs.client.on_busy", default=None)
+"""A function that is called before each wait for a busy server."""
 
 
 def may_retry(error: CallFSError, *, idempotent: bool) -> bool:
@@ -26,7 +38,7 @@ def may_retry(error: CallFSError, *, idempotent: bool) -> bool:
     if may_have_executed(error):
         return idempotent
     if isinstance(error, ApiError):
-        return error.retry_after_seconds is not None
+        return error.is_busy or error.retry_after_seconds is not None or error.status == HTTPStatus.REQUEST_TIMEOUT
     return isinstance(error, ConnectionFailed)
 
 
@@ -45,6 +57,7 @@ class Retries:
     A retry loop with exponential backoff.
 
     :param timeout_seconds: how long to keep retrying after the first of a series of consecutive failures.
+    :param jitter: returns a random number between 0 and 1.
     """
 
     def __init__(
@@ -52,10 +65,14 @@ class Retries:
         timeout_seconds: float,
         seconds: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], object] = calls.sleep,
+        jitter: Callable[[], float] = random.random,
     ) -> None:
         self._timeout_seconds = timeout_seconds
         self._seconds = seconds
         self._sleep = sleep
+        self._jitter = jitter
+        self._overload: tuple[float, float] | None = None
+        """The times of the first and the last refusal since the server has admitted a request. Threads share it."""
 
     def run(
         self,
@@ -72,16 +89,45 @@ class Retries:
         """
         delay = INITIAL_DELAY_SECONDS
         deadline: float | None = None
-        last_offset = offset()
+        last_offset, was_busy = offset(), False
         while True:
             try:
-                return attempt()
+                result = attempt()
             except CallFSError as error:
                 if offset() != last_offset:
                     last_offset, delay, deadline = offset(), INITIAL_DELAY_SECONDS, None
-                wait = max(delay, getattr(error, "retry_after_seconds", None) or 0.0)
-                deadline = self._seconds() + self._timeout_seconds if deadline is None else deadline
-                if not retryable(error) or self._seconds() + wait > deadline:
+                now, wait, was_busy = self._seconds(), max(delay, _requested_delay(error)), error.is_busy
+                deadline = now + self._timeout_seconds if deadline is None else deadline
+                if error.is_busy:
+                    error.is_lasting |= self._note_refusal(now) or wait > self._timeout_seconds
+                if not retryable(error) or now + wait > deadline:
                     raise
+                if error.is_busy:
+                    wait = min(wait * (1 + MAX_JITTER * self._jitter()), deadline - now)
+                    if (notify := on_busy.get()) is not None:
+                        notify()
+            else:
+                if was_busy:
+                    self.note_admission()
+                return result
             self._sleep(wait)
             delay = min(2 * delay, MAX_DELAY_SECONDS)
+
+    def note_admission(self) -> None:
+        """Record that the server has accepted a request of the kind that it refuses while it is busy."""
+        self._overload = None
+
+    def _note_refusal(self, now: float) -> bool:
+        """Record that the server is busy, and return whether that is lasting."""
+        limit = LASTING_TIMEOUTS * self._timeout_seconds
+        first, last = self._overload or (now, now)
+        if now - last > limit:  # nothing is known about the time in between
+            first = now
+        self._overload = first, now
+        return now - first >= limit
+
+
+def _requested_delay(error: CallFSError) -> float:
+    if not isinstance(error, ApiError):
+        return 0.0
+    return min(error.retry_after_seconds or error.retry_date_seconds, MAX_RETRY_AFTER_SECONDS)
