@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import errno
+import math
 import ssl
 import sys
+import threading
+import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from operator import attrgetter
-from typing import NoReturn, TypeVar
+from typing import NoReturn, TypeGuard, TypeVar
 
 import click
 from click.globals import pop_context, push_context
@@ -36,7 +39,7 @@ from callfs.client.connections import NAME_MISMATCHES
 from callfs.client.downloads import DownloadStalled
 from callfs.client.errors import is_local_error
 from callfs.client.parallel import FEW_AHEAD, IN_FLIGHT, run_all
-from callfs.client.retries import GATEWAY_STATUSES
+from callfs.client.retries import GATEWAY_STATUSES, on_busy
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -96,17 +99,32 @@ EXPECTED_ERRORS = (CallFSError, OSError, EOFError, ValueError, UsageFailure, Ski
 
 FORCE_HINT = "use --force to overwrite a file"
 
+_OVERLOAD_GAP_SECONDS = 600.0
+"""The time without a busy server after which a long-running command reports the next overload."""
+
 
 def is_fatal(error: Exception) -> bool:
     """Return whether an error would also affect every other entry, so that a command should stop."""
     if is_local_error(error):
         return error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EPIPE)
+    if is_busy(error):
+        return True
     if isinstance(error, ApiError) and not error.code and error.status in GATEWAY_STATUSES:
         return True
     return not isinstance(error, DownloadStalled) and isinstance(
         error,
         ConnectionFailed | AuthenticationFailed | InsufficientStorage | MetadataUnavailable | ServiceUnavailable,
     )
+
+
+def is_busy(error: Exception) -> TypeGuard[CallFSError]:
+    """Return whether an error says that the server is overloaded."""
+    return isinstance(error, CallFSError) and error.is_busy
+
+
+def ends_batch(error: Exception) -> bool:
+    """Return whether the error of one entry stops the others. A busy server does so only if it stays busy."""
+    return error.is_lasting if is_busy(error) else is_fatal(error)
 
 
 @contextmanager
@@ -125,7 +143,7 @@ def continuing(report: Callable[[Exception, str], object], label: str = "") -> I
     try:
         yield
     except EXPECTED_ERRORS as error:
-        if is_fatal(error):
+        if ends_batch(error):
             raise
         report(error, label)
 
@@ -151,7 +169,7 @@ def attempt_all(
         try:
             return item, function(item)
         except EXPECTED_ERRORS as error:
-            if is_fatal(error):
+            if ends_batch(error):
                 raise
             return item, error
         finally:
@@ -249,6 +267,23 @@ class Failures:
         return next(iter(self._statuses), 0)
 
 
+class _BusyNotice:
+    """A callback that tells the user why a command waits, once for each overload."""
+
+    def __init__(self, failures: Failures) -> None:
+        self._failures = failures
+        self._lock = threading.Lock()
+        self._last_seconds = -math.inf
+
+    def __call__(self) -> None:
+        with self._lock:
+            previous, self._last_seconds = self._last_seconds, time.monotonic()
+            if self._last_seconds - previous > _OVERLOAD_GAP_SECONDS:
+                if sys.stderr.isatty():
+                    sys.stderr.write("\r\x1b[K")  # a progress line is drawn again below the message
+                self._failures.note("the server is busy; waiting and trying again")
+
+
 @contextmanager
 def report_failures(command: str) -> Iterator[Failures]:
     """
@@ -257,6 +292,7 @@ def report_failures(command: str) -> Iterator[Failures]:
     :param command: the command as the user types it, without ``callfs``.
     """
     failures = Failures(command)
+    token = on_busy.set(_BusyNotice(failures))
     try:
         yield failures
     except BrokenPipeError:
@@ -264,5 +300,7 @@ def report_failures(command: str) -> Iterator[Failures]:
         raise
     except EXPECTED_ERRORS as error:
         failures.add(error)
+    finally:
+        on_busy.reset(token)
     if failures:
         failures.exit()

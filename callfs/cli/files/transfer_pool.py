@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Self
 
 from callfs.cli.files.common import LARGE_JOBS
-from callfs.cli.files.failures import Failures, Skipped, continuing, is_fatal
+from callfs.cli.files.failures import Failures, Skipped, continuing, ends_batch
 from callfs.cli.files.progress import ProgressMeter
 from callfs.client.bodies import Progress
 from callfs.client.parallel import IN_FLIGHT, Pool
@@ -147,7 +147,7 @@ class TransferPool:
             # Record unexpected exceptions too, because a command that deletes files first checks that nothing
             # failed.
             if not self.is_aborted:
-                if is_fatal(error):
+                if ends_batch(error):
                     self._aborted.set()
                     error.add_note("any remaining entries were skipped")
                 self.report_error(error, label)

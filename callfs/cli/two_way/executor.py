@@ -10,7 +10,7 @@ from contextlib import nullcontext
 from typing import Protocol
 
 from callfs.cli.files.common import LARGE_JOBS
-from callfs.cli.files.failures import EXPECTED_ERRORS, is_fatal
+from callfs.cli.files.failures import EXPECTED_ERRORS, ends_batch, is_busy
 from callfs.cli.files.progress import ProgressMeter
 from callfs.cli.files.transfer_pool import MIN_LARGE_BYTES
 from callfs.cli.files.trees import lineage, parent
@@ -145,9 +145,9 @@ class Executor:
                 change = self._change_remote if operation.action.is_remote else self._change_local
                 return operation, change(operation)
         except EXPECTED_ERRORS as error:
-            if isinstance(error, ConnectionFailed):
+            if isinstance(error, ConnectionFailed) and not error.is_busy:
                 self._blocked.add("")
-            elif is_fatal(error) and not _is_full(error):
+            elif ends_batch(error) and not _is_full(error):
                 raise
             self._blocked.update(operation.paths)
             return operation, error.with_traceback(None)
@@ -166,6 +166,8 @@ class Executor:
         if isinstance(outcome, Exception):
             if operation.action is Action.MOVE_REMOTE and type(outcome) is Conflict:  # as in a versioned bucket
                 self.unmovable.add(operation.source)
+            elif is_busy(outcome):  # the client has already waited for it; the next pass tries again
+                self._give_up(operation, outcome)
             elif is_last or not (isinstance(outcome, _OUTDATED) or getattr(outcome, "errno", 0) == errno.ENOTEMPTY):
                 self._give_up(operation, outcome)
                 if operation.action is Action.UPLOAD and isinstance(outcome, InsufficientStorage) and not is_last:
