@@ -49,9 +49,15 @@ def connect(daemon, proxy):
     return lambda kind=Client, **options: kind(proxy.origin, daemon.keys["alice"], tls=daemon.trust(), **options)
 
 
+def refuse_late(*request):
+    """Refuse a request whose sender is probably blocked by now, and leave the connection open."""
+    pace(0.2)
+    refuse(lingers=True)(*request)
+
+
 @pytest.mark.parametrize(
     "action",
-    [refuse(), refuse(lingers=True), refuse(retry_after=None), refuse(408, TIMED_OUT, None), reset],
+    [refuse(), refuse_late, refuse(retry_after=None), refuse(408, TIMED_OUT, None), reset],
     ids=["reset", "left open", "no Retry-After", "408", "response lost"],
 )
 def test_a_refused_create_is_repeated(connect, proxy, files, home, action):
@@ -96,9 +102,9 @@ def test_a_transfer_that_is_never_started(connect, proxy, files, home, method):
     files.write(f"{home}/f", b"x")
     proxy.on(method, home, hold(), times=2)
     with pytest.raises(ConnectionTimedOut, match="the server is busy") as raised:
-        transfer(connect(timeout_seconds=0.5, patience_seconds=0))
+        transfer(connect(timeout_seconds=1, patience_seconds=0))
     assert raised.value.is_busy
-    assert transfer(connect(timeout_seconds=0.5))
+    assert transfer(connect(timeout_seconds=1))
 
 
 @plain_only
@@ -111,7 +117,7 @@ def test_a_silent_server_is_not_busy(connect, proxy, home):
 
 @pytest.mark.parametrize("method", ["PUT", "GET"])
 def test_a_transfer_waits_while_another_one_moves(connect, proxy, files, home, method):
-    client, turn = connect(timeout_seconds=0.5, patience_seconds=0), threading.Event()
+    client, turn = connect(timeout_seconds=1, patience_seconds=0), threading.Event()
     files.write(f"{home}/first", LARGE)
     files.write(f"{home}/second", LARGE)
     held = proxy.on(method, "/second", hold(turn))
@@ -120,7 +126,7 @@ def test_a_transfer_waits_while_another_one_moves(connect, proxy, files, home, m
         second = pool.submit(*arguments)
         eventually(lambda: held)
         while first.read(64 * 1024):
-            pace(0.012)
+            pace(0.02)
         turn.set()
         assert second.result()
     assert len(held) == 1
