@@ -1,5 +1,7 @@
 // Uploads files to a link's folder, a few at a time. A large file is sent in chunks, because proxies limit a request.
 
+import { Patience, requestedDelay, sleep } from "./common/busy.js";
+
 const form = document.getElementById("upload");
 const state = document.getElementById("state");
 const waiting = [];
@@ -7,6 +9,10 @@ const MAX_FAILURES = 20;
 const CHUNK_BYTES = 64 * 1024 * 1024;
 // A browser has six HTTP/1.1 connections per host.
 const MAX_SENDERS = 4;
+const RETRY_MS = 3000;
+const BUSY = "the server is busy";
+// All files share it, so that the wait does not grow with their number.
+const patience = new Patience();
 let sending = 0;
 let sent = 0;
 let failed = 0;
@@ -24,6 +30,7 @@ function add(entries) {
     if (file) waiting.push({ file, path, row, result });
     else leftOut += 1;
   }
+  if (!sending) patience.reset();
   while (waiting.length && sending < MAX_SENDERS) sendAll();
   summarize();
 }
@@ -59,13 +66,18 @@ async function sendAll() {
     const { file, path, row, result } = waiting.shift();
     state.textContent = `Sending ${path}…`;
     const problem = await sendWithRetries(path, file, row, result);
-    result.textContent = problem || "sent";
-    row.classList.toggle("failed", Boolean(problem));
-    if (problem) failed += 1;
-    else sent += 1;
+    finish({ row, result }, problem);
+    if (problem === BUSY) for (const each of waiting.splice(0)) finish(each, problem);
   }
   sending -= 1;
   summarize();
+}
+
+function finish({ row, result }, problem) {
+  result.textContent = problem || "sent";
+  row.classList.toggle("failed", Boolean(problem));
+  if (problem) failed += 1;
+  else sent += 1;
 }
 
 /** Retry a file until it is stored or rejected. Return the error message, if any. */
@@ -81,14 +93,22 @@ async function sendWithRetries(path, file, row, result) {
   for (let failures = 0; ; ) {
     const before = item.offset;
     row.append(bar);
-    const { status, message, wait } = await send(item);
+    const { status, message, delay } = await send(item);
     bar.remove();
+    if (!message || item.offset > before) patience.reset();
+    if (message === BUSY) {
+      const wait = patience.delay(delay);
+      if (wait === undefined) return message;
+      result.textContent = `waiting, because ${BUSY}`;
+      await sleep(wait);
+      continue;
+    }
     // A proxy's timeout can end a chunk, of which the server keeps the start.
     const isCut = !status || (item.inChunks && [408, 409, 499, 502, 504].includes(status));
     failures = item.offset > before ? 0 : failures + Number(isCut);
     if ((!isCut || failures === MAX_FAILURES) && status !== 429 && status !== 423 && status !== 503) return message;
     result.textContent = "waiting";
-    await new Promise((resolve) => setTimeout(resolve, wait * 1000));
+    await sleep(delay ?? RETRY_MS);
   }
 }
 
@@ -143,7 +163,7 @@ function transmit(method, url, headers, body, show) {
   return new Promise((resolve) => {
     request.upload.onprogress = ({ loaded }) => show?.(loaded);
     request.onloadend = () => {
-      const fields = { status: request.status, message: problemOf(request), wait: Number(request.getResponseHeader("Retry-After")) || 3 };
+      const fields = { status: request.status, message: problemOf(request), delay: requestedDelay((name) => request.getResponseHeader(name)) };
       try {
         resolve({ ...(!fields.message && JSON.parse(request.responseText)), ...fields });
       } catch {
@@ -160,7 +180,8 @@ function problemOf(request) {
   if (request.status >= 200 && request.status < 300) return "";
   if (!request.status) return "the connection was lost";
   try {
-    return JSON.parse(request.responseText).message;
+    const { message, busy } = JSON.parse(request.responseText);
+    return busy === true ? BUSY : message;
   } catch {
     return `the server returned status ${request.status}`;
   }

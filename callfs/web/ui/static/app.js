@@ -10,7 +10,7 @@ import { Name } from "./common/name.js";
 import { displayNames, loadDisplayNames, shortName } from "./common/people.js";
 import { html, render } from "./common/preact.js";
 import { hrefOf, navigate, route } from "./common/router.js";
-import { clearToasts, Toasts } from "./common/toasts.js";
+import { BusyNotice, clearToasts, Toasts } from "./common/toasts.js";
 import { Loaded } from "./common/widgets.js";
 import { CopyPanel } from "./files/copies.js";
 import { FileManager } from "./files/manager.js";
@@ -97,16 +97,16 @@ function Shell({ me }) {
     if (!location.hash && folder !== "/") navigate(hrefOf(folder), { replace: true });
     return folder;
   });
-  return home && html`<${Frame} me=${me} home=${home} />`;
+  return home ? html`<${Frame} me=${me} home=${home} />` : html`<${BusyNotice} />`;
 }
 
 function App() {
   const state = session.use();
   const { page } = route.use();
-  if (page === "device") return html`<${ScannedDevice} />`;
-  if (page === "invitation") return html`<${Invitation} />`;
-  if (!state) return null;
-  return state.me ? html`<${Shell} key=${state.me.user} me=${state.me} />` : html`<${SignIn} problem=${state.problem} />`;
+  if (page === "device") return html`<${ScannedDevice} /><${BusyNotice} />`;
+  if (page === "invitation") return html`<${Invitation} /><${BusyNotice} />`;
+  if (!state) return html`<${BusyNotice} />`;
+  return state.me ? html`<${Shell} key=${state.me.user} me=${state.me} />` : html`<${SignIn} problem=${state.problem} /><${BusyNotice} />`;
 }
 
 // Dialogs, uploads and notifications belong to one user. Uploads and unsaved text outlast an expired session.

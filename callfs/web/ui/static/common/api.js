@@ -1,5 +1,6 @@
 // The HTTP client for the server that served this page.
 
+import { BUSY_MESSAGE, Patience, requestedDelay, sleep } from "./busy.js";
 import { Store } from "./hooks.js";
 import { encodePath, isDotSegment } from "./paths.js";
 
@@ -8,7 +9,13 @@ export const BASE_URL = new URL(".", document.baseURI);
 /** The API key or session key that authenticates requests, or null. */
 export const credential = new Store(null);
 
-/** A failed request. `code` is the API error code. `status` is 0 if there was no response. */
+/** The number of requests that are waiting for a busy server. */
+export const delayedRequests = new Store(0);
+
+/**
+ * A failed request. `code` is the API error code. `status` is 0 if there was no response.
+ * `isBusy` says that an overloaded server has not carried it out, and `delay` is its `Retry-After` in milliseconds.
+ */
 export class ApiError extends Error {
   constructor(status, code, message) {
     super(message);
@@ -31,33 +38,54 @@ export function urlOf(path, query = {}, route = "files") {
 
 export const authorization = () => (credential.value === null ? {} : { Authorization: `Bearer ${credential.value}` });
 
-/** Build an error from a failed response. If the `key` that was sent has stopped working, `credential` emits "refused". */
-export function failure(status, text, key) {
+/**
+ * Build an error from a failed response, whose headers `header` looks up.
+ * If the `key` that was sent has stopped working, `credential` emits "refused".
+ */
+export function failure(status, text, key, header) {
   if (status === 401 && key !== null && key === credential.value) credential.dispatchEvent(new Event("refused"));
+  const delay = requestedDelay(header);
   try {
     const { code, message, ...details } = JSON.parse(text);
-    return Object.assign(new ApiError(status, code, message), { details });
+    const isBusy = details.busy === true;
+    return Object.assign(new ApiError(status, code, isBusy ? BUSY_MESSAGE : message), { details, isBusy, delay });
   } catch {
-    return new ApiError(status, "", `The server returned status ${status}.`);
+    // The reason is unknown, because a proxy has responded, or because the response to HEAD has no body.
+    const message = status === 503 && delay ? "The server is busy or unavailable." : `The server returned status ${status}.`;
+    return Object.assign(new ApiError(status, "", message), { delay });
   }
 }
 
 /**
- * Send a request and return the response. Throw if it fails.
+ * Send a request and return the response. Repeat it for a while if the server is busy. Throw if it fails.
  * @type {(method: string, url: URL, options?: {headers?: object, json?: unknown, body?: BodyInit, signal?: AbortSignal}) => Promise<Response>}
  */
 export async function request(method, url, { headers = {}, json, body = JSON.stringify(json), signal } = {}) {
   const key = headers.Authorization ? null : credential.value;
-  let response;
+  // A repeat keeps the key, even if another user has signed in meanwhile.
+  const options = { method, body, signal, cache: "no-store", headers: { ...authorization(), ...headers } };
+  const patience = new Patience();
+  let isDelayed = false;
   try {
-    response = await fetch(url, { method, body, signal, cache: "no-store", headers: { ...authorization(), ...headers } });
-  } catch (error) {
-    if (error.name === "AbortError") throw error;
-    throw new ApiError(0, "", "Cannot reach the server.");
+    for (;;) {
+      const response = await fetch(url, options).catch((error) => {
+        throw error.name === "AbortError" ? error : new ApiError(0, "", "Cannot reach the server.");
+      });
+      if (response.ok) return response;
+      const error = failure(response.status, await response.text(), key, (name) => response.headers.get(name));
+      const delay = mayRepeat(method, error) && patience.delay(error.delay);
+      if (!delay) throw error;
+      if (!isDelayed) delayedRequests.set(delayedRequests.value + 1);
+      isDelayed = true;
+      await sleep(delay, signal);
+    }
+  } finally {
+    if (isDelayed) delayedRequests.set(delayedRequests.value - 1);
   }
-  if (response.ok) return response;
-  throw failure(response.status, await response.text(), key);
 }
+
+/** A proxy may have passed a change on before it refused it. An outage that has an error code is shown at once. */
+const mayRepeat = (method, { isBusy, status, code, delay }) => isBusy || (status === 503 && !code && delay && ["GET", "HEAD"].includes(method));
 
 /** Call a URL, or a route below /v1 such as "users/alice". Return the JSON response, or null if there is none. */
 export async function call(method, route, json, signal) {

@@ -1,5 +1,6 @@
 // Notifications about the results of actions.
 
+import { delayedRequests } from "./api.js";
 import { sentence } from "./format.js";
 import { Store } from "./hooks.js";
 import { html, useEffect } from "./preact.js";
@@ -39,9 +40,17 @@ function Toast({ toast }) {
   `;
 }
 
+const BusyToast = () => delayedRequests.use() > 0 && html`<div class="toast waiting">The server is busy. Trying again…</div>`;
+
 const List = () => html`
-  <div id="toasts" aria-live="polite">${toasts.use().map((toast) => html`<${Toast} key=${toast} toast=${toast} />`)}</div>
+  <div id="toasts" aria-live="polite">
+    <${BusyToast} />
+    ${toasts.use().map((toast) => html`<${Toast} key=${toast} toast=${toast} />`)}
+  </div>
 `;
+
+/** The notification of a page that has no others, such as the sign-in page. */
+export const BusyNotice = () => html`<div id="toasts" aria-live="polite"><${BusyToast} /></div>`;
 
 const isCovered = new Store(false);
 export const Toasts = () => !isCovered.use() && html`<${List} />`;

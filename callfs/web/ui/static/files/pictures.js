@@ -1,4 +1,6 @@
-// Loads the pictures of tiles, and chooses renditions. The pages of links use this too, so it imports nothing.
+// Loads the pictures of tiles, and chooses renditions. The pages of links use this too, so it imports little.
+
+import { Patience, requestedDelay, sleep } from "../common/busy.js";
 
 const RENDITIONS = [1600, 2560, 4096];
 export const LARGEST_RENDITION = RENDITIONS.at(-1);
@@ -17,8 +19,6 @@ const MAX_RETRY_MS = 30_000;
 // 0 stands for no response. Proxies answer with 502 and 504.
 const BUSY = [0, 429, 502, 503, 504];
 const NO_THUMBNAIL = 415;
-
-const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
 /** Return the smallest rendition with which a photo about fills the window. */
 export function screenRendition() {
@@ -57,7 +57,7 @@ const succeeds = (element, name) =>
   });
 
 /**
- * Call `load(url)` until it returns a true value, as long as the server is busy.
+ * Call `load(url)` until it returns a true value, as long as the server is unreachable, or for a while if it refuses.
  * Return `{result}`, or the `{status}` of a URL that cannot be loaded, or `{}` once the signal is aborted.
  * `headers` authenticate the request for the status, because the session cookie does not apply to scripts.
  */
@@ -65,13 +65,19 @@ async function persist(turn, url, { signal, headers }, load) {
   async function attempt() {
     const result = await load(url);
     // An element does not reveal why it failed. A HEAD request is never a use of a link.
-    return result ? { result } : { status: (await fetch(url, { method: "HEAD", headers }).catch(() => ({ status: 0 }))).status };
+    if (result) return { result };
+    const response = await fetch(url, { method: "HEAD", headers }).catch(() => null);
+    return response ? { status: response.status, delay: requestedDelay((name) => response.headers.get(name)) } : { status: 0 };
   }
+  const patience = new Patience();
   for (let pause = FIRST_RETRY_MS, successes = 0; ; pause = Math.min(2 * pause, MAX_RETRY_MS)) {
     const outcome = (await turn(signal, attempt)) ?? {};
     // After a success, the server was busy a moment ago, or the browser cannot decode the content.
     if (!BUSY.includes(outcome.status) && !(outcome.status === 200 && ++successes < 3)) return outcome;
-    await sleep(pause * (0.5 + Math.random()));
+    const backoff = pause * (0.5 + Math.random());
+    const delay = outcome.status === 503 && outcome.delay ? patience.delay(Math.max(outcome.delay, backoff)) : backoff;
+    if (delay === undefined) return outcome;
+    await sleep(delay);
   }
 }
 

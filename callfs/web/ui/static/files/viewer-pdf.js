@@ -1,12 +1,14 @@
 // A PDF document in the viewer.
 
 import { request, urlOf } from "../common/api.js";
+import { BUSY_MESSAGE } from "../common/busy.js";
 import { sizeText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { html, useState } from "../common/preact.js";
 import { Loaded } from "../common/widgets.js";
 import { screenRendition } from "./pictures.js";
 import { Notice } from "./viewer-notice.js";
+import { useRetry } from "./viewer-retry.js";
 
 /** @typedef {{path: string, name: string, size: number, etag: string}} Entry */
 
@@ -32,8 +34,10 @@ function Framed({ entry }) {
 function FirstPage({ entry, reason }) {
   const [state, setState] = useState("loading");
   const src = urlOf(entry.path, { thumbnail: screenRendition(), etag: entry.etag }).href;
+  const { retry, isWaiting, isBusy } = useRetry(src);
+  if (isBusy) return html`<${Notice} entry=${entry} text=${BUSY_MESSAGE} />`;
   return html`
-    ${state !== "failed" && html`<img class="document" src=${src} alt="The first page" onLoad=${() => setState("shown")} onError=${() => setState("failed")} />`}
+    ${state !== "failed" && !isWaiting && html`<img class="document" src=${src} alt="The first page" onLoad=${() => setState("shown")} onError=${() => retry() || setState("failed")} />`}
     <${Notice} entry=${entry} text=${state === "shown" ? `${reason} This is only the first page.` : reason} canOpen=${navigator.pdfViewerEnabled} />
   `;
 }

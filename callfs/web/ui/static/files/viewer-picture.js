@@ -1,11 +1,13 @@
 // A picture in the viewer.
 
 import { urlOf } from "../common/api.js";
+import { BUSY_MESSAGE } from "../common/busy.js";
 import { html, useState } from "../common/preact.js";
 import { isSafariOnly, isVector, isWebImage, kindOf, mayBeAnimated, mayHavePages } from "./kinds.js";
 import { LARGEST_RENDITION, screenRendition } from "./pictures.js";
 import { CANNOT_SHOW, pictureGap } from "./preview-gaps.js";
 import { Notice } from "./viewer-notice.js";
+import { useRetry } from "./viewer-retry.js";
 
 // A rendition of a smaller file would save little.
 const MAX_SMALL_BYTES = 300_000;
@@ -37,7 +39,8 @@ export function Picture({ entry, isFullSize, onLoaded }) {
   const [loaded, setLoaded] = useState();
   const [gap, setGap] = useState();
   const src = [...sourcesOf(entry, isFullSize), loaded].find((each) => each && !failed.includes(each));
-  if (!src) return html`<${Notice} entry=${entry} text=${CANNOT_SHOW} />`;
+  const { retry, isWaiting, isBusy } = useRetry(src);
+  if (!src || isBusy) return html`<${Notice} entry=${entry} text=${isBusy ? BUSY_MESSAGE : CANNOT_SHOW} />`;
   async function onLoad({ target: image }) {
     setLoaded(src);
     onLoaded();
@@ -46,7 +49,7 @@ export function Picture({ entry, isFullSize, onLoaded }) {
     setGap({ src, text: await pictureGap(image, { format, isFallback: failed.length > 0 }) });
   }
   return html`
-    <img src=${src} alt=${entry.name} draggable=${false} onLoad=${onLoad} onError=${() => setFailed([...failed, src])} />
+    ${!isWaiting && html`<img src=${src} alt=${entry.name} draggable=${false} onLoad=${onLoad} onError=${() => retry() || setFailed([...failed, src])} />`}
     ${src !== loaded && html`<span class="spinner" role="progressbar" aria-label="Loading" />`}
     <${Notice} entry=${entry} text=${gap?.src === src && gap.text} />
   `;

@@ -1,6 +1,7 @@
 // The viewer. The file is part of the URL, so Back closes it.
 
 import { urlOf } from "../common/api.js";
+import { BUSY_MESSAGE } from "../common/busy.js";
 import { Modal } from "../common/dialogs.js";
 import { numberText, sizeText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
@@ -21,6 +22,7 @@ import { MAX_TEXT_BYTES, readText } from "./text.js";
 import { Notice } from "./viewer-notice.js";
 import { Pdf } from "./viewer-pdf.js";
 import { Picture, preload } from "./viewer-picture.js";
+import { useRetry } from "./viewer-retry.js";
 
 // Parsing blocks the page, so a larger document is shown as plain text.
 const MAX_MARKDOWN_BYTES = 300_000;
@@ -32,12 +34,22 @@ const MAX_COUNTED = 5000;
 const isViewable = (entry) => !isFolder(entry) && may("read", entry);
 
 function Player({ entry }) {
+  const src = urlOf(entry.path).href;
+  const { retry, isWaiting, isBusy } = useRetry(src);
+  if (isBusy) return html`<${Notice} entry=${entry} text=${BUSY_MESSAGE} />`;
+  return isWaiting ? html`<span class="spinner" role="progressbar" aria-label="Loading" />` : html`<${Media} ...${{ entry, src, retry }} />`;
+}
+
+function Media({ entry, src, retry }) {
   const player = useRef();
   const [gap, setGap] = useState();
-  useLayoutEffect(() => watchPlayer(player.current, setGap), []);
+  useLayoutEffect(() => {
+    const element = player.current;
+    watchPlayer(element, (text) => (element.error && element.readyState === element.HAVE_NOTHING && retry()) || setGap(text));
+  }, []);
   const showsNothing = Boolean(player.current?.error) && !player.current.played.length;
   return html`
-    <${kindOf(entry)} ref=${player} src=${urlOf(entry.path).href} hidden=${showsNothing} controls autoplay playsinline />
+    <${kindOf(entry)} ref=${player} src=${src} hidden=${showsNothing} controls autoplay playsinline />
     <${Notice} entry=${entry} text=${gap} />
   `;
 }

@@ -92,7 +92,8 @@ const Conflicts = ({ conflicts }) => html`
   </div>
 `;
 
-function stateOf({ busy, paused, offline, total, failed, conflicts, skipped }) {
+function stateOf({ busy, paused, offline, isServerBusy, total, failed, conflicts, skipped }) {
+  if (busy && isServerBusy && !offline) return paused ? "Paused: the server is busy" : "The server is busy. Waiting…";
   if (busy) return paused ? "Paused" : offline ? "Waiting for the connection…" : `Uploading ${countText(total.files, "file")}`;
   if (failed.length) return `${countText(failed.length, "upload")} failed`;
   if (conflicts.length) return `${countText(conflicts.length, "file")} not uploaded yet`;
@@ -100,9 +101,9 @@ function stateOf({ busy, paused, offline, total, failed, conflicts, skipped }) {
   return total.files ? "Uploads finished" : "Unfinished uploads";
 }
 
-function detailOf({ busy, paused, offline, total, stored, sent, speed }) {
+function detailOf({ busy, paused, offline, isServerBusy, total, stored, sent, speed }) {
   const parts = [`${numberText(stored.files)} of ${numberText(total.files)}`, `${sizeText(busy ? sent : stored.bytes)} of ${sizeText(total.bytes)}`];
-  if (busy && !paused && !offline && speed) parts.push(`${sizeText(speed)}/s, ${durationText((total.bytes - sent) / speed)} left`);
+  if (busy && !paused && !offline && !isServerBusy && speed) parts.push(`${sizeText(speed)}/s, ${durationText((total.bytes - sent) / speed)} left`);
   return parts.join(" · ");
 }
 

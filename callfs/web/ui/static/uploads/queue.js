@@ -1,6 +1,8 @@
 // The upload queue. It sends several files in parallel, retries after an outage, and asks before overwriting.
+// If the server stays busy, the queue pauses, so that no file fails and the user decides when to go on.
 
 import { createFolder, ifPrivate } from "../common/api.js";
+import { Patience, sleep } from "../common/busy.js";
 import { maxInFlight } from "../common/parallel.js";
 import { join } from "../common/paths.js";
 import { MAX_NUMBER, numbered } from "../files/conflicts.js";
@@ -12,7 +14,7 @@ const MAX_LARGE = 3;
 const isLarge = ({ file }) => file?.size > LARGE_BYTES;
 const MAX_DELAY_MS = 15_000;
 // The server or a proxy is temporarily unavailable. After 401, the queue is paused until the user has signed in again.
-const isOutage = ({ status }) => !status || [401, 429, 502, 503, 504].includes(status);
+const isOutage = ({ status }) => !status || [401, 408, 429, 502, 503, 504].includes(status);
 // Another request won a race, or the file is locked. A resumable upload also gets 423 until it is published.
 const isContention = ({ status, code }) => code === "CONFLICT" || status === 423;
 const MAX_CONTENDED_ATTEMPTS = 5;
@@ -79,6 +81,8 @@ export class Uploads {
     this.skipped = 0;
     this.offline = false;
     this.paused = false;
+    this.isServerBusy = false;
+    this.patience = new Patience();
     this.samples = [];
   }
 
@@ -158,6 +162,7 @@ export class Uploads {
   }
 
   resume() {
+    this.noteAdmission();
     this.paused = false;
     this.samples = [];
     this.next();
@@ -196,6 +201,21 @@ export class Uploads {
     this.changed();
   }
 
+  noteAdmission() {
+    this.isServerBusy = false;
+    this.patience.reset();
+  }
+
+  /** Wait after a refusal, or pause if the server has accepted nothing for too long. */
+  async waitForServer(item, error, signal) {
+    Object.assign(this, { isServerBusy: true, offline: false });
+    item.sent = item.confirmed ?? 0;
+    const delay = this.patience.delay(error.delay);
+    if (delay === undefined) return this.pause();
+    this.changed();
+    await sleep(delay, signal);
+  }
+
   async run(item, signal) {
     let wait = 500;
     let contended = 0;
@@ -208,12 +228,17 @@ export class Uploads {
       try {
         item.privateFolder ??= await item.destination?.privateAbove(item.path);
         if (signal.aborted) return;
-        await (item.file ? send(item) : createFolder(item.path, ifPrivate(item.privateFolder)));
+        await (item.file ? send(item, () => this.noteAdmission()) : createFolder(item.path, ifPrivate(item.privateFolder)));
         if (signal.aborted) return;
         this.offline = false;
+        this.noteAdmission();
         count(this.stored, item);
       } catch (error) {
         if (signal.aborted) return;
+        if (error.isBusy) {
+          await this.waitForServer(item, error, signal);
+          continue;
+        }
         if (error instanceof FileExists && item.keepsBoth && renumber(item)) continue;
         // A file that is kept beside a private one is probably an edited copy of it.
         if (error instanceof FileExists) this.conflicts.push({ ...item, sent: 0, tried: false, isPrivate: error.isPrivate });
@@ -221,7 +246,8 @@ export class Uploads {
         else {
           this.offline = !error.status || error.status > 423;
           this.changed();
-          await new Promise((resolve) => setTimeout(resolve, wait));
+          // A lock can ask for a long delay, but the user should hear of it soon.
+          await sleep(Math.max(wait, (isOutage(error) && error.delay) || 0), signal);
           wait = Math.min(2 * wait, MAX_DELAY_MS);
           continue;
         }

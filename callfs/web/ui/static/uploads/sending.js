@@ -50,10 +50,13 @@ export class FileExists extends Error {
 /** Return the headers that say where a new file may be, and who may read it. */
 const privacyOf = (item) => ({ ...ifPrivate(item.privateFolder), ...(item.isPrivate && !item.replace && { "X-CallFS-Create-Mode": "0600" }) });
 
-/** Upload a file. `item.sent` tracks the progress, `item.confirmed` the part that the server has, and `item.stop` aborts it. */
-export async function send(item) {
+/**
+ * Upload a file. `item.sent` tracks the progress, `item.confirmed` the part that the server has, and `item.stop` aborts it.
+ * `onChunk` is called whenever the server has stored a chunk.
+ */
+export async function send(item, onChunk) {
   try {
-    if (item.file.size <= LARGE_BYTES || !(await sendInChunks(item))) await sendWhole(item);
+    if (item.file.size <= LARGE_BYTES || !(await sendInChunks(item, onChunk))) await sendWhole(item);
   } catch (error) {
     // The status is the same if the private folder is gone.
     const existing = error.status === 412 && !item.replace && (await headOf(item.path, item.stop.signal));
@@ -69,13 +72,20 @@ async function sendWhole(item) {
     if (existing && item.tried && (await isSame(existing, item))) return;
     if (existing) throw new FileExists(existing);
   }
+  const { tried } = item;
   item.tried = true;
   const headers = { ...privacyOf(item), "X-CallFS-Set-MTime": new Date(file.lastModified).toISOString() };
-  await transmit(item, "PUT", urlOf(path), replace ? headers : { ...headers, "If-None-Match": "*" }, 0, file);
+  try {
+    await transmit(item, "PUT", urlOf(path), replace ? headers : { ...headers, "If-None-Match": "*" }, 0, file);
+  } catch (error) {
+    // Nothing was stored, so a file that exists at the next attempt is not the result of this one.
+    if (error.isBusy) item.tried = tried;
+    throw error;
+  }
 }
 
 /** Upload a large file. Return false if the server has no resumable uploads, as during an upgrade. */
-async function sendInChunks(item) {
+async function sendInChunks(item, onChunk) {
   const { file, stop } = item;
   let url = findSaved(item)?.url;
   item.sent = 0;
@@ -107,11 +117,12 @@ async function sendInChunks(item) {
     try {
       const done = await transmit(item, "PATCH", url, headers, start, file.slice(start, start + CHUNK_BYTES));
       item.sent = item.confirmed = Number(done.getResponseHeader("Upload-Offset"));
+      onChunk();
     } catch (error) {
       // The rejection is permanent.
       if ([400, 403, 404, 412, 413].includes(error.status)) removeSaved(url);
       // The upload has expired.
-      if (error.status === 404) return sendInChunks(item);
+      if (error.status === 404) return sendInChunks(item, onChunk);
       throw error;
     }
   }
@@ -162,7 +173,7 @@ function transmit(item, method, url, headers, start, bytes) {
     }
     xhr.upload.onprogress = (event) => (item.sent = start + event.loaded);
     xhr.onload = () =>
-      xhr.status < 300 ? resolve(xhr) : reject(failure(xhr.status, xhr.responseText, key));
+      xhr.status < 300 ? resolve(xhr) : reject(failure(xhr.status, xhr.responseText, key, (name) => xhr.getResponseHeader(name)));
     xhr.onerror = xhr.onabort = () => reject(new ApiError(0, "", "The connection was lost."));
     item.stop.signal.addEventListener("abort", () => xhr.abort());
     xhr.send(bytes);
