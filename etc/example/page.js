@@ -69,6 +69,11 @@ function showUploader({ endpoint, directory }) {
       const token = await api("POST", "upload-token", { name: file.name });
       request.setHeader("Authorization", `Bearer ${token}`);
     },
+    async onAfterResponse(_request, response) {
+      // Uppy's four retries ignore Retry-After, which a busy server sends.
+      const seconds = Math.min(Number(response.getHeader("Retry-After")), 15) * (1 + Math.random());
+      if (seconds > 0) await new Promise((resolve) => setTimeout(resolve, 1000 * seconds));
+    },
     onShouldRetry(error, _attempt, _options, next) {
       const isFull = error.originalResponse?.getStatus() === 507;
       return !isFull && !(error.causingError instanceof Refusal) && next(error);

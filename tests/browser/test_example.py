@@ -31,6 +31,12 @@ SHOWS_PDF = True
 ALICE = "/home/app/alice"
 CHUNK = 8 * 1024 * 1024
 LOADED = "[...document.querySelectorAll('#gallery img')].filter(each => each.complete).length"
+RECORD_DELAYS = """
+window.skipped = 0;
+const wait = setTimeout;
+window.setTimeout = (job, delay, ...rest) =>
+  wait(job, delay > 11000 && delay < 22000 && ++skipped ? 0 : delay, ...rest);
+"""
 
 
 class Example:
@@ -170,6 +176,20 @@ def upload_first_chunk(page, film):
     add(page, film)
     wait_for(page, lambda: len(asked) == 3)
     return asked[2]
+
+
+def test_an_upload_honors_retry_after(page, example, files):
+    page.add_init_script(RECORD_DELAYS)
+    page.reload()
+    headers = {
+        "Retry-After": "11",
+        "Access-Control-Allow-Origin": example.url,
+        "Access-Control-Expose-Headers": "*",
+    }
+    page.route(f"{example.node_url}/v1/uploads", lambda route: route.fulfill(status=503, headers=headers), times=1)
+    upload(page, "a.png", "image/png", picture(50, 50))
+    expect(page.locator("figcaption span")).to_have_text("a.png")
+    assert page.evaluate("skipped") == 1
 
 
 def test_resume_after_a_reload(page, files, film):
