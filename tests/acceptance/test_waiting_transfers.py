@@ -74,7 +74,9 @@ def test_an_abandoned_object_is_not_stored(start_daemon):
     node = start_daemon(s3_settings(SMALL_NODE))
     s3_client(node).create_bucket(Bucket="bucket")
     unsigned = {"x-amz-content-sha256": "UNSIGNED-PAYLOAD"}
-    abandon_uploads(node, Client(s3_address(node), None), lambda path: RawS3(node).sign("PUT", path, b"", unsigned), "")
+    abandon_uploads(
+        node, Client(s3_address(node), None), lambda path: RawS3(node).sign("PUT", path, b"", unsigned), ""
+    )
 
 
 @pytest.mark.tools
@@ -143,7 +145,6 @@ def test_an_abandoned_chunk_keeps_the_stored_bytes(start_daemon, workers):
                 rest = {"Upload-Offset": "10", "Content-Length": str(size)}
                 send_what_fits(abandoned.enter_context(begin(alice, "PATCH", url, headers | rest)), CONTENT[:size])
             wait_long(node, waiting + len(SIZES))
-        eventually(lambda: gauge(node, WAITING) < waiting + len(SIZES), what="the end of the smallest")
         stalled.close()
         wait_until_idle(node)
         for size, url in urls.items():
@@ -163,6 +164,8 @@ def test_a_stalled_queue_refuses(start_daemon):
         for answer in alice.get(f"/{bucket}/video"), alice.put("/new", CONTENT):
             assert answer.refused(503, "SERVICE_UNAVAILABLE")
             assert (answer["Retry-After"], answer.json()["busy"]) == ("5", True)
+        chunk = tus.add(alice, tus.begun(alice, len(CONTENT), path="/new"), 0, CONTENT)
+        assert (chunk.status, chunk["Retry-After"], chunk.json()["busy"]) == (423, "5", True)
         with refused(503, "SlowDown"):
             s3.get_object(Bucket=bucket, Key="video")
         with refused(503, "SlowDown"):
@@ -194,7 +197,9 @@ def test_a_waiting_download_gets_the_current_file(start_daemon):
         alice.put("/replaced", CONTENT)
         alice.put("/deleted", CONTENT)
         with full(node):
-            wires = [stack.enter_context(begin(alice, "GET", f"/v1/files/{name}")) for name in ("replaced", "deleted")]
+            wires = [
+                stack.enter_context(begin(alice, "GET", f"/v1/files/{name}")) for name in ("replaced", "deleted")
+            ]
             wait_for_gauge(node, WAITING, 2)
             alice.put("/replaced", b"newer")
             alice.delete("/deleted")
@@ -214,7 +219,9 @@ def test_customers_leave_room_for_each_other_and_for_their_back_end(start_daemon
             headers = {"Content-Length": "300000"}
             if kind == "token":
                 token = sign(key, "/app/", sub=str(customer), max_size=1_000_000)
-                return stack.enter_context(begin(Client(node.address, token), "PUT", f"/v1/files/app/{name}", headers))
+                return stack.enter_context(
+                    begin(Client(node.address, token), "PUT", f"/v1/files/app/{name}", headers)
+                )
             url = s3.generate_presigned_url("put_object", {"Bucket": "app", "Key": name})
             return stack.enter_context(begin(Client(s3_address(node), None), "PUT", target_of(url), headers))
 

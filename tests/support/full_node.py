@@ -2,7 +2,6 @@
 
 import contextlib
 import re
-from concurrent.futures import ThreadPoolExecutor
 
 from callfs.runtime.transfer_memory import FEW_TRANSFERS
 from tests.support.http import Client
@@ -28,7 +27,7 @@ def gauge(node, name):
 
 
 def wait_for_gauge(node, name, value):
-    eventually(lambda: gauge(node, name) == value, within_seconds=60, what=f"{name} == {value}")
+    eventually(lambda: gauge(node, name) == value, within_seconds=20, what=f"{name} == {value}")
 
 
 def begin(client, method, target, headers=None, **options):
@@ -61,14 +60,3 @@ _ASKING = {"Content-Length": "1000000", "Expect": "100-continue"}
 def _is_admitted(node, wire):
     eventually(lambda: wire.readable(0.05) or gauge(node, "callfs_waiting_transfers"), what="a turn or a wait")
     return wire.readable(0) and wire.read_head().status == 100
-
-
-def read_all(wires, expected):
-    """Read the rest of many responses at once. Each must have the expected body."""
-
-    def read(wire):
-        answer = wire.read_answer()
-        return answer.status == 200 and answer.body == expected
-
-    with ThreadPoolExecutor(len(wires)) as threads:
-        assert list(threads.map(read, wires)) == [True] * len(wires)

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from callfs.errors import CallFSError, InternalError, OutcomeUnknown, ResourceLocked, RetryableError, TokenExpired
+from callfs.errors import (
+    CallFSError,
+    InternalError,
+    OutcomeUnknown,
+    ResourceLocked,
+    RetryableError,
+    ServerBusy,
+    TokenExpired,
+)
 from callfs.web.cors import Vocabulary
 from callfs.web.errors import error_response
 from callfs.web.front_end import RestFrontEnd
@@ -73,7 +81,8 @@ def to_tus_error(method: str, error: CallFSError) -> CallFSError:
     therefore receive 423 in place of 429 and 503, and for any possibly transient failure of a HEAD request.
     """
     if isinstance(error, RetryableError):
-        return ResourceLocked(error.message, error.retry_after_seconds)
+        details = {"busy": True} if isinstance(error, ServerBusy) else {}
+        return ResourceLocked(error.message, error.retry_after_seconds, **details)
     if method == "HEAD" and isinstance(error, InternalError | OutcomeUnknown):
         return ResourceLocked(error.message, 5)
     return error

@@ -1,0 +1,166 @@
+"""A download whose client pauses gives up its memory, and later finishes with the content that it began with."""
+
+import contextlib
+import io
+import random
+import zipfile
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.support import encryption
+from tests.support.cluster import running_cluster
+from tests.support.daemon import merged
+from tests.support.full_node import SMALL_NODE, begin, full, gauge, wait_for_gauge
+from tests.support.http2 import HTTP2Wire
+from tests.support.procfs import open_files
+from tests.support.waiting import eventually, stays
+from tests.support.websocket import WebSocket, websocket_target
+
+pytestmark = pytest.mark.slow
+
+SUSPENDED = "callfs_suspended_downloads"
+VIDEO = random.Random(0).randbytes(6_000_000)
+VIEWERS = 80
+"""More than the node admits at once."""
+
+
+@contextlib.contextmanager
+def paused(node, target="/v1/files/video", count=VIEWERS, headers=None):
+    """Yield the connections and response heads of viewers who do not read."""
+    with contextlib.ExitStack() as stack:
+        client = node.client(timeout_seconds=60)
+        wires = [
+            stack.enter_context(begin(client, "GET", target, headers, receive_buffer_bytes=65536))
+            for _ in range(count)
+        ]
+        yield [(wire, wire.read_head()) for wire in wires]
+
+
+def bodies(viewers):
+    with ThreadPoolExecutor(len(viewers)) as threads:
+        return set(threads.map(lambda viewer: viewer[0].read_body(viewer[1]), viewers))
+
+
+def wait_until_suspended(node, count):
+    """Wait for all downloads but those that fit into a quarter of the memory, where it is no longer short."""
+    eventually(lambda: gauge(node, SUSPENDED) >= count - 16, within_seconds=30, what="suspended downloads")
+
+
+def watch_while_replaced(node, writer=None):
+    with contextlib.closing((writer or node).client()) as alice, paused(node) as viewers:
+        wait_until_suspended(node, VIEWERS)
+        with contextlib.closing(node.client()) as another:
+            assert another.get("/video").body == VIDEO
+        assert alice.put("/video", b"newer").status == 200
+        assert alice.delete("/video", "permanent=true").status == 204
+        assert bodies(viewers) == {VIDEO}
+    wait_for_gauge(node, SUSPENDED, 0)
+
+
+def store(node, query=""):
+    with contextlib.closing(node.client()) as alice:
+        assert alice.put("/video", VIDEO, query).status == 201
+
+
+@pytest.mark.parametrize("secure", [False, True])
+def test_a_local_file(start_daemon, secure):
+    node = start_daemon(SMALL_NODE, secure=secure)
+    store(node)
+    watch_while_replaced(node)
+
+
+def test_shards(start_daemon):
+    node = start_daemon(merged(SMALL_NODE, {"erasure": {"enabled": True}}))
+    store(node, "erasure=true")
+    watch_while_replaced(node)
+
+
+@pytest.mark.moto
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_an_object_in_a_bucket(start_daemon, new_bucket, tmp_path, is_encrypted):
+    node = start_daemon(merged(SMALL_NODE, new_bucket().settings()))
+    if is_encrypted:
+        encryption.enable(tmp_path / "keys", node)
+    store(node)
+    watch_while_replaced(node)
+
+
+@pytest.mark.redis
+@pytest.mark.parametrize("delay", ["1h", "0s"])
+def test_a_file_on_another_node(tmp_path, delay):
+    settings = merged(SMALL_NODE, {"backend": {"garbage_delay": delay}})
+    with running_cluster(tmp_path, "redis", settings=settings, nodes=2) as cluster:
+        holder, front = cluster.nodes
+        holder.keep_single_copies()
+        store(holder)
+        watch_while_replaced(front, holder)
+        store(holder)
+        with full(front), contextlib.ExitStack() as stack:
+            for _ in range(10):
+                stack.enter_context(begin(front.client(), "GET", "/v1/files/video"))
+            wait_for_gauge(front, "callfs_waiting_transfers", 10)
+            eventually(lambda: not open_blobs(holder), what="a holder without open files")
+
+
+def open_blobs(node):
+    return [path for path in open_files(node.pid) if path.startswith(str(node.root / "blobs"))]
+
+
+def test_content_that_could_be_deleted_stays_open(start_daemon):
+    node = start_daemon(merged(SMALL_NODE, {"erasure": {"enabled": True}, "backend": {"garbage_delay": "0s"}}))
+    store(node, "erasure=true")
+    with contextlib.closing(node.client()) as alice, paused(node, count=10) as viewers:
+        assert stays(lambda: gauge(node, SUSPENDED) == 0, for_seconds=2)
+        assert alice.delete("/video", "permanent=true").status == 204
+        eventually(lambda: all(path.endswith("(deleted)") for path in open_blobs(node)), what="deleted shards")
+        assert bodies(viewers) == {VIDEO}
+
+
+def test_a_download_resumes_although_uploads_have_taken_its_memory(start_daemon):
+    node = start_daemon(merged(SMALL_NODE, {"limits": {"queue_timeout": "1s"}}))
+    store(node)
+    with paused(node, count=40) as viewers:
+        wait_until_suspended(node, 40)
+        with full(node):
+            assert bodies(viewers) == {VIDEO}
+
+
+def test_the_write_timeout_ends_a_suspended_download(start_daemon):
+    node = start_daemon(merged(SMALL_NODE, {"server": {"write_timeout": 1}}))
+    store(node)
+    with paused(node, count=40):
+        eventually(lambda: gauge(node, SUSPENDED), what="a suspension")
+        wait_for_gauge(node, "callfs_http_requests_in_progress", 1)
+        assert (gauge(node, SUSPENDED), open_blobs(node)) == (0, [])
+
+
+def test_several_ranges(start_daemon):
+    node = start_daemon(SMALL_NODE, secure=True)
+    store(node)
+    with paused(node, headers={"Range": "bytes=7-2999999,3000007-"}) as viewers:
+        for body in bodies(viewers):
+            assert VIDEO[7:3_000_000] + b"\r\n" in body
+            assert VIDEO[3_000_007:] + b"\r\n" in body
+
+
+def test_archives(start_daemon):
+    node = start_daemon(SMALL_NODE, secure=True)
+    store(node)
+    with paused(node, "/v1/files/?archive=zip", count=16) as viewers:
+        (body,) = bodies(viewers)
+    assert zipfile.ZipFile(io.BytesIO(body)).read("video") == VIDEO
+
+
+def test_http2_and_websockets(start_daemon):
+    node = start_daemon(SMALL_NODE, secure=True)
+    store(node)
+    client, target = node.client(), websocket_target("/video", "mode=download")
+    with HTTP2Wire(node.address, node.trust()) as wire, contextlib.ExitStack() as stack:
+        streams = [wire.begin("GET", "/v1/files/video", client.authorization()) for _ in range(30)]
+        sockets = [stack.enter_context(WebSocket(client, target, receive_buffer_bytes=65536)) for _ in range(30)]
+        wait_until_suspended(node, 60)
+        assert all(wire.read(stream).body == VIDEO for stream in streams)
+        for each in sockets:
+            frames, code = each.receive_all()
+            assert (b"".join(frame.payload for frame in frames) == VIDEO, code) == (True, 1000)
