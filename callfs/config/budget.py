@@ -32,6 +32,9 @@ _MIN_TRANSFER_BYTES = 24 * MIB
 _INITIAL_PART_BYTES = 24 * MIB
 _MIN_INITIAL_PART_BYTES = 12 * MIB
 
+_MAX_SUSPENDED_DOWNLOAD_BYTES = 400 * 1024
+"""The worst case: two TLS connections, to the client and to another node, with the data in their kernel buffers."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Budget:
@@ -45,6 +48,7 @@ class Budget:
     :param transfer_bytes: each process's memory for transfers, apart from ``part_bytes``.
     :param part_bytes: each process's memory for the parts of uploads to the bucket.
     :param initial_part_bytes: the portion of that which is available to senders that have not proved to be fast.
+    :param suspended_downloads: the number of paused downloads that each process may hold without their buffers.
     """
 
     total_bytes: int
@@ -56,6 +60,7 @@ class Budget:
     transfer_bytes: int
     part_bytes: int
     initial_part_bytes: int
+    suspended_downloads: int
 
 
 def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
@@ -68,7 +73,8 @@ def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
     workers = _worker_count(config, min(cores, total // _BUDGET_PER_WORKER_BYTES))
     children = config.child_process_count(workers)
     hashes = 2 if total >= _TWO_HASHES_FROM_BYTES else 1
-    fixed = _MAIN_PROCESS_BYTES + children * _WORKER_BYTES + hashes * _PASSWORD_HASH_BYTES
+    processes = _MAIN_PROCESS_BYTES + children * _WORKER_BYTES
+    fixed = processes + hashes * _PASSWORD_HASH_BYTES
     needed = fixed + (children + 1) * _MIN_TRANSFER_BYTES
     rest = total - fixed
 
@@ -93,6 +99,7 @@ def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
         transfer_bytes=per_process - part_bytes,
         part_bytes=part_bytes,
         initial_part_bytes=initial_part_bytes,
+        suspended_downloads=max(0, total - processes) // (children + 1) // _MAX_SUSPENDED_DOWNLOAD_BYTES,
     )
 
 

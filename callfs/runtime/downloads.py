@@ -19,9 +19,10 @@ from dataclasses import dataclass
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from callfs.runtime.fair_queue import FairQueue, Turn
+from callfs.runtime.heap import TRIM_AFTER_BYTES
 
 SUSPENDED_BYTES = 64 * 1024
-"""The cost of a suspended download, beyond that of an idle connection."""
+"""What a suspended download counts against the memory for transfers: the data that it has yet to send."""
 
 SLICE_SECONDS = 5.0
 """How long a download may run while others are waiting to resume."""
@@ -66,18 +67,26 @@ class Downloads:
     The downloads of a process that have a turn.
 
     :param is_short: returns whether memory is short.
-    :param max_suspended: the number beyond which downloads keep their turns, because each holds descriptors.
+    :param on_freed: called with an estimate of the freed bytes after a number of suspensions.
+    :param max_suspended: the number beyond which downloads keep their turns. Each holds descriptors and sockets.
     :ivar suspended: the number of suspended downloads, including those that are waiting to resume.
     """
 
     def __init__(
-        self, clock: IReactorTime, queue: FairQueue, is_short: Callable[[], bool], max_suspended: int
+        self,
+        clock: IReactorTime,
+        queue: FairQueue,
+        is_short: Callable[[], bool],
+        on_freed: Callable[[int], None],
+        max_suspended: int,
     ) -> None:
         self.clock = clock
         self.queue = queue
         self.suspended = 0
         self.max_suspended = max_suspended
         self._is_short = is_short
+        self._on_freed = on_freed
+        self._freed_bytes = 0
         self._running: dict[Download, None] = {}
         self._check: IDelayedCall | None = None
 
@@ -106,6 +115,13 @@ class Downloads:
         if not self._running and self._check is not None:
             self._check.cancel()
             self._check = None
+
+    def note_freed(self, count: int) -> None:
+        """Record that a suspension has freed memory, which lies between the buffers of other connections."""
+        self._freed_bytes += count
+        if self._freed_bytes >= TRIM_AFTER_BYTES:
+            self._on_freed(self._freed_bytes)
+            self._freed_bytes = 0
 
     def _check_all(self) -> None:
         self._check = self.clock.callLater(_CHECK_SECONDS, self._check_all)
@@ -194,6 +210,7 @@ class Download:
         self.is_suspended, self._was_closed = True, suspension is Suspension.CLOSED
         downloads.suspended += 1
         downloads.remove_running(self)
+        downloads.note_freed(self._full_cost - self._source.suspended_bytes)
         downloads.queue.shrink(
             self._turn, min(self._source.suspended_bytes, self._turn.cost - self._turn.overdraft)
         )

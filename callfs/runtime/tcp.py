@@ -37,6 +37,19 @@ def buffered_bytes(transport: object) -> int:
     return buffered
 
 
+def pause_if_buffered(transport: Any) -> None:
+    """Pause a connection's producer as soon as the kernel has refused any data. Twisted waits for 64 KiB."""
+    lowest = underlying_transport(transport)
+    if (
+        buffered_bytes(lowest)
+        and lowest.producer is not None
+        and lowest.streamingProducer
+        and not lowest.producerPaused
+    ):
+        lowest.producerPaused = True
+        lowest.producer.pauseProducing()
+
+
 def discard_unsent(transport: object) -> None:
     """
     Free the write buffer of a closed socket's transport.

@@ -56,6 +56,7 @@ class TransferMemory:
     The accounts of a process's memory for transfers.
 
     :param on_freed: called with an estimate of the freed bytes, whenever the number of transfers has halved.
+    :param max_suspended: see :class:`callfs.runtime.downloads.Downloads`.
     :ivar buffer_bytes: the size that a transfer's buffers should not exceed at the moment.
     :ivar has_small_buffers: whether that is less than the usual size of a read.
     :ivar queue_bytes: the same for the queue of received data that a transfer has yet to process.
@@ -63,12 +64,18 @@ class TransferMemory:
     """
 
     def __init__(
-        self, queues: Queues, limit_bytes: int = sys.maxsize, on_freed: Callable[[int], None] = lambda _: None
+        self,
+        queues: Queues,
+        limit_bytes: int = sys.maxsize,
+        on_freed: Callable[[int], None] = lambda _: None,
+        max_suspended: int = sys.maxsize,
     ) -> None:
         self.limit_bytes = limit_bytes
         self.queue = FairQueue(queues, "transfers", "memory for transfers", limit_bytes, self._ceiling)
-        max_suspended = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // _DESCRIPTORS_PER_SUSPENDED
-        self.downloads = Downloads(queues.clock, self.queue, lambda: self.is_short, max_suspended)
+        max_suspended = min(
+            max_suspended, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // _DESCRIPTORS_PER_SUSPENDED
+        )
+        self.downloads = Downloads(queues.clock, self.queue, lambda: self.is_short, on_freed, max_suspended)
         self._on_freed = on_freed
         self._streams = self._peak_streams = 0
         self._reported_streams = 0
@@ -106,6 +113,8 @@ class TransferMemory:
         self._streams += change
         streams = max(1, self._streams)
         share = self.limit_bytes // _BUFFER_SHARE // streams
+        if self.downloads.suspended:
+            share = 0  # more downloads are likely to pause, and a connection's buffers do not shrink again
         self.buffer_bytes = max(MIN_BUFFER_BYTES, min(share, MAX_BUFFER_BYTES))
         self.has_small_buffers = self.buffer_bytes < SMALL_BYTES
         self.queue_bytes = max(MIN_BUFFER_BYTES, min(_MAX_QUEUED_BYTES // streams, self.buffer_bytes))
@@ -128,7 +137,7 @@ class TransferMemory:
         """
         if connection is not None and self.buffer_bytes < MAX_BUFFER_BYTES:
             with suppress(OSError):  # the connection has just been closed
-                connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, 2 * self.buffer_bytes)
+                connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, self.buffer_bytes // 2)
 
     def take_spare(self, count: int, may_idle: bool = False) -> int:
         """

@@ -84,7 +84,8 @@ def test_an_abandoned_object_is_not_stored(start_daemon):
 def test_an_upload_that_is_abandoned_behind_nginx(start_daemon, tmp_path, buffering):
     node, port = start_daemon(SMALL_NODE), free_port()
     server = f"""server {{
-        listen 127.0.0.1:{port}; client_max_body_size 0; proxy_http_version 1.1; proxy_request_buffering {buffering};
+        listen 127.0.0.1:{port}; client_max_body_size 0; proxy_http_version 1.1;
+        proxy_request_buffering {buffering};
         proxy_set_header X-Forwarded-For $remote_addr; location / {{ proxy_pass {node.origin}; }}
     }}"""
     with running_nginx(tmp_path, server):

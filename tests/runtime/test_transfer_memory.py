@@ -82,7 +82,7 @@ def test_unsent_data_is_limited_by_a_python_without_the_constant(monkeypatch):
     memory = runpy.run_path(transfer_memory.__file__)["TransferMemory"](Queues(Clock()), MIB)
     with socket.socket() as connection:
         memory.limit_unsent(connection)
-        assert connection.getsockopt(socket.IPPROTO_TCP, option) == 2 * memory.buffer_bytes
+        assert connection.getsockopt(socket.IPPROTO_TCP, option) == memory.buffer_bytes // 2
 
 
 def reserve(memory, client, *arguments, **options):

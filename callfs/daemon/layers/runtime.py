@@ -108,7 +108,7 @@ def build_runtime(
     budget = node_budget(config)
     heap = HeapTrimmer(reactor, ThreadRunner(reactor, pools.disk))
     queues = Queues(reactor, config.limits.queue_timeout)
-    memory = TransferMemory(queues, budget.transfer_bytes, heap.note_freed)
+    memory = TransferMemory(queues, budget.transfer_bytes, heap.note_freed, budget.suspended_downloads)
     metrics.waiting_transfers(lambda: memory.queue.waiting)
     metrics.suspended_downloads(lambda: memory.downloads.suspended)
     return Runtime(

@@ -20,6 +20,7 @@ from callfs.runtime.tcp import (
     buffered_bytes,
     bytes_acked,
     discard_unsent,
+    pause_if_buffered,
     underlying_socket,
     wait_until_acked,
 )
@@ -201,6 +202,8 @@ class ResponseWriter(Protocol):
             return
         self._count_sent(len(data))
         self.write_raw(b"%x\r\n%b\r\n" % (len(data), data) if self._chunked else data)
+        if self._context.memory.has_small_buffers:
+            pause_if_buffered(self.transport)
 
     def _count_sent(self, count: int) -> None:
         self.bytes_sent += count

@@ -30,7 +30,13 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from callfs.errors import CallFSError
-from callfs.runtime.tcp import bytes_acked, underlying_socket, underlying_transport, wait_until_acked
+from callfs.runtime.tcp import (
+    bytes_acked,
+    pause_if_buffered,
+    underlying_socket,
+    underlying_transport,
+    wait_until_acked,
+)
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.forwarded import normalize_address
 from callfs.web.server.http.idle_timer import IdleTimer, SlowReaderTimer
@@ -390,6 +396,8 @@ class HTTP2Connection(Protocol):
         if data and self._state is not State.CLOSING:
             self._context.batcher.flush_reports()
             self.transport.write(data)
+            if self._context.memory.has_small_buffers:
+                pause_if_buffered(self.transport)
 
     def pauseProducing(self) -> None:
         """Start the write timeout. Twisted calls this when the transport's buffer is full."""
