@@ -17,6 +17,7 @@ _SUMMED_GAUGES = frozenset(
         "callfs_open_websockets",
         "callfs_waiting_transfers",
         "callfs_suspended_downloads",
+        "callfs_queue_waiting_requests",
         "callfs_active_locks",
         "process_virtual_memory_bytes",
         "process_resident_memory_bytes",

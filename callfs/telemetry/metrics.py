@@ -12,7 +12,7 @@ from typing import Literal
 
 from prometheus_client import Gauge
 
-from callfs.telemetry.registry import MetricRegistry
+from callfs.telemetry.registry import MetricRegistry, ReadByLabel
 
 FileOperation = Literal["create", "read", "update", "delete", "move"]
 LinkConsumption = Literal["success", "expired", "invalid", "not_found"]
@@ -303,6 +303,10 @@ class Metrics(MetricRegistry):
         """Count a connection that was refused because of ``limits.max_connections``."""
         self._refused_connections.inc()
 
+    def refused_connections(self) -> int:
+        """Return the number of connections that this process has refused."""
+        return int(self._refused_connections.value)
+
     def auth_failure(self) -> None:
         """Count a request with an invalid API key."""
         self._auth_failures.inc()
@@ -326,6 +330,15 @@ class Metrics(MetricRegistry):
     def suspended_downloads(self, count: Callable[[], int]) -> None:
         """Set the function that returns the number of paused downloads that have released their memory."""
         self._suspended_downloads.set_function(count)
+
+    def queues(self, waiting: ReadByLabel, refusals: ReadByLabel) -> None:
+        """Export the numbers of waiting and of refused requests, by the name of the queue. Call this only once."""
+        self._computed_gauges(
+            "callfs_queue_waiting_requests", "Requests that are waiting for their turn.", "queue", read=waiting
+        )
+        self._computed_counters(
+            "callfs_queue_refusals_total", "Requests that a busy queue refused with 503.", "queue", read=refusals
+        )
 
     def unfinished_uploads(self, count: int) -> None:
         """Set the number of unfinished resumable uploads."""

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Generic, TypeVar
 
 from prometheus_client import CollectorRegistry, Gauge
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
 from prometheus_client.gc_collector import GCCollector
 from prometheus_client.metrics import MetricWrapperBase
-from prometheus_client.metrics_core import CounterMetricFamily, Metric
+from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.platform_collector import PlatformCollector
 from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
@@ -17,6 +18,9 @@ from prometheus_client.registry import Collector
 from callfs.telemetry.series import Count, Counters, Histograms
 
 M = TypeVar("M", bound=MetricWrapperBase)
+
+ReadByLabel = Callable[[], Mapping[str, int]]
+"""A function that returns the current values of a metric, by the value of its only label."""
 
 
 class _Children(dict[tuple[str, ...], M], Generic[M]):
@@ -59,6 +63,28 @@ class _ComputedCounter(Collector):
         return [CounterMetricFamily(self._name, self._help_text, value=self._read())]
 
 
+class _ComputedSeries(Collector):
+    """A metric with one label, whose series are read when metrics are collected."""
+
+    def __init__(
+        self,
+        family: type[CounterMetricFamily | GaugeMetricFamily],
+        name: str,
+        help_text: str,
+        label: str,
+        read: ReadByLabel,
+    ) -> None:
+        self._new_metric = partial(family, name, help_text, labels=[label])
+        self._read = read
+
+    def collect(self) -> Iterable[Metric]:
+        """Return the current series."""
+        metric = self._new_metric()
+        for label, value in self._read().items():
+            metric.add_metric([label], value)
+        return [metric]
+
+
 def exposition(registry: Collector) -> tuple[str, bytes]:
     """Return the content type and all series of a registry in the Prometheus text format 0.0.4."""
     return CONTENT_TYPE_PLAIN_0_0_4, generate_latest(_WithoutCreated(registry))
@@ -82,6 +108,12 @@ class MetricRegistry:
 
     def _computed_counter(self, name: str, help_text: str, read: Callable[[], int]) -> None:
         self.registry.register(_ComputedCounter(name, help_text, read))
+
+    def _computed_counters(self, name: str, help_text: str, label: str, read: ReadByLabel) -> None:
+        self.registry.register(_ComputedSeries(CounterMetricFamily, name, help_text, label, read))
+
+    def _computed_gauges(self, name: str, help_text: str, label: str, read: ReadByLabel) -> None:
+        self.registry.register(_ComputedSeries(GaugeMetricFamily, name, help_text, label, read))
 
     def _gauge(self, name: str, help_text: str) -> Gauge:
         return Gauge(name, help_text, registry=self.registry)

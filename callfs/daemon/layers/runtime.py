@@ -111,6 +111,10 @@ def build_runtime(
     memory = TransferMemory(queues, budget.transfer_bytes, heap.note_freed, budget.suspended_downloads)
     metrics.waiting_transfers(lambda: memory.queue.waiting)
     metrics.suspended_downloads(lambda: memory.downloads.suspended)
+    metrics.queues(
+        lambda: {name: queue.waiting for name, queue in queues.all.items()},
+        lambda: {name: queue.refusals for name, queue in queues.all.items()},
+    )
     return Runtime(
         instance_id=instance_id,
         reactor=reactor,
