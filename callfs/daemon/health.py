@@ -27,6 +27,7 @@ from callfs.jobs.health.eviction import ReadPolicy, check_eviction
 from callfs.jobs.health.inspector import LOCAL_SECONDS, Check, SecretRejected, SelfReport, run_checks
 from callfs.jobs.health.last_backup import LastBackup, has_timer, read_backups, record_directory
 from callfs.jobs.health.machine import check_machine, machine_id
+from callfs.jobs.health.overload import TooManyConnections
 from callfs.jobs.health.planned import is_catching_up
 from callfs.jobs.health.store import check_checksums
 from callfs.jobs.notifications.notifier import SenderState
@@ -254,6 +255,8 @@ class NodeReports:
                 raise SecretRejected(f"it responded with status 401 {parse_error(body).text}".rstrip())
             if response.code == 404:
                 raise PeerUnavailable("it runs an older version, which cannot report its health")
+            if response.code == 503 and "too many connections" in parse_error(body).text:  # 0.6.0 has only the text
+                raise TooManyConnections("it has too many connections")
             if response.code != 200:
                 raise PeerUnavailable(f"it responded with status {response.code} {parse_error(body).text}".rstrip())
             return msgspec.json.decode(body, type=kind)

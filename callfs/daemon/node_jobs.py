@@ -32,7 +32,8 @@ class Jobs:
 
     :param jobs: all background jobs. Only the main process starts them.
     :param bucket_checks: ``None`` if the node has no S3 backend.
-    :param rewind_watch: the one job that workers start too. ``None`` unless the store is on a database server.
+    :param rewind_watch: a job that workers start too. ``None`` unless the store is on a database server.
+    :param overload_watch: the other job that workers start.
     """
 
     jobs: BackgroundJobs
@@ -43,6 +44,7 @@ class Jobs:
     maintenance_lease: MaintenanceLease | None
     departures: Departures | None
     rewind_watch: Service | None
+    overload_watch: Service
     janitor: Janitor
     reconciler: Reconciler
     scrubber: Scrubber

@@ -61,11 +61,19 @@ groups:
         #   *_purge_paused   Space is short, but an early purge would free nothing.
         #   *_refusal        A write was refused within the last three days to keep protected history. The prefix
         #                    is what was full: disk, metadata or quota.
-        expr: max by (job, name, severity) (callfs_alarm) > 0
+        expr: max by (job, name, severity) (callfs_alarm{name!~"overload_.*"}) > 0
         for: 5m
         annotations:
           summary: "The alarm {{ $labels.name }} is active"
           description: "Run callfs status to see the node, the cause and the next step."
+
+      - alert: CallFSOverloaded
+        # The alarm's name ends with what is short, such as overload_transfers or overload_connections.
+        expr: callfs_alarm{name=~"overload_.*"} > 0
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} has more requests than it can serve ({{ $labels.name }})"
+          description: "Requests wait or get 503. Run callfs status to see the next step. Keep the node in service."
 
       - alert: CallFSNeedsAction
         # This covers every problem that has no rule of its own.

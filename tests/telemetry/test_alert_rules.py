@@ -17,6 +17,7 @@ CASES = {
     "Down": {"up": (ON, OFF)},
     "NotReady": {"callfs_ready": (ON, OFF)},
     "Alarm": {'callfs_alarm name="any",severity="critical"': ("0x396 1x3", ON)},
+    "Overloaded": {'callfs_alarm name="overload_transfers",severity="warning"': ("0x396 1x3", ON)},
     "NeedsAction": {"callfs_status_needs_action": ("0x350 1x49", ON)},
     "ServerErrors": {'callfs_http_requests_total status_code="503"': (ON, RISING)},
     "Slow": {

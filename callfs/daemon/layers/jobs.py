@@ -32,6 +32,7 @@ from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, M
 from callfs.jobs.health.bucket_hold import BucketHolds, HoldPublisher
 from callfs.jobs.health.inspector import Inspector, StatusWatch
 from callfs.jobs.health.last_backup import record_directory
+from callfs.jobs.health.overload import OverloadWatch
 from callfs.jobs.leftovers import LeftoversJob
 from callfs.jobs.lifecycle import LifecycleJob
 from callfs.jobs.maintenance.janitor import Janitor
@@ -95,6 +96,13 @@ def build_jobs(
         storage, reports, monitor.raft_status, config.metadata_store.type, config.integrity.max_backup_age
     )
     status_watch = StatusWatch(storage, inspector)
+    overload_watch = OverloadWatch(
+        runtime.queues,
+        runtime.metrics.refused_connections,
+        storage.alarms,
+        runtime.processes.procedure,
+        status_watch.assess_soon,
+    )
     notifier = _build_notifier(config, runtime, storage, inspector, reports)
     rewind_watch = None
     if isinstance(adapters.raw_store, ServerStore):
@@ -117,6 +125,7 @@ def build_jobs(
     jobs.add("the scrubber", scrubber)
     jobs.add("the redundancy monitor", monitor)
     jobs.add("the status assessment", status_watch, stops_first=True)
+    jobs.add("the overload check", overload_watch, stops_first=True)
     jobs.add("the notifier", notifier, stops_first=True)
 
     trimmer, dispatcher = _add_feed_jobs(jobs, config, storage, files)
@@ -130,6 +139,7 @@ def build_jobs(
         maintenance_lease=lease,
         departures=departures,
         rewind_watch=rewind_watch,
+        overload_watch=overload_watch,
         janitor=janitor,
         reconciler=reconciler,
         scrubber=scrubber,

@@ -236,6 +236,7 @@ class Worker:
         await node.store.open()
         if node.rewind_watch is not None:
             node.rewind_watch.startService()
+        node.overload_watch.startService()
         node.site.ready = True
         self._serve(node)
         self._repeat(self._send_samples, _SAMPLES_INTERVAL_SECONDS)

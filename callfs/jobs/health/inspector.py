@@ -32,6 +32,7 @@ from callfs.jobs.health.coverage import BucketUse
 from callfs.jobs.health.early_purges import check_early_purges
 from callfs.jobs.health.last_backup import LastBackup
 from callfs.jobs.health.levels import check_levels
+from callfs.jobs.health.overload import TooManyConnections, refuses_connections
 from callfs.jobs.health.planned import excuse_catch_up, excuse_stop
 from callfs.jobs.health.refusals import check_refusals
 from callfs.jobs.health.store import (
@@ -412,6 +413,8 @@ class Inspector:
         except SecretRejected as error:
             # Without heartbeats, the response may come from a stranger that has inherited the address.
             return [check_heartbeat(node, asked_at) or rejects_secret(node, f"not checked: {error.message}")]
+        except TooManyConnections:
+            return [check_heartbeat(node, asked_at) or refuses_connections(node)]
         except PeerUnavailable as error:
             return [check_heartbeat(node, asked_at) or unreachable(node, f"not checked: {error.message}")]
         seen.reports[node.id] = report
@@ -495,7 +498,7 @@ class StatusWatch(Service):
         self._job = new_job(context, "status", "status", "assessment_failed", assess, INTERVAL_SECONDS)
 
     def assess_soon(self) -> None:
-        """Schedule a new assessment, because an alarm has been stored."""
+        """Schedule a new assessment, because an alarm has been stored or has changed."""
         self._is_outdated = True
         self._job.trigger()
 
