@@ -32,6 +32,7 @@ from benchmarks import (
     memory,
     nginx_uploads,
     offline,
+    overload,
     pages,
     photos,
     proxied,
@@ -74,6 +75,7 @@ _PACKAGES = {"nginx": "nginx-light libnginx-mod-http-dav-ext", "wrk": "wrk", "h2
 _CONDA_PACKAGES = {
     "s3-objects": {"minio": "minio-server", "s5cmd": "s5cmd"},
     "memory-bucket": {"minio": "minio-server"},
+    "overload-paused": {"minio": "minio-server"},
     "bucket-uploads": {"minio": "minio-server"},
     "s3-cluster": {"garage": "garage", "s5cmd": "s5cmd"},
     "bundle": {"micromamba": "micromamba"},
@@ -117,6 +119,9 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "memory": memory.measure,
     "memory-bucket": small_machines.measure_slow_uploads,
     "memory-limit": small_machines.measure_limit,
+    "overload-paused": overload.measure_paused,
+    "overload-leavers": overload.measure_leavers,
+    "overload-cpu": overload.measure_cpu,
     "bucket-uploads": small_machines.measure_fast_uploads,
     "import": importing.measure,
     "import-memory": importing.measure_memory,
@@ -164,7 +169,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "released": released.measure,
     "released-stores": released.measure_stores,
 }
-_GROUPS = {"sftp": [name for name in _BENCHMARKS if name.startswith("sftp-")]}
+_GROUPS = {group: [name for name in _BENCHMARKS if name.startswith(f"{group}-")] for group in ("sftp", "overload")}
 """The names that select several benchmarks."""
 
 

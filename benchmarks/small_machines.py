@@ -52,7 +52,7 @@ class _Server(NamedTuple):
     subject: Subject
 
 
-class _Peak:
+class Peak:
     """
     The highest memory use of a process and its descendants, in MiB, which is sampled during a ``with`` block.
 
@@ -71,7 +71,7 @@ class _Peak:
         pids = process_tree(self._pid)
         return float(memory_bytes(*pids) + (socket_queue_bytes(*pids) if self._has_sockets else 0)) / MIB
 
-    def __enter__(self) -> _Peak:
+    def __enter__(self) -> Peak:
         self._thread.start()
         return self
 
@@ -113,7 +113,7 @@ def measure_slow_uploads(directory: Path, scale: Scale) -> Iterator[Figure]:
         servers[MINIO] = _Server(minio_pid, public_bucket(Subject(server.port)))
         for name, (pid, subject) in servers.items():
             for senders, pause_seconds in _SENDERS.items():
-                with _Peak(pid) as peak, SlowTransfers(subject.port, subject.headers) as slow:
+                with Peak(pid) as peak, SlowTransfers(subject.port, subject.headers) as slow:
                     before = peak.now()
                     for number in range(_SLOW_UPLOADS):
                         slow.upload(f"{subject.prefix}/{number}", content, pause_seconds)
@@ -171,7 +171,7 @@ def _run_limited(
     with memory_cgroup(_LIMIT_BYTES) as group:
         settings = merged(NEW_CONFIGURATION, front_end.settings())
         node = Daemon(folder, settings, fresh=True, secure=True, wrapper=group.wrapper, environment=environment)
-        with contextlib.closing(node), _Peak(node.start().pid, has_sockets=True) as peak:
+        with contextlib.closing(node), Peak(node.start().pid, has_sockets=True) as peak:
             try:
                 with rush_hour(node, photos, _SLOW_TRANSFERS, _UPLOAD_BYTES, front_end) as views:
                     outcome = f"{list(views.values()).count(200)} of {len(views)} thumbnails"

@@ -167,6 +167,14 @@ def get_rate(subject: Subject, names: Sequence[str], seconds: int, connections: 
     return _wrk(subject.url, subject.header_options, script, seconds, connections)[1]
 
 
+def get_cost(pid: int, subject: Subject, names: Sequence[str], seconds: int) -> float:
+    """Return the microseconds of CPU time that such a GET costs a process and its descendants."""
+    script = _RANDOM_GET.replace("PATHS", " ".join(f"{subject.prefix}/{name}" for name in names))
+    cpu_before = cpu_seconds(pid)
+    responses, _, _ = _wrk(subject.url, subject.header_options, script, seconds, CONNECTIONS)
+    return 1e6 * (cpu_seconds(pid) - cpu_before) / responses
+
+
 def put_rate(subject: Subject, stem: str, size: int, seconds: int, connections: int) -> float:
     """Return the rate of PUTs that create files whose names start with ``stem``."""
     script = _PUT.replace("STEM", f"{subject.prefix}/{stem}-").replace("SIZE", str(size))
