@@ -1,5 +1,5 @@
 """
-Mixed load over every transport, with clients that stall and vanish: nothing piles up, nothing fails unexplained.
+Mixed load over every transport, with clients that stall, pause and vanish: nothing piles up or fails unexplained.
 
 In the suite the clients pause so much that other tests aren't slowed down; ``make soak`` goes on for as long as it
 is told to.
@@ -7,6 +7,7 @@ is told to.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import threading
 import time
@@ -16,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.acceptance.conftest import ROOMY_LIMITS, StartDaemon
+from tests.acceptance.test_memory_budget import ADMITTED, SMALLEST, gauge
 from tests.support.alongside import Alongside, Work
 from tests.support.daemon import Daemon
 from tests.support.http import Client, Wire, file_target
@@ -30,6 +32,13 @@ PAUSE_SECONDS = 0.5
 
 KIB, MIB = 1024, 1024 * 1024
 SMALL, LARGE = os.urandom(20 * KIB), os.urandom(4 * MIB)
+VIDEO = LARGE * 2
+"""More than the kernel buffers for a connection."""
+
+CROWD_STEPS = 20
+"""A crowd comes once in this many steps."""
+ABANDON_SECONDS = 1.5
+"""More than the second after which a close drops a waiting request."""
 
 MOST_THREADS = 64
 """The pools have 40 threads at most, and Twisted's own has 10. One for each lost client would be over 200."""
@@ -125,6 +134,57 @@ class Stallers:
             wire.close()
 
 
+def crowd(daemon: Daemon) -> Callable[[int], None]:
+    """Clients that fill a small node: downloads that pause, and uploads that are cut while they wait or run."""
+    client = daemon.client()
+    video = client.stored("/video", VIDEO)
+
+    def viewer(stack: contextlib.ExitStack) -> Wire:
+        wire = stack.enter_context(client.connect(receive_buffer_bytes=64 * KIB))
+        wire.send_request("GET", file_target(video), client.authorization())
+        assert wire.read_head().status == 200
+        assert wire.read_exactly(64 * KIB) == VIDEO[: 64 * KIB]
+        return wire
+
+    def uploader(stack: contextlib.ExitStack, path: str, sent_bytes: int) -> Wire:
+        wire = stack.enter_context(client.connect())
+        wire.send_request("PUT", file_target(path), {**client.authorization(), "Content-Length": str(300 * KIB)})
+        wire.send(bytes(sent_bytes))
+        return wire
+
+    def wait_for(metric: str, number: int) -> None:
+        eventually(lambda: gauge(daemon, metric) == number, within_seconds=60, what=f"{metric} of {number}")
+
+    def step(number: int) -> None:
+        if number % CROWD_STEPS:
+            return
+        with contextlib.ExitStack() as stack:
+            # These are more than the node admits at once, so some of them must give up their turns.
+            viewers = [viewer(stack) for _ in range(ADMITTED + 12)]
+            for wire in viewers[0::3]:
+                wire.reset()
+            for wire in viewers[1::3]:
+                wire.close()
+            for wire in viewers[2::3]:
+                is_intact = wire.read_exactly(len(VIDEO) - 64 * KIB) == VIDEO[64 * KIB :]
+                assert is_intact
+        with contextlib.ExitStack() as stack:
+            for each in range(ADMITTED):
+                uploader(stack, f"/cut-{each}", KIB)
+            wait_for("callfs_open_uploads", ADMITTED)  # so no earlier client has left a reservation behind
+            waiting = [uploader(stack, f"/abandoned-{each}", 300 * KIB) for each in range(8)]
+            wait_for("callfs_waiting_transfers", len(waiting))
+            pace(ABANDON_SECONDS)
+            for wire in waiting[0::2]:
+                wire.reset()
+        wait_for("callfs_waiting_transfers", 0)
+        wait_for("callfs_open_uploads", 0)
+        assert client.names("/") == ["video"]
+        client.close()
+
+    return step
+
+
 def paced(step: Callable[[int], None]) -> Work:
     """A work that takes so many steps, or as many as the time has room for."""
 
@@ -157,6 +217,7 @@ def at_rest(daemon: Daemon) -> Figures:
         gauges = dict(line.rsplit(" ", 1) for line in text.splitlines() if not line.startswith("#"))
         # The one request is this one.
         most = {"callfs_http_requests_in_progress": 1, "callfs_open_uploads": 0, "callfs_open_websockets": 0}
+        most["callfs_waiting_transfers"] = 0
         return all(float(gauges[name]) <= number for name, number in most.items())
 
     eventually(is_quiet, within_seconds=90, what="the end of all requests")
@@ -170,9 +231,16 @@ def daemons(start_daemon: StartDaemon) -> list[Daemon]:
     return [start_daemon(settings), start_daemon(settings, secure=True)]
 
 
-def loaded(daemons: list[Daemon], half: str) -> None:
+@pytest.fixture
+def small_daemons(start_daemon: StartDaemon) -> list[Daemon]:
+    """Two with little memory, for the crowds: one for plain HTTP, and one for TLS."""
+    settings = {**SMALLEST, "log": {"level": "warn"}}
+    return [start_daemon(settings), start_daemon(settings, secure=True)]
+
+
+def loaded(daemons: list[Daemon], small_daemons: list[Daemon], half: str) -> None:
     """Put the load on, and let all clients go."""
-    works: list[Work] = []
+    works: list[Work] = [paced(crowd(daemon)) for daemon in small_daemons]
     clients: list[Client] = []
     stallers: list[Stallers] = []
     for daemon in daemons:
@@ -190,12 +258,13 @@ def loaded(daemons: list[Daemon], half: str) -> None:
 
 
 @pytest.mark.timeout(0 if MINUTES else 900)
-def test_soak(daemons: list[Daemon]) -> None:
+def test_soak(daemons: list[Daemon], small_daemons: list[Daemon]) -> None:
     """The second half of the load leaves a node as the first half did."""
-    loaded(daemons, "first")
-    before = [at_rest(daemon) for daemon in daemons]
-    loaded(daemons, "second")
-    for daemon, first in zip(daemons, before, strict=True):
+    all_daemons = [*daemons, *small_daemons]
+    loaded(daemons, small_daemons, "first")
+    before = [at_rest(daemon) for daemon in all_daemons]
+    loaded(daemons, small_daemons, "second")
+    for daemon, first in zip(all_daemons, before, strict=True):
         last = at_rest(daemon)
         assert last.threads <= MOST_THREADS
         assert last.descriptors <= first.descriptors + MOST_MORE_DESCRIPTORS
