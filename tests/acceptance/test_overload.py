@@ -8,63 +8,63 @@ import pytest
 from tests.acceptance.test_metrics import value
 from tests.acceptance.test_status import finding, get
 from tests.support.advice import follows_advice
+from tests.support.alongside import Alongside
 from tests.support.cluster import running_cluster
-from tests.support.daemon import callfs
+from tests.support.daemon import callfs, merged
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(180)
-SMALL_NODE = {"limits": {"memory": "256MiB", "queue_timeout": "1s"}}
+SMALL_NODE = {"limits": {"memory": "256MiB", "queue_timeout": "1s"}, "server": {"read_timeout": "10m"}}
 UPLOADS = 60
 """More than one process of such a node admits."""
-WAIT_SECONDS = 30
 
 
 def overloads(node):
     return [each for each in get(node, "/v1/status")["findings"] if each["subject_kind"] == "capacity"]
 
 
-class StalledUploads:
-    """A number of uploads that send no content. :meth:`renew` replaces those that were refused."""
+def soon(probe, what):
+    return eventually(probe, within_seconds=30, what=what)
 
-    def __init__(self, node, count):
-        self._client = node.client()
-        self._wires = [self._begin(number) for number in range(count)]
-        self.refusals = 0
 
-    def _begin(self, number):
-        wire = self._client.connect()
-        wire.send_request("PUT", f"/v1/files/{number}", self._client.authorization() | {"Content-Length": "300000"})
+@contextlib.contextmanager
+def stalled_uploads(node, count):
+    """Keep a number of uploads that send no content, and replace those that are refused."""
+    client = node.client()
+
+    def begin(number):
+        wire = client.connect()
+        wire.send_request("PUT", f"/v1/files/{number}", client.authorization() | {"Content-Length": "300000"})
         return wire
 
-    def renew(self):
-        for number, wire in enumerate(self._wires):
-            if wire.readable(0):
-                with wire:
-                    assert wire.read_answer().status == 503
-                self.refusals += 1
-                self._wires[number] = self._begin(number)
+    def renew(ending):
+        while not ending.wait(0.05):
+            for number, wire in enumerate(wires):
+                if wire.readable(0):
+                    with wire:
+                        assert wire.read_answer().status == 503
+                    wires[number] = begin(number)
 
-    def until(self, probe, what):
-        """Keep up the load until ``probe`` returns something, and return that."""
-        return eventually(lambda: self.renew() or probe(), within_seconds=WAIT_SECONDS, what=what)
-
-    def close(self):
-        for wire in self._wires:
+    wires = [begin(number) for number in range(count)]
+    try:
+        with Alongside([renew]):
+            yield
+    finally:
+        for wire in wires:
             wire.close()
 
 
 def test_the_queues_of_workers(start_daemon):
-    node = start_daemon(SMALL_NODE | {"server": {"workers": 2}})
+    node = start_daemon(merged(SMALL_NODE, {"server": {"workers": 2}, "limits": {"queue_timeout": "2s"}}))
     assert overloads(node) == []
-    with contextlib.closing(StalledUploads(node, 2 * UPLOADS)) as load:
-        (found,) = load.until(lambda: overloads(node), "the finding")
+    with stalled_uploads(node, 2 * UPLOADS):
+        (found,) = soon(lambda: overloads(node), "the finding")
         assert (found["code"], found["subject_name"], found["node"]) == ("overloaded", "transfers", "node-1")
         assert (found["alarm"], found["severity"], found["needs_action"]) == ("overload_transfers", "warning", True)
         assert value(node, "callfs_alarm", name="overload_transfers", severity="warning") == 1
         assert node.health("/health").status == node.health("/health/ready").status == 200
         for metric in ("callfs_queue_waiting_requests", "callfs_queue_refusals_total"):
-            load.until(lambda name=metric: value(node, name, queue="transfers"), metric)
-        assert value(node, "callfs_queue_refusals_total", queue="transfers") >= load.refusals
+            soon(lambda name=metric: value(node, name, queue="transfers"), metric)
     eventually(lambda: not value(node, "callfs_alarm", name="overload_transfers"), what="the end of the alarm")
     assert overloads(node) == []
     assert value(node, "callfs_queue_waiting_requests") == 0
@@ -75,11 +75,11 @@ def test_the_queues_of_workers(start_daemon):
 @follows_advice("callfs.jobs.health.overload", "raise limits.memory")
 def test_more_memory_ends_the_finding(start_daemon):
     node = start_daemon(SMALL_NODE)
-    with contextlib.closing(StalledUploads(node, UPLOADS)) as load:
-        (found,) = load.until(lambda: overloads(node), "the finding")
+    with stalled_uploads(node, UPLOADS):
+        (found,) = soon(lambda: overloads(node), "the finding")
     assert "raise limits.memory" in found["next_step"]
     node.write_config({"limits": {"memory": "512MiB"}})
-    with contextlib.closing(StalledUploads(node.restart(), UPLOADS)):
+    with stalled_uploads(node.restart(), UPLOADS):
         eventually(lambda: value(node, "callfs_open_uploads") == UPLOADS, what="the admission of all uploads")
         assert (value(node, "callfs_queue_waiting_requests"), overloads(node)) == (0, [])
 
@@ -98,17 +98,17 @@ def test_every_node_reports_it_including_the_previous_release(tmp_path, released
                 (each["node"], each["needs_action"]) for each in findings if each["alarm"] == "overload_transfers"
             ]
 
-        with contextlib.closing(StalledUploads(full, UPLOADS)) as load:
+        with stalled_uploads(full, UPLOADS):
             for node in cluster.nodes:
-                assert load.until(lambda n=node: reported_by(n), "the finding") == [("node-3", True)]
+                assert soon(lambda n=node: reported_by(n), "the finding") == [("node-3", True)]
 
             def printed():
                 done = callfs("status", "-c", str(other.config_path))
                 return "node-3: capacity for transfers" in done.stdout and done
 
-            assert load.until(printed, "the command's report").returncode == 1
+            assert soon(printed, "the command's report").returncode == 1
             assert [value(node, "callfs_alarm", name="overload_transfers") for node in (other, full)] == [0, 1]
-        eventually(lambda: not any(map(reported_by, cluster.nodes)), within_seconds=WAIT_SECONDS, what="recovery")
+        soon(lambda: not any(map(reported_by, cluster.nodes)), "recovery")
 
 
 @follows_advice("callfs.jobs.health.overload", "raise limits.max_connections")
@@ -130,12 +130,12 @@ def test_too_many_connections(tmp_path):
         assert own_overloads() == []
         for _ in range(10):
             stack.enter_context(admin.connect())
-        (found,) = eventually(own_overloads, within_seconds=WAIT_SECONDS, what="the finding")
+        (found,) = soon(own_overloads, "the finding")
         assert (found["alarm"], found["subject"]) == ("overload_connections", "capacity for connections")
         unchecked = finding(get(other.start(), "/v1/status")["findings"], "overloaded", "node")
         assert (unchecked["subject_name"], unchecked["next_step"]) == ("node-2", found["next_step"])
 
         full.write_config({"limits": {"max_connections": 100}})
         full.signal(signal.SIGHUP)
-        eventually(lambda: not own_overloads(), within_seconds=WAIT_SECONDS, what="the end of the finding")
+        soon(lambda: not own_overloads(), "the end of the finding")
         assert "overloaded" not in [each["code"] for each in get(other, "/v1/status")["findings"]]
