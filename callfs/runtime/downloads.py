@@ -83,7 +83,9 @@ class Downloads:
         self.clock = clock
         self.queue = queue
         self.suspended = 0
-        self.max_suspended = max_suspended
+        self._max_suspended = max_suspended
+        self._ever_suspended: set[Download] = set()
+        """These keep their places, because one that could not be suspended again would keep others from resuming."""
         self._is_short = is_short
         self._on_freed = on_freed
         self._freed_bytes = 0
@@ -98,6 +100,7 @@ class Downloads:
         try:
             yield download
         finally:
+            self._ever_suspended.discard(download)
             if download.is_suspended:
                 self.suspended -= 1
             else:
@@ -116,9 +119,16 @@ class Downloads:
             self._check.cancel()
             self._check = None
 
-    def note_freed(self, count: int) -> None:
-        """Record that a suspension has freed memory, which lies between the buffers of other connections."""
-        self._freed_bytes += count
+    def may_suspend(self, download: Download) -> bool:
+        """Return whether there is a place for a download among the suspended ones."""
+        return download in self._ever_suspended or len(self._ever_suspended) < self._max_suspended
+
+    def note_suspended(self, download: Download, freed_bytes: int) -> None:
+        """Record a suspension. The freed memory lies between the buffers of other connections, so it is trimmed."""
+        self.suspended += 1
+        self._ever_suspended.add(download)
+        self.remove_running(download)
+        self._freed_bytes += freed_bytes
         if self._freed_bytes >= TRIM_AFTER_BYTES:
             self._on_freed(self._freed_bytes)
             self._freed_bytes = 0
@@ -203,14 +213,12 @@ class Download:
     def _suspend(self) -> None:
         downloads = self._downloads
         self._is_slice_over = False
-        if downloads.suspended >= downloads.max_suspended:
+        if not downloads.may_suspend(self):
             return
         if (suspension := self._source.suspend()) is Suspension.REFUSED:
             return
         self.is_suspended, self._was_closed = True, suspension is Suspension.CLOSED
-        downloads.suspended += 1
-        downloads.remove_running(self)
-        downloads.note_freed(self._full_cost - self._source.suspended_bytes)
+        downloads.note_suspended(self, self._full_cost - self._source.suspended_bytes)
         downloads.queue.shrink(
             self._turn, min(self._source.suspended_bytes, self._turn.cost - self._turn.overdraft)
         )

@@ -189,6 +189,8 @@ class FairQueue:
         client = turn.lane[0]
         if turn not in self._turns.get(client, ()):
             return
+        if self.waiting and turn.has_moved():
+            self._progress_at[client] = self._queues.clock.seconds()
         self._turns[client].remove(turn)
         if not self._turns[client]:
             del self._turns[client]
@@ -266,7 +268,8 @@ class FairQueue:
         clock, timeout_seconds = self._queues.clock, self._queues.timeout_seconds
         self._check = clock.callLater(_CHECK_SECONDS, self._refuse_stalled)
         now = clock.seconds()
-        self._progress_at = {client: self._latest_progress(client, now) for client, _ in self._new}
+        clients = {client for client, _ in self._new}
+        self._progress_at = {client: self._latest_progress(client, now) for client in clients}
         stalled = [
             waiter
             for (client, _), waiters in self._new.items()

@@ -42,7 +42,8 @@ _TCP_NOTSENT_LOWAT: int = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 """Builds of Python for old C libraries, such as the self-contained file's, lack Linux's constant."""
 
 _DESCRIPTORS_PER_SUSPENDED = 6
-"""A suspended download holds up to four descriptors. The rest is left for everything else."""
+"""A suspended download holds up to four descriptors. The rest is left for everything else, and a node raises
+its limit to the hard one."""
 _BUFFER_SHARE = 16
 """The sum of the transfers' buffer sizes is the limit divided by this. Each has up to four such buffers."""
 _MIN_SPARE_BYTES = 16 * 1024 * 1024
@@ -73,7 +74,7 @@ class TransferMemory:
         self.limit_bytes = limit_bytes
         self.queue = FairQueue(queues, "transfers", "memory for transfers", limit_bytes, self._ceiling)
         max_suspended = min(
-            max_suspended, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // _DESCRIPTORS_PER_SUSPENDED
+            max_suspended, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // _DESCRIPTORS_PER_SUSPENDED
         )
         self.downloads = Downloads(queues.clock, self.queue, lambda: self.is_short, on_freed, max_suspended)
         self._on_freed = on_freed
@@ -113,7 +114,7 @@ class TransferMemory:
         self._streams += change
         streams = max(1, self._streams)
         share = self.limit_bytes // _BUFFER_SHARE // streams
-        if self.downloads.suspended:
+        if self.downloads.suspended and self.is_short:
             share = 0  # more downloads are likely to pause, and a connection's buffers do not shrink again
         self.buffer_bytes = max(MIN_BUFFER_BYTES, min(share, MAX_BUFFER_BYTES))
         self.has_small_buffers = self.buffer_bytes < SMALL_BYTES

@@ -3,6 +3,7 @@
 import contextlib
 import io
 import random
+import sys
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
 
@@ -13,7 +14,7 @@ from tests.support.cluster import running_cluster
 from tests.support.daemon import merged
 from tests.support.full_node import SMALL_NODE, begin, full, gauge, wait_for_gauge
 from tests.support.http2 import HTTP2Wire
-from tests.support.procfs import open_files
+from tests.support.procfs import memory_bytes, open_files
 from tests.support.waiting import eventually, stays
 from tests.support.websocket import WebSocket, websocket_target
 
@@ -164,3 +165,19 @@ def test_http2_and_websockets(start_daemon):
         for each in sockets:
             frames, code = each.receive_all()
             assert (b"".join(frame.payload for frame in frames) == VIDEO, code) == (True, 1000)
+
+
+def test_a_closed_connection_frees_its_buffers_without_the_collector(start_daemon):
+    launcher = (sys.executable, "-m", "tests.support.uncollected_daemon", "server")
+    node = start_daemon({"limits": {"memory": "2GiB"}}, secure=True, launcher=launcher, fresh=True)
+    store(node)
+
+    def leave_early(rounds):
+        for _ in range(rounds):
+            with paused(node, count=20):
+                assert stays(lambda: gauge(node, "callfs_http_requests_in_progress") == 21, for_seconds=0.2)
+            wait_for_gauge(node, "callfs_http_requests_in_progress", 1)
+        return memory_bytes(node.pid)
+
+    before = leave_early(2)
+    assert leave_early(10) - before < 200 * 100_000  # each connection had buffers of about 600 kB
