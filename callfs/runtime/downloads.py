@@ -85,7 +85,7 @@ class Downloads:
         self.suspended = 0
         self._max_suspended = max_suspended
         self._ever_suspended: set[Download] = set()
-        """These keep their places, because one that could not be suspended again would keep others from resuming."""
+        """These keep their places. One that could not be suspended again would keep others from resuming."""
         self._is_short = is_short
         self._on_freed = on_freed
         self._freed_bytes = 0
