@@ -17,7 +17,15 @@ def usable_cores(process: Path = PROC_SELF) -> int:
     :param process: the process's directory in ``/proc``, which lists its cgroups and their mount points.
     """
     limits = [_cpu_limit(group) for group in cgroups("cpu", process)]
-    return max(1, int(min([len(os.sched_getaffinity(0)), *limits])))
+    return max(1, int(min([len(os.sched_getaffinity(0)), _listed_cores(process), *limits])))
+
+
+def _listed_cores(process: Path) -> float:
+    """Return the cores in ``/proc/cpuinfo``. With lxcfs, it can reflect the quota of an invisible cgroup."""
+    with suppress(OSError):
+        lines = (process.parent / "cpuinfo").read_bytes().splitlines()
+        return sum(line.startswith(b"processor") for line in lines) or math.inf
+    return math.inf
 
 
 def _cpu_limit(group: Path) -> float:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 from callfs.runtime.cgroups import PROC_SELF, cgroups
 
 _LIMIT_FILES = ("memory.max", "memory.high", "memory.limit_in_bytes")
+_MEM_TOTAL = re.compile(rb"^MemTotal:\s+([1-9]\d*) kB$", re.MULTILINE)
 
 
 def usable_memory(process: Path = PROC_SELF) -> int:
@@ -18,16 +20,21 @@ def usable_memory(process: Path = PROC_SELF) -> int:
 
     :param process: see :func:`callfs.runtime.cgroups.cgroups`.
     """
-    return min([_machine_bytes() * 3 // 4, *_limits(process)])
+    return min([_machine_bytes(process) * 3 // 4, *_limits(process)])
 
 
 def memory_limit(process: Path = PROC_SELF) -> int:
     """Return the memory that this process cannot exceed: the machine's, or the lowest limit of its cgroups."""
-    return min([_machine_bytes(), *_limits(process)])
+    return min([_machine_bytes(process), *_limits(process)])
 
 
-def _machine_bytes() -> int:
-    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+def _machine_bytes(process: Path) -> int:
+    physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    # Proxmox limits a cgroup that its container cannot see. Only this file, which lxcfs replaces, has that limit.
+    with suppress(OSError):
+        if total := _MEM_TOTAL.search((process.parent / "meminfo").read_bytes()):
+            return min(physical, int(total[1]) * 1024)
+    return physical
 
 
 def _limits(process: Path) -> Iterator[int]:
