@@ -117,6 +117,7 @@ class FairQueue:
     :param what: the resource in a refusal, such as "memory for transfers".
     :param ceiling: returns the use up to which a client that has a number of turns gets another. By default, all
         clients can use the whole capacity.
+    :param max_waiting: the number of one client's requests that may wait, instead of the usual limits.
     :ivar used: the capacity in use, without the overdraft.
     :ivar waiting: the number of waiting requests, including turns that want to grow.
     :ivar waiting_since: the time since which that number has not been zero, if it is not.
@@ -130,8 +131,10 @@ class FairQueue:
         what: str,
         capacity: int,
         ceiling: Callable[[Client, int], int] | None = None,
+        max_waiting: int | None = None,
     ) -> None:
         queues.all[name] = self
+        self._max_waiting = max_waiting
         self.capacity = capacity
         self.used = self.waiting = self.refusals = 0
         self.waiting_since: float | None = None
@@ -224,7 +227,7 @@ class FairQueue:
     # Waiting.
 
     def _enqueue(self, lane: _Lane, cost: int, requester: Requester | None) -> Deferred[Turn]:
-        limit = MAX_WAITING_PER_VISITOR if lane[0].kind == "visitor" else MAX_WAITING
+        limit = self._max_waiting or (MAX_WAITING_PER_VISITOR if lane[0].kind == "visitor" else MAX_WAITING)
         if len(self._new.get(lane, ())) >= limit:
             self.refusals += 1
             reason = f"{limit} of your requests are already waiting for {self._what}"

@@ -12,6 +12,7 @@ A close therefore drops a request only if that has waited for over :data:`PATIEN
 from __future__ import annotations
 
 import math
+from collections.abc import Awaitable
 from contextvars import ContextVar
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
@@ -187,6 +188,25 @@ def current() -> Requester | None:
 def detach() -> None:
     """Forget the requester in this coroutine. A background job calls this, because a request may start it."""
     _current.set(None)
+
+
+async def outliving(work: Awaitable[T]) -> T:
+    """
+    Await work that continues after its response has begun or its connection is lost, and that the client waits for.
+
+    Its waits still end with the client, and can be refused. Run this as a task of its own, from the request.
+    """
+    requester = current()
+    if requester is None or requester.caller is None:
+        return await work
+    own = Requester(requester.clock, requester.caller)
+    own.has_waited, own._waited_seconds = requester.has_waited, requester._waited_seconds
+    own.enter()
+    try:
+        return await work
+    finally:
+        own.is_answered = True
+        own.end()
 
 
 def current_client(principal: Principal) -> Client:
