@@ -18,7 +18,7 @@ from callfs.metadata.quotas import Shortfall
 from callfs.model import MAX_LINK_SECONDS, Link
 from callfs.paths import depth
 from callfs.runtime import requesters
-from callfs.runtime.deferreds import is_settled, release_if_cancelled
+from callfs.runtime.deferreds import is_settled
 from callfs.runtime.failure_log import log_failed
 from callfs.storage.context import MICROSECONDS, StorageContext
 
@@ -116,9 +116,9 @@ class _Locks(AbstractAsyncContextManager[None]):
         context = self._context
         acquiring = context.locks.acquire(self._paths, context.settings.file_op_timeout_seconds)
         if self._requester is None or is_settled(acquiring):
-            self._leases = await release_if_cancelled(acquiring, self._release)
+            self._leases = await acquiring
             return
-        self._leases = await self._requester.wait(release_if_cancelled(acquiring, self._release))
+        self._leases = await self._requester.wait(acquiring)
         if self._requester.is_abandoned:
             self._release(self._leases)
             raise requesters.ClientLeft

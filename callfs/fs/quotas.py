@@ -27,6 +27,8 @@ from callfs.metadata.decisions.history.unfinished import KeepUnfinished
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS, check_demands, part_demands, write_demands
 from callfs.metadata.quotas import NO_QUOTA, NOTHING, USER_PREFIX, Totals, Usage, own_quota, user_account
 from callfs.model import Inode, Principal, Quota
+from callfs.runtime import requesters
+from callfs.runtime.requesters import Requester
 from callfs.runtime.unadmitted import AdmissionRequired, may_reclaim
 
 R = TypeVar("R")
@@ -55,12 +57,15 @@ async def apply_with_usage(
     command: Command[R],
     attempt: Callable[[Any], Awaitable[Any]] | None = None,
     guard: Guard | None = None,
+    requester: Requester | None = None,
 ) -> R:
     """
     Apply a command, and repeat it with the current totals if it turns out to affect a quota.
 
     :param attempt: a function to call instead of applying the command.
+    :param requester: see :func:`callfs.fs.context.locked`.
     """
+    requester = requester or requesters.current()  # the request can end before the totals have been read
     attempt, accounts = attempt or context.metadata.apply, _expected_accounts(context, command)
     if guard is not None:
         attempt, accounts = partial(_guarded, guard, attempt), {*accounts, *guard.accounts}
@@ -68,7 +73,7 @@ async def apply_with_usage(
         try:
             if not accounts:
                 return cast(R, await attempt(command))
-            return cast(R, await _attempt_in_turn(context, cast(_Limited, command), accounts, attempt))
+            return cast(R, await _attempt_in_turn(context, cast(_Limited, command), accounts, attempt, requester))
         except QuotaExceeded:
             if not await _make_room(context, command):
                 raise
@@ -107,7 +112,11 @@ async def _guarded(guard: Guard, attempt: Callable[[Any], Awaitable[Any]], comma
 
 
 async def _attempt_in_turn(
-    context: FileContext, command: _Limited, accounts: Collection[str], attempt: Callable[[Any], Awaitable[Any]]
+    context: FileContext,
+    command: _Limited,
+    accounts: Collection[str],
+    attempt: Callable[[Any], Awaitable[Any]],
+    requester: Requester | None,
 ) -> Any:
     """Attempt a command with the totals. Near a limit, wait for the other commands, so that their growth counts."""
     if isinstance(command, CreateFile | PutFile):
@@ -123,7 +132,7 @@ async def _attempt_in_turn(
     reading = await read()
     if not (tight := await _tight_accounts(context, command, reading)):
         return await attempt(await _with_usage(context, command, reading))
-    async with locked(context, *(QUOTA_PREFIX + account for account in tight)):
+    async with locked(context, *(QUOTA_PREFIX + account for account in tight), requester=requester):
         return await attempt(await _with_usage(context, command, await read()))
 
 

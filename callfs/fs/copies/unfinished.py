@@ -14,6 +14,7 @@ from callfs.fs import namespace
 from callfs.fs.context import FileContext
 from callfs.metadata.commands import AttributeChanges, NoteCopy
 from callfs.model import Preconditions, Principal
+from callfs.runtime import requesters
 from callfs.runtime.deferreds import returns_deferred, uninterrupted
 from callfs.storage.context import microseconds
 
@@ -98,6 +99,7 @@ class UnfinishedCopies:
             await namespace.set_attributes(context, principal, directory.path, private, preconditions)
 
         async def remove() -> None:
+            requesters.detach()  # the client may have left
             renewal.stop()
             await ended
             # If the removal fails, the lease stays recorded and the janitor cleans up later.

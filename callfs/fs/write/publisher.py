@@ -93,6 +93,7 @@ class Publisher:
     :ivar may_be_plaintext: whether it is known that nothing demands encryption.
     :ivar access: the access of the writer, once :meth:`admit` has looked it up.
     :ivar has_command: whether a command may have been submitted.
+    :ivar requester: the request that must not have been abandoned when the content is published, if any.
     :cvar needs_sha256: false if a CRC digest suffices for the content; see :mod:`callfs.crc_digests`.
     """
 
@@ -110,7 +111,7 @@ class Publisher:
         self.spec = spec
         self.size = spec.size
         self.recheck = recheck
-        self._requester = requesters.current()  # the commit is shielded, and can outlive the request
+        self.requester = requesters.current()  # the commit is shielded, and can outlive the request
         # Without a key file, nothing is encrypted and no bucket demands it.
         self.may_be_plaintext = context.keys.path is None and not spec.must_encrypt
 
@@ -213,7 +214,7 @@ class Publisher:
             await self.check_encryption(content.blob)
         if not needs_lock:
             return await self.apply(content)
-        async with locked(self.context, self.path, requester=self._requester):
+        async with locked(self.context, self.path, requester=self.requester):
             return await self.apply(content)
 
     def apply(self, content: StoredContent) -> Awaitable[Written]:
@@ -222,8 +223,8 @@ class Publisher:
         if content.headers is not None:
             headers = (headers or {}) | content.headers
         context.failpoint("write.before_command")
-        if self._requester is not None:
-            self._requester.check_present()
+        if self.requester is not None:
+            self.requester.check_present()
         ids, self.has_command = context.new_ids(self.path), True
         command = self.command(
             at=context.now(),
@@ -244,7 +245,7 @@ class Publisher:
             readers=spec.readers,
             save_began=spec.save_began,
         )
-        applying = apply_with_usage(context, command, guard=self.guard(blob.size))
+        applying = apply_with_usage(context, command, guard=self.guard(blob.size), requester=self.requester)
         return apply_publishing(context, self.path, (blob,), applying)
 
     def guard(self, _size: int, /) -> Guard | None:
