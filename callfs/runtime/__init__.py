@@ -20,6 +20,7 @@ Low-level building blocks that the rest of CallFS runs on.
 ``fair_queue.py``         Lets clients take turns for a limited resource
 ``transfer_memory.py``    Divides a process's memory for transfers among them
 ``downloads.py``          Suspends the downloads whose clients have stopped reading
+``copy_progress.py``      Counts the bytes that the kernel copies as a turn's progress
 ``receive_window.py``     Sizes a flow-control window within that memory
 ``http/``                 The HTTP client
 ``periodic_job.py``       Background jobs, with a watchdog for overdue runs

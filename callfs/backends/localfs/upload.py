@@ -16,6 +16,7 @@ from callfs.backends.localfs.disk import Reservation, ReservationRefused
 from callfs.backends.localfs.kernel_copy import copy_step
 from callfs.backends.localfs.staged_file import StagedFile
 from callfs.backends.sidecars import Checksums
+from callfs.runtime import copy_progress
 from callfs.runtime.deferreds import Signal, returns_deferred, shielded
 from callfs.runtime.hash_queue import HashQueue
 from callfs.runtime.threads import ThreadRunner
@@ -92,6 +93,7 @@ class LocalStagedBlob:
             count = await shielded(step)
             self._check_usable()
             copied += count
+            copy_progress.report(count)
             self._can_copy = count > 0
         if sha256 is None or not copied:
             return copied

@@ -28,6 +28,7 @@ from callfs.metadata.commands import WriteRecords
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored, key_range, prefix_range
 from callfs.model import Level, Principal
 from callfs.permissions import is_in_scope
+from callfs.runtime import requesters
 from callfs.runtime.deferreds import Mutex, TaskGroup, returns_deferred
 from callfs.storage.context import microseconds
 
@@ -106,7 +107,7 @@ class BackgroundCopies:
             pass  # another start has succeeded, which can happen only MAX_RUNNING times at once
         run = _Run(context, user, copy)
         selection = Selection(context, principal, target.id, settings, progress, run.save, report)
-        work = self._tasks.run(selection.copy(entries))
+        work = self._tasks.run(_copy_detached(selection, entries))
         # Canceling only the wait makes the background tasks log an unexpected error.
         context.background.run(run.follow(work)).addErrback(Failure.trap, CancelledError).cancel()
         return copy
@@ -161,6 +162,11 @@ class BackgroundCopies:
         copy = record.value
         is_silent = copy.saved_at + microseconds(SILENCE_SECONDS) < self._context.now()
         return replace(copy, state="interrupted") if copy.state == "running" and is_silent else copy
+
+
+async def _copy_detached(selection: Selection, entries: Sequence[Selected]) -> None:
+    requesters.detach()
+    await selection.copy(entries)
 
 
 def _may_remove(principal: Principal, copy: BackgroundCopy) -> bool:

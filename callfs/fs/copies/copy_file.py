@@ -18,6 +18,7 @@ from callfs.fs.types import OpenFile
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import Source, WriteSpec, digests_of_copy
+from callfs.fs.write.waiting import repeat_after_wait
 from callfs.ids import key_number
 from callfs.metadata.commands import Written
 from callfs.metadata.storage.layout import location_of
@@ -125,10 +126,14 @@ async def _copy(
         publisher = Publisher(context, principal, path, await spec_for(inode))
         if (written := await copy_natively(publisher, inode)) is not None:
             return written
-    opened = await open_file(context, principal, source)
-    with closing(opened.reader):
-        write = Write(Publisher(context, principal, path, await spec_for(opened.inode)))
-        return await copy_content(write, opened, opened.inode.size)
+
+    async def stream() -> Written:
+        opened = await open_file(context, principal, source)
+        with closing(opened.reader):
+            write = Write(Publisher(context, principal, path, await spec_for(opened.inode)))
+            return await copy_content(write, opened, opened.inode.size)
+
+    return await repeat_after_wait(stream)
 
 
 async def copy_content(write: Write, opened: OpenFile, max_size: int) -> Written:

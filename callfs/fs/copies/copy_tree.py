@@ -29,6 +29,8 @@ from callfs.errors import (
     PermissionDenied,
     PreconditionFailed,
     ResourceLocked,
+    ServerBusy,
+    ServiceUnavailable,
 )
 from callfs.fs import namespace
 from callfs.fs.access import check_may_change_new
@@ -185,7 +187,10 @@ class TreeCopier:
             if is_directory:
                 await self._copy_contents()
         except CallFSError as error:
-            error.message += f"; the copy at {self._destination} is incomplete"
+            consequence = f"; the copy at {self._destination} is incomplete"
+            if isinstance(error, ServerBusy):  # it promises that nothing has changed, so clients repeat the request
+                raise ServiceUnavailable("the server was too busy to continue" + consequence) from None
+            error.message += consequence
             raise
         finally:
             self._report_private()

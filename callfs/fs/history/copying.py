@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import closing
+from functools import partial
 
 import msgspec
 from msgspec.structs import replace
@@ -20,12 +21,14 @@ from callfs.fs.types import MoveRequest
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import WriteSpec
+from callfs.fs.write.waiting import repeat_after_wait
 from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.commands import Restored, Written
 from callfs.metadata.decisions.history.protection import check_stays_inside
 from callfs.metadata.history.policy import SECOND
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import NO_PRECONDITIONS, Inode, Principal
+from callfs.runtime.requesters import outliving
 from callfs.sharing import Intent, is_private
 
 _PAGE_SIZE = 500
@@ -58,6 +61,9 @@ class RetainedEntry(msgspec.Struct, frozen=True):
         return Intent.PRIVATE if is_private(self._mode(self.inode)) else Intent.KEEP
 
     async def write(self, principal: Principal, path: str, spec: WriteSpec, is_covered: bool) -> Written:
+        return await repeat_after_wait(partial(self._write, principal, path, spec))
+
+    async def _write(self, principal: Principal, path: str, spec: WriteSpec) -> Written:
         opened = await open_with_retry(self.context, self._find)
         with closing(opened.reader):
             inode = opened.inode
@@ -121,7 +127,7 @@ async def _copy(source: RetainedEntry, principal: Principal, destination: str, o
     elif versioning_of(live) is None:
         keep = max(1, (retained.expires_at - retained.at) // SECOND)
         publication = MoveRequest(source=source.path, destination=destination, overwrite=True, min_keep=keep)
-        top = await context.background.run(copier.staged(publication))
+        top = await context.background.run(outliving(copier.staged(publication)))
     else:  # nothing can be moved there, and a write would keep the file's readers and links
         raise FileAlreadyExists(
             f"a copy from the history cannot replace {destination} in a versioned bucket; delete it first",

@@ -33,6 +33,7 @@ from callfs.metadata.history.lineage import lineage_of
 from callfs.metadata.system_attributes import ARRIVED, EDITS, IMPLICIT, LINEAGE
 from callfs.model import DIRECTORY_MODE, NO_PRECONDITIONS, Inode, Level, Principal
 from callfs.permissions import Access
+from callfs.runtime import requesters
 from callfs.runtime.in_flight import in_order, map_in_order
 
 _PAGE_SIZE = 500
@@ -89,6 +90,7 @@ class Restoring:
         await self._plan_merge(item, stand_in, moves, emptied)
         temporary = paths.join(paths.parent(item.path), f"restoring-{item.version}")
         restored = await self._apply(item, temporary, overwrite=False)
+        requesters.detach()  # the directory must not keep its temporary name because its client has left
         try:
             await map_in_order(moves, lambda path: self._move(path, temporary + path[len(item.path) :]))
             for path in emptied:

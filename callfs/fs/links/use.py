@@ -147,6 +147,11 @@ class LinkUse:
         settling = self._lock.run(self._settle, completed, self._progress())
         self._context.background.shield(settling).addErrback(_log_settle_failure)
 
+    async def give_back(self) -> None:
+        """End a transfer that has not begun, and wait until its use can be claimed again."""
+        self.end(completed=False)
+        await self._lock.run(lambda: None)
+
     def abandon(self) -> None:
         """End the transfer, and leave its claim to expire or to be settled by a later request."""
         self._ended = True

@@ -43,6 +43,7 @@ from callfs.metadata.buckets.multipart import (
     state_of,
 )
 from callfs.model import Inode, Principal
+from callfs.runtime import requesters
 from callfs.runtime.deferreds import returns_deferred, uninterrupted
 from callfs.storage.content.joining import MIN_JOINED_BYTES
 from callfs.storage.placement.rules import S3_BACKEND
@@ -230,12 +231,14 @@ class Append:
         part = _AppendedPart(self._context, self._principal, self._part_path(number), spec)
         part.upload, part.max_total, part.expiry_seconds = self._upload, self._length, self._expiry_seconds
         part.offset, part.expected_size = self._offset, max(self._offset, min(end, self._declared_end)) - start
+        part.requester = None  # the received bytes are kept even if their client leaves
         async with aclosing(self._content(tail, end)) as content:
             # Only the first part waits for memory, because a refusal promises that nothing was stored.
             await Write(part).store(Source(content, self._length, may_wait=not self._body.taken_bytes))
 
     async def _content(self, tail: Inode | None, end: int) -> AsyncGenerator[bytes, None]:
         """Yield the tail, and then the body until the upload's offset has reached ``end``."""
+        requesters.detach()  # the request has been admitted, and no later wait may drop its bytes
         if tail is not None:
             try:
                 async with aclosing(read_parts(self._context, [tail])) as stored:

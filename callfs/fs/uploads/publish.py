@@ -94,7 +94,9 @@ async def publish_staged(
         return written
     if (sha256 := await content.sha256()) is not None:
         spec = replace(spec, digests=(*spec.digests, ExpectedDigest("sha256", sha256)))
-    return await Write(Publisher(context, principal, path, spec)).store(Source(iter_chunks(content), content.size))
+    publisher = Publisher(context, principal, path, spec)
+    publisher.yields_to_newer = True
+    return await Write(publisher).store(Source(iter_chunks(content), content.size))
 
 
 async def to_local_blob(context: FileContext, content: IPartialUpload) -> str:

@@ -64,6 +64,7 @@ from callfs.metadata.history.items import UPLOADS, retained_of
 from callfs.metadata.quotas import Totals, quotas_along
 from callfs.model import ROOT_INODE_ID, BlobRef, Inode, LocalPlacement, Principal
 from callfs.runtime.deferreds import Mutex
+from callfs.runtime.requesters import outliving
 from callfs.storage.content.copy_blob import iter_chunks
 from callfs.storage.discard import discard
 
@@ -187,7 +188,7 @@ class SharedUploads:
 
         :param parts: shared uploads, or blobs on the disks of nodes.
         """
-        return await self._context.background.run(self._concatenate(principal, plan, parts))
+        return await self._context.background.run(outliving(self._concatenate(principal, plan, parts)))
 
     def stop_appending(self) -> None:
         """End the running requests, so that their bytes are stored before this process exits."""
@@ -330,6 +331,7 @@ class SharedUploads:
         plan = _plan_of(upload.state)
         completion = _Completion(self._context, principal, plan.path, replace(plan, size=plan.length))
         completion.upload, completion.charged = upload, upload.state.parts
+        completion.yields_to_newer = True
         return completion
 
     # Concatenation.

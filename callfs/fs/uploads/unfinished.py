@@ -54,7 +54,7 @@ from callfs.metadata.buckets.multipart import RESULT_RETENTION_SECONDS, offset_m
 from callfs.model import LocalPlacement, Principal
 from callfs.runtime.deferreds import Signal, returns_deferred
 from callfs.runtime.periodic_job import PeriodicJob
-from callfs.runtime.requesters import current_client
+from callfs.runtime.requesters import current_client, outliving
 from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.storage.content.copy_blob import iter_chunks
 from callfs.storage.context import microseconds
@@ -403,9 +403,8 @@ class UnfinishedUploads:
         :raises callfs.errors.PeerUnavailable: a part is temporarily unreadable. All parts are kept.
         :raises callfs.errors.CallFSError: the file was rejected for another reason.
         """
-        return await self.context.background.shield(self._concatenate(principal, plan, parts))
+        return await self.context.background.run(outliving(self._concatenate(principal, plan, parts)))
 
-    @returns_deferred
     async def _concatenate(self, principal: Principal, plan: UploadPlan, parts: Sequence[Part]) -> Progress:
         progress = await self.create(principal, plan)
         if plan.length:

@@ -47,6 +47,7 @@ from callfs.fs.context import FileContext
 from callfs.fs.types import OpenFile
 from callfs.fs.write.publisher import Admission, Publisher, StoredContent
 from callfs.fs.write.spec import CHECKSUMS_HEADER, MAX_COLLECTED_BYTES, ExpectedDigest, Source
+from callfs.fs.write.waiting import reserve
 from callfs.ids import key_number
 from callfs.metadata.commands import Written
 from callfs.metadata.features import stores_crcs
@@ -62,6 +63,7 @@ from callfs.model import (
     LocalPlacement,
     Preconditions,
 )
+from callfs.runtime import copy_progress
 from callfs.runtime.fair_queue import Turn
 from callfs.runtime.requesters import current_client
 from callfs.runtime.transfer_memory import SMALL_BYTES
@@ -108,6 +110,8 @@ class Write:
     _source = Source(iter_chunks(ContentReader(b"")), sys.maxsize)  # not bytes, whose length would be the size
     _rewrites = 0
     _writer: CopyWriter | ShardWriter | None = None
+    _turn: Turn | None = None
+    _is_unread = True
     _streamed_bytes = 0
     _content_crc = 0
     """The CRC-32 of the content, if that is a single chunk."""
@@ -230,7 +234,7 @@ class Write:
 
     async def _collect(self, chunks: AsyncIterator[bytes], max_bytes: int) -> bytes:
         """Return the whole body, or a prefix of it that is longer than ``max_bytes``."""
-        collected = io.BytesIO()
+        collected, self._is_unread = io.BytesIO(), False
         self.context.metrics.upload_started()
         try:
             async for chunk in chunks:
@@ -323,19 +327,22 @@ class Write:
         context, size = self.context, self._publisher.size
         may_wait = self._source.may_wait and not self._rewrites and (size is None or size > SMALL_BYTES)
         client = current_client(self._publisher.principal)
-        with await context.memory.reserve(client, "upload", writer.memory_bytes, may_wait) as turn:
+        with await reserve(context.memory, client, writer.memory_bytes, may_wait, self._is_unread) as turn:
+            if turn.has_waited:
+                await self._publisher.check_after_wait()
             await self._fill(writer, turn)
         return await context.background.run(self._commit(writer, goal, self._streamed_bytes))
 
     async def _fill(self, writer: CopyWriter | ShardWriter, turn: Turn) -> None:
         context = self.context
         self._writer, self._streamed_bytes, self._content_crc = writer, 0, 0
+        self._turn, self._is_unread = turn, False
         context.metrics.upload_started()
         try:
             await writer.stage(self._publisher.size, self._start_hashing(), self._nonce)
             async for chunk in self._source.chunks():
                 self._streamed_bytes += len(chunk)
-                turn.moved_bytes = self._streamed_bytes
+                turn.moved_bytes += len(chunk)
                 self._publisher.check_limit(self._streamed_bytes)
                 if self._streamed_bytes <= CHUNK_BYTES:
                     self._content_crc = crc32(chunk, self._content_crc)
@@ -357,6 +364,7 @@ class Write:
         await prepare_read(reader, 0, size)
         if isinstance(self._writer, CopyWriter):
             digest = require_blob(opened.inode).known_sha256()
+            copy_progress.report_to(self._turn)
             copied = await self._writer.copy_from(reader, digest if is_whole else None)
             self._streamed_bytes += copied
         async for chunk in iter_chunks(reader, ByteRange(copied, size)):

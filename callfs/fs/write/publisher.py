@@ -19,6 +19,7 @@ from callfs.errors import (
     BadRequest,
     CallFSError,
     PayloadTooLarge,
+    ResourceLocked,
 )
 from callfs.fs.admission import check_early
 from callfs.fs.context import FileContext, locked
@@ -94,13 +95,17 @@ class Publisher:
     :ivar access: the access of the writer, once :meth:`admit` has looked it up.
     :ivar has_command: whether a command may have been submitted.
     :ivar requester: the request that must not have been abandoned when the content is published, if any.
+    :ivar yields_to_newer: whether the write can outlast its request, and so must not replace what has been written
+        while it waited for memory.
     :cvar needs_sha256: false if a CRC digest suffices for the content; see :mod:`callfs.crc_digests`.
     """
 
     max_size = sys.maxsize
     has_command = False
     needs_sha256 = True
+    yields_to_newer = False
     access: Access
+    _admitted_etag: str | None = None
 
     def __init__(
         self, context: FileContext, principal: Principal, path: str, spec: WriteSpec, recheck: Recheck | None = None
@@ -134,6 +139,7 @@ class Publisher:
         chain, existing = lookup.access.whole_chain, lookup.inode
         quota_bytes = await self.check_quotas(chain, existing, self.size or 0)
         self._confine(chain)
+        self._admitted_etag = None if existing is None else existing.etag
         return Admission(chain, existing, quota_bytes)
 
     def check_options(self) -> None:
@@ -198,6 +204,16 @@ class Publisher:
         if self.recheck is not None:
             await self.recheck()
         self.principal = await self.context.users.current(self.principal)
+
+    async def check_after_wait(self) -> None:
+        """Refuse a write with :attr:`yields_to_newer` if its path has changed since it was admitted."""
+        if not self.yields_to_newer:
+            return
+        current = await self.context.metadata.get(self.path)
+        if (current and current.etag) != self._admitted_etag:
+            raise ResourceLocked(
+                "the file was changed while its upload was waiting for memory; retry to replace it"
+            )
 
     def publish(self, content: StoredContent, needs_lock: bool, /) -> Awaitable[Written]:
         """

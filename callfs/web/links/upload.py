@@ -25,6 +25,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.fs.links.single_write import SingleWrite
 from callfs.fs.types import FoundLink
 from callfs.fs.write.spec import Source, WriteSpec
+from callfs.fs.write.waiting import MustWait, repeat_after_wait
 from callfs.model import LinkKind
 from callfs.telemetry.metrics import Metrics
 from callfs.web import write_options
@@ -128,6 +129,11 @@ class LinkUploadResource:
 
         :param single: makes the write, if the request can be repeated.
         """
+        return await repeat_after_wait(partial(self._publish, request, found, source, single))
+
+    async def _publish(
+        self, request: Request, found: FoundLink, source: Source, single: SingleWrite | None
+    ) -> LinkUpload:
         spec, path = self.target_of(request, found)
         recheck = partial(self._links.check_creator, found)
         session = self._filesystem.session(found.creator, recheck)
@@ -149,6 +155,10 @@ class LinkUploadResource:
                 else:
                     inode = (await session.write(path, spec, source)).inode
             stored = True
+        except MustWait:
+            if use is not None:
+                await use.give_back()
+            raise
         except OutcomeUnknown:
             if single is not None and use is not None:
                 use.abandon()  # the retry counts the use if it finds the file

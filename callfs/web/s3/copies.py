@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from callfs.errors import ChecksumMismatch, PeerUnavailable, PreconditionFailed
 from callfs.fs.types import OpenFile
 from callfs.fs.write.spec import Source, WriteSpec, digests_of_copy
+from callfs.fs.write.waiting import repeat_after_wait
 from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.buckets.settings import has_default_encryption
@@ -125,11 +126,8 @@ async def _copy(request: S3Request, path: str) -> Response:
     elif (copied := await _copy_natively(request, path, name, source, new, algorithm)) is not None:
         inode = copied
     else:
-        _, opened = await open_source(request)
-        with closing(opened.reader):
-            source = opened.inode  # it may have been replaced
-            new = _attributes_of_copy(request, source, given)
-            inode = await _copy_content(request, path, name, opened, new, algorithm)
+        # The source may have been replaced.
+        source, inode = await repeat_after_wait(lambda: _open_and_copy(request, path, given, algorithm))
     checksum, expiration = checksums.checksum_of(inode), await lifecycle.expiration_headers(request, inode)
     return xml_response(
         "CopyObjectResult",
@@ -216,6 +214,16 @@ async def _copy_natively(
     spec, digests = await _plan_copy(request, path, name, source, new, algorithm)
     written = await request.session.copy_natively(source, path, spec, digests)
     return None if written is None else written.inode
+
+
+async def _open_and_copy(
+    request: S3Request, path: str, given: ObjectAttributes, algorithm: str | None
+) -> tuple[Inode, Inode]:
+    """Stream the source's current content, and return the source and its copy."""
+    name, opened = await open_source(request)
+    with closing(opened.reader):
+        new = _attributes_of_copy(request, opened.inode, given)
+        return opened.inode, await _copy_content(request, path, name, opened, new, algorithm)
 
 
 async def _copy_content(

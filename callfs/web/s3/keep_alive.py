@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 from callfs.errors import CallFSError
 from callfs.metadata.buckets.versioning import is_versioned
 from callfs.runtime.deferreds import Signal
+from callfs.runtime.requesters import outliving
 from callfs.web.errors import internal_error
 from callfs.web.messages import Response
 from callfs.web.s3 import xml
@@ -82,7 +83,9 @@ async def respond_when_done(
         yield response.body.removeprefix(xml.DECLARATION.encode())
 
     buckets = request.fs.buckets
-    running = (buckets.in_background if outlives_client else Deferred.fromCoroutine)(work).addBoth(finish)
+    running = (buckets.in_background if outlives_client else Deferred.fromCoroutine)(outliving(work)).addBoth(
+        finish
+    )
     try:
         if not await wait() and is_versioned(await buckets.find(request.principal, request.bucket_path)):
             await wait(_VERSIONED_SECONDS - INTERVAL_SECONDS)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from callfs.errors import CallFSError
 from callfs.fs.buckets.parts import MultipartUpload
 from callfs.fs.write.spec import Source, WriteSpec
+from callfs.fs.write.waiting import repeat_after_wait
 from callfs.metadata.buckets.multipart import MAX_PARTS, UploadState, no_such_upload, part_number
 from callfs.metadata.buckets.objects import etag_of
 from callfs.model import IN_BUCKET, ByteRange, Inode
@@ -116,7 +117,7 @@ async def upload_part_copy(request: S3Request) -> Response:
     """Store an object, or a range of it, as a part."""
     write_options.S3_WITHOUT_BODY.parse({**request.headers, "content-range": ""})
     number, upload = _part_number(request), await _resume(request)
-    return await respond_when_done(request, _copy_part(request, upload, number))
+    return await respond_when_done(request, repeat_after_wait(lambda: _copy_part(request, upload, number)))
 
 
 async def _copy_part(request: S3Request, upload: MultipartUpload, number: int) -> Response:

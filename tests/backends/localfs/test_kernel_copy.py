@@ -13,10 +13,13 @@ from callfs.backends.localfs import kernel_copy
 from callfs.backends.localfs.system_calls import copy_file_range
 from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, parse_sidecar
 from callfs.errors import InsufficientStorage
+from callfs.runtime import copy_progress
+from callfs.runtime.requesters import Client
 from tests.backends.localfs.test_files import files
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, get, new_id, put
 from tests.support.damage import blob_path
+from tests.support.memory import transfer_memory
 
 DATA = content(3 * MIB + 17)
 SHA256 = hashlib.sha256(DATA).digest()
@@ -68,6 +71,11 @@ class TestKernelCopy(TestCase):
     async def test_an_intact_blob(self):
         assert await self.join() == [len(DATA)] * 2
         assert await self.copy() == len(DATA)
+
+    async def test_it_counts_as_the_progress_of_a_turn(self):
+        with await transfer_memory().reserve(Client("user", "alice"), "upload") as turn:
+            copy_progress.report_to(turn)
+            assert await self.copy() == turn.moved_bytes == len(DATA)
 
     async def test_a_damaged_chunk_is_not_copied(self):
         with self.source.open("r+b") as file:
