@@ -10,7 +10,7 @@ from twisted.logger import Logger
 from callfs.auth.passwords import Passwords, check_length
 from callfs.auth.rate_limit import RateLimiter
 from callfs.auth.root_password import RootPassword
-from callfs.errors import AuthenticationFailed, CodeRequired, PermissionDenied, RateLimited
+from callfs.errors import AuthenticationFailed, CodeRequired, PermissionDenied, RateLimited, ServerBusy
 from callfs.fs.accounts.keys import NewKey, SessionTerms
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import User
@@ -72,6 +72,9 @@ class Attempts:
             yield
         except CodeRequired:
             self._refund(address, name)  # the first step of a sign-in has succeeded
+            raise
+        except ServerBusy:
+            self._refund(address, name)  # the password has not been checked
             raise
         except (AuthenticationFailed, PermissionDenied) as error:
             self._metrics.auth_failure()

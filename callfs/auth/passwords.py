@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 import unicodedata
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
-
-from twisted.internet.defer import Deferred, DeferredSemaphore
+from typing import TYPE_CHECKING
 
 from callfs.account_rules import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH
-from callfs.errors import BadRequest, ServiceUnavailable
+from callfs.errors import BadRequest
 from callfs.runtime.deferreds import BackgroundTasks
+from callfs.runtime.fair_queue import FairQueue, Queues
+from callfs.runtime.queued_jobs import QueuedJobs
 from callfs.runtime.threads import JobRunner
 
 if TYPE_CHECKING:
     from argon2 import PasswordHasher
 
-T = TypeVar("T")
-
 MIN_LENGTH, MAX_LENGTH = MIN_PASSWORD_LENGTH, MAX_PASSWORD_LENGTH
-MAX_WAITING = 50
 
 
 def check_length(password: str) -> None:
@@ -32,13 +28,12 @@ class Passwords:
     """
     A hasher that works in threads, ``concurrency`` at a time.
 
-    The coroutines raise :class:`callfs.errors.ServiceUnavailable` if :data:`MAX_WAITING` others are waiting.
+    The coroutines raise :class:`callfs.errors.ServerBusy` if their client gets no turn.
     """
 
-    def __init__(self, jobs: JobRunner, background: BackgroundTasks, concurrency: int = 1) -> None:
-        self._jobs = jobs
-        self._background = background
-        self._slots = DeferredSemaphore(concurrency)
+    def __init__(self, queues: Queues, jobs: JobRunner, background: BackgroundTasks, concurrency: int) -> None:
+        queue = FairQueue(queues, "passwords", "capacity for checking passwords", concurrency)
+        self._jobs = QueuedJobs(queue, jobs, background)
 
     async def hash(self, password: str) -> str:
         """
@@ -47,17 +42,11 @@ class Passwords:
         :raises BadRequest: the password is too short or too long.
         """
         check_length(password)
-        return await self._run(_hash, password)
+        return await self._jobs.run(_hash, password)
 
     async def matches(self, password: str, stored: str | None) -> bool:
         """Return whether a password is correct. This takes equally long if there is no stored hash."""
-        return await self._run(_matches, password, stored)
-
-    def _run(self, job: Callable[..., T], *arguments: Any) -> Deferred[T]:
-        if len(self._slots.waiting) >= MAX_WAITING:
-            raise ServiceUnavailable("too many passwords are being checked; try again", 5.0)
-        # A thread cannot be canceled, so a client that disconnects must not free its slot.
-        return self._background.shield(self._slots.run(self._jobs.run, job, *arguments))
+        return await self._jobs.run(_matches, password, stored)
 
 
 def _hasher() -> PasswordHasher:

@@ -20,6 +20,7 @@ from callfs.paths import depth
 from callfs.runtime import requesters
 from callfs.runtime.deferreds import is_settled
 from callfs.runtime.failure_log import log_failed
+from callfs.runtime.fair_queue import Queues
 from callfs.storage.context import MICROSECONDS, StorageContext
 
 _log = Logger()
@@ -52,6 +53,7 @@ class FileContext(StorageContext):
     """
     The dependencies of every file operation.
 
+    :param queues: the queues in which this process's requests wait.
     :param users: the users on whose behalf links and unfinished uploads exist.
     :param on_garbage_queued: called when a command may have queued garbage for this node.
     :param has_inline_space: a function that returns whether the metadata store's disk has space for inline content.
@@ -60,6 +62,7 @@ class FileContext(StorageContext):
     """
 
     locks: ILockService
+    queues: Queues
     users: Users
     link_lifetime: LinkLifetime
     has_inline_space: Callable[[], bool]

@@ -18,6 +18,7 @@ Low-level building blocks that the rest of CallFS runs on.
 ``cgroups.py``            Finds the cgroups that limit this process
 ``requesters.py``         The client that code works for, and whether it has left
 ``fair_queue.py``         Lets clients take turns for a limited resource
+``queued_jobs.py``        Runs costly jobs in threads, in the turns of such a queue
 ``transfer_memory.py``    Divides a process's memory for transfers among them
 ``downloads.py``          Suspends the downloads whose clients have stopped reading
 ``copy_progress.py``      Counts the bytes that the kernel copies as a turn's progress

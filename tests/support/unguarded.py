@@ -25,6 +25,7 @@ from callfs.metadata.export.copy_store import export_metadata as _export_metadat
 from callfs.metadata.history.policy import MAX_KEEP
 from callfs.metadata.raft.state_machine import MetadataState
 from callfs.model import MAX_LINK_SECONDS
+from callfs.runtime.fair_queue import Queues
 from callfs.runtime.periodic_job import LeaseState
 from callfs.storage.alarms import Alarms
 from callfs.storage.context import QuotaSettings, StorageContext, disk_is_present, never_rewound
@@ -54,6 +55,7 @@ def file_context(**parts):
     guards = {
         "users": Users((), None, parts["now"]),
         "link_lifetime": LinkLifetime(MAX_LINK_SECONDS),
+        "queues": Queues(parts["clock"]),
         "has_inline_space": lambda: True,
     }
     return FileContext(**_storage_guards() | guards | parts)

@@ -50,7 +50,9 @@ class SignIn:
         self, config: Config, reactor: Any, filesystem: Filesystem, storage: StorageContext, root: RootPassword
     ) -> None:
         self._reactor = reactor
-        passwords = Passwords(storage.jobs, storage.background, node_budget(config).password_hashes)
+        passwords = Passwords(
+            filesystem.context.queues, storage.jobs, storage.background, node_budget(config).password_hashes
+        )
         self._attempts = Attempts(storage.metadata, filesystem, passwords, root, storage.metrics, time.monotonic)
         self._oidc = OidcResource(filesystem, Identities(filesystem), self._attempts)
         self._second_factors = filesystem.accounts.second_factors

@@ -122,6 +122,7 @@ def _build_context(
         jobs=runtime.disk_threads(),
         memory=storage.memory,
         locks=adapters.locks.service,
+        queues=runtime.queues,
         users=Users(
             configured_users(config),
             adapters.store,

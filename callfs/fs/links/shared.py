@@ -40,9 +40,11 @@ from callfs.model import (
     Principal,
 )
 from callfs.permissions import Access
-from callfs.runtime.deferreds import Mutex, returns_deferred
+from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.fair_queue import FairQueue
 from callfs.runtime.in_flight import map_in_order
 from callfs.runtime.ipc import Procedure
+from callfs.runtime.queued_jobs import QueuedJobs
 from callfs.storage.context import microseconds
 from callfs.storage.placement.rules import backend_type
 
@@ -88,8 +90,10 @@ class SharedLinks:
         self.lifetime = context.link_lifetime
         self.allowance = LinkAllowance(self._lasting_expiries, context.credential_time, in_main_process)
         # Hash one password at a time, so that the other threads stay free for disk I/O.
-        self._hashing = Mutex()
-        self._sorting = Mutex()
+        hashing = FairQueue(context.queues, "link_passwords", "capacity for checking passwords", 1)
+        self._hashing = QueuedJobs(hashing, context.jobs, context.background)
+        sorting = FairQueue(context.queues, "link_listings", "capacity for sorting listings", 1)
+        self._sorting = QueuedJobs(sorting, context.jobs, context.background)
 
     @property
     def counts_uses(self) -> bool:
@@ -132,7 +136,7 @@ class SharedLinks:
             require(context.metadata, Feature.FORMAT_3, "creating a link for more than a day or for unlimited uses")
         if password is not None:
             salt = passwords.new_salt(context.token_bytes)
-            password_hash = await self._hashing.run(context.jobs.run, passwords.hash_password, password, salt)
+            password_hash = await self._hashing.run(passwords.hash_password, password, salt)
             terms = msgspec.structs.replace(terms, password=password_hash)
         return await links.issue(context, self._tokens, self.allowance, principal, path, expiry_seconds, terms)
 
@@ -162,9 +166,7 @@ class SharedLinks:
     async def accepts_password(self, found: FoundLink, password: str) -> bool:
         """Return whether the password is correct, or the link has none."""
         password_hash = found.link.terms.password
-        return password_hash is None or await self._hashing.run(
-            self._context.jobs.run, passwords.verify_password, password, password_hash
-        )
+        return password_hash is None or await self._hashing.run(passwords.verify_password, password, password_hash)
 
     def unlock_token(self, found: FoundLink) -> str:
         """Return the token that a browser stores after it has submitted the password."""
@@ -224,8 +226,7 @@ class SharedLinks:
 
     async def sort_entries(self, sort: Callable[[list[Inode]], list[Inode]], entries: list[Inode]) -> list[Inode]:
         """Run ``sort`` in a thread, for one visitor at a time. It takes seconds for thousands of unusual names."""
-        ordered: list[Inode] = await self._sorting.run(self._context.jobs.run, sort, entries)
-        return ordered
+        return await self._sorting.run(sort, entries)
 
     async def has_entry(self, found: FoundLink, inode: Inode) -> bool:
         """See :func:`callfs.fs.links.browsing.has_entry`."""

@@ -20,6 +20,7 @@ from callfs.errors import (
     LinkUsed,
     PayloadTooLarge,
     PermissionDenied,
+    ServerBusy,
 )
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.types import FoundLink
@@ -121,7 +122,12 @@ class LinkGate:
         has_password = found.link.terms.password is not None
         if has_password:
             self._limits.check_guess(token, found.link.created_by)
-        if not await self._links.accepts_password(found, password):
+        try:
+            is_accepted = await self._links.accepts_password(found, password)
+        except ServerBusy:
+            self._limits.refund_guess(token)  # the password has not been checked
+            raise
+        if not is_accepted:
             if _is_browser(request):
                 return html_response(link_page.password_page(site_root(request), "Incorrect password."), 403)
             raise PermissionDenied("incorrect password for this link")
