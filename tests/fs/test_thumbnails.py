@@ -14,7 +14,7 @@ from twisted.internet.task import Clock, deferLater
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.interfaces import ContentReader
-from callfs.errors import ServiceUnavailable, UnsupportedMediaType
+from callfs.errors import ServerBusy, ServiceUnavailable, UnsupportedMediaType
 from callfs.fs.read import open_by_id
 from callfs.fs.thumbnails import decoder, generator
 from callfs.fs.thumbnails.cache import FILE_NAME, MAX_MEMORY_BYTES, Cache
@@ -23,6 +23,8 @@ from callfs.fs.thumbnails.types import Variant
 from callfs.fs.types import OpenFile
 from callfs.model import Principal
 from callfs.runtime.deferreds import shielded
+from callfs.runtime.fair_queue import Queues
+from callfs.runtime.requesters import Client
 from callfs.runtime.threads import SynchronousRunner, ThreadRunner
 from tests.support.engine import EngineCase, as_write
 from tests.support.images import photo, plain
@@ -39,9 +41,15 @@ class TestGenerator(EngineCase):
         self.decoder = decoder.Decoder(ThreadRunner(reactor, self.pool), reactor)
         cache = Cache(None, 1 << 20, lambda _: 0)
         self.queue_clock = Clock()
+        self.patch(generator, "MAX_QUEUED", 3)
         threads = SynchronousRunner(), ThreadPool(0, 1)
         queue = generator.Generator(
-            self.open_file, [self.decoder], cache, *threads, self.queue_clock, self.filesystem.context.disk_key
+            self.open_file,
+            [self.decoder],
+            cache,
+            *threads,
+            Queues(self.queue_clock),
+            self.filesystem.context.disk_key,
         )
         self.addCleanup(queue.stop)
         self.thumbnails = Thumbnails(queue, lambda _, handler: lambda request: shielded(handler(request)))
@@ -69,7 +77,9 @@ class TestGenerator(EngineCase):
         return (await self.filesystem.session(USER).write(path, *upload)).inode
 
     def request(self, inode, size=320, client="alice", sub=""):
-        return Deferred.fromCoroutine(self.thumbnails.get(order_for(inode, Variant(size), client, sub=sub)))
+        return Deferred.fromCoroutine(
+            self.thumbnails.get(order_for(inode, Variant(size), Client("user", client, sub)))
+        )
 
     def release(self):
         gate, self.gate = self.gate, None
@@ -80,7 +90,7 @@ class TestGenerator(EngineCase):
         running, shared, abandoned, large = [await self.image(f"/{name}") for name in "abcd"]
         self.gate = Deferred()
         leaving = [self.request(each) for each in (running, shared, abandoned)]
-        staying = [self.request(running), self.request(shared), self.request(shared), self.request(large, 1600)]
+        staying = [self.request(running), self.request(shared), self.request(large, 1600)]
         for request in leaving:
             request.cancel()
             self.failureResultOf(request, CancelledError)
@@ -90,29 +100,44 @@ class TestGenerator(EngineCase):
         assert self.opened == ["/a", "/d", "/b"]
 
     async def test_clients_are_served_in_turn(self):
-        self.patch(generator, "MAX_QUEUED_PER_SUB", 3)
         *many, one_more, other = [await self.image(f"/{name}") for name in "abcdez"]
         self.gate = Deferred()
         requests = [self.request(each, 1600, "visitor") for each in many]
-        self.failureResultOf(self.request(one_more, 1600, "visitor"), ServiceUnavailable)
+        self.failureResultOf(self.request(one_more, 1600, "visitor"), ServerBusy)
         requests.append(self.request(other))
         self.release()
         await gatherResults(requests)
-        assert self.opened == ["/a", "/b", "/z", "/c", "/d"]
+        assert self.opened == ["/a", "/z", "/b", "/c", "/d"]
 
-    async def test_the_users_of_an_application_share_its_turns_and_its_limit(self):
-        self.patch(generator, "MAX_QUEUED_PER_SUB", 3)
-        self.patch(generator, "MAX_QUEUED_PER_CLIENT", 4)
-        images = {name: await self.image(f"/{name}") for name in "abcdemyz"}
+    async def test_each_user_of_an_application_has_its_own_turns_and_limit(self):
+        images = {name: await self.image(f"/{name}") for name in "abcdemy"}
         self.gate = Deferred()
         requests = [self.request(images[name], client="app", sub="eve") for name in "abcd"]
-        self.failureResultOf(self.request(images["e"], client="app", sub="eve"), ServiceUnavailable)
-        requests.append(self.request(images["m"], client="app", sub="bob"))
-        self.failureResultOf(self.request(images["e"], client="app", sub="joe"), ServiceUnavailable)
-        requests += [self.request(images[name]) for name in "yz"]
+        self.failureResultOf(self.request(images["e"], client="app", sub="eve"), ServerBusy)
+        requests += [self.request(images["m"], client="app", sub="bob"), self.request(images["y"], client="app")]
         self.release()
         await gatherResults(requests)
-        assert self.opened == ["/a", "/b", "/y", "/m", "/z", "/c", "/d"]
+        assert self.opened == ["/a", "/m", "/y", "/b", "/c", "/d"]
+
+    async def test_a_shared_job_starts_in_the_first_turn_of_any_of_its_clients(self):
+        images = [await self.image(f"/{name}") for name in "abcd"]
+        self.gate = Deferred()
+        requests = [*map(self.request, images), self.request(images[-1], client="bob")]
+        self.release()
+        await gatherResults(requests)
+        assert self.opened == ["/a", "/d", "/b", "/c"]
+
+    async def test_one_clients_unavailable_content_does_not_exclude_others(self):
+        self.patch(generator, "_MAX_STARTED_PER_CLIENT", 2)
+        *remote, local = [await self.image(f"/{name}") for name in "abcz"]
+        gate = self.gate = Deferred()
+        *stalled, waiting = map(self.request, remote)
+        self.queue_clock.pump([0.5] * 42)
+        self.failureResultOf(waiting, ServerBusy)
+        self.gate = None
+        await self.request(local, client="bob")
+        gate.callback(None)
+        await gatherResults(stalled)
 
     async def test_unavailable_content_does_not_hold_up_the_queue(self):
         remote, local = await self.image("/remote"), await self.image("/local")
@@ -124,16 +149,6 @@ class TestGenerator(EngineCase):
         self.assertNoResult(stalled)
         gate.callback(None)
         await stalled
-
-    async def test_the_queue_is_bounded(self):
-        self.patch(generator, "MAX_QUEUED", 1)
-        inode, self.gate = await self.image("/a"), Deferred()
-        accepted = [self.request(inode, size) for size in (160, 320, 320)]
-        with pytest.raises(ServiceUnavailable, match="too many"):
-            await self.request(inode, 640)
-        self.release()
-        await gatherResults(accepted)
-        await self.request(inode, 640)
 
     async def test_content_that_replaced_the_checked_one_is_not_used(self):
         checked = await self.image("/a")

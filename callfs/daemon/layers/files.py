@@ -147,7 +147,9 @@ def _build_thumbnail_generator(runtime: Runtime, context: FileContext, cache: Ca
     pool = ResilientThreadPool(2 * budget.decoders + 1, "callfs-thumbnails")
     threads = ThreadRunner(reactor, pool)
     decoders = [Decoder(threads, reactor, budget.decoder_bytes) for _ in range(budget.decoders)]
-    return Generator(partial(read.open_by_id, context), decoders, cache, threads, pool, reactor, context.disk_key)
+    return Generator(
+        partial(read.open_by_id, context), decoders, cache, threads, pool, runtime.queues, context.disk_key
+    )
 
 
 async def _discard_outdated_thumbnails(cache: Cache, context: FileContext, jobs: ThreadRunner) -> None:

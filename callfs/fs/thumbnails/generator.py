@@ -5,46 +5,69 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, DeferredQueue
-from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.interfaces import prepare_read
 from callfs.encryption.keys import Key
-from callfs.errors import CallFSError, ContentLost
+from callfs.errors import CallFSError, ContentLost, ServerBusy
 from callfs.fs.thumbnails.cache import Cache
 from callfs.fs.thumbnails.decoder import Decoder
-from callfs.fs.thumbnails.types import NoThumbnail, Order, Result, Thumbnail, decode_result, encode
+from callfs.fs.thumbnails.types import LARGE, NoThumbnail, Order, Result, Thumbnail, decode_result, encode
 from callfs.fs.types import OpenFile
+from callfs.runtime import requesters
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.fair_queue import FairQueue, Queues, Turn
+from callfs.runtime.requesters import Client, Requester
 from callfs.runtime.threads import JobRunner
 
-MAX_QUEUED = 4000
-MAX_QUEUED_PER_CLIENT = 2000
-MAX_QUEUED_PER_SUB = 250
-"""The limit for one person. It also applies to all orders of a client that have no ``sub``."""
+MAX_QUEUED = 250
+"""The number of one client's requests that may wait for small thumbnails, and again for large ones."""
 FAILURE_SECONDS = 3600
 """How long a refused image is not tried again. The cause can be the decoder's environment instead of the image."""
 _STALLED_SECONDS = 0.2
 """The time after which a job that still waits for its content lets the next one start."""
-_MAX_STARTED = 64
+_JOB_COST = 64
+"""The cost of a job that needs a decoder. A stalled job costs 1, which also limits the number of those."""
+_MAX_STARTED_PER_CLIENT = 16
 
-T = TypeVar("T")
 _log = Logger()
 
 
 @dataclass
 class _Job:
-    """An order and the requests that wait for it. A job without waiters is dropped unless it has started."""
+    """
+    An order and the requests that wait for it. A job without waiters is dropped unless it has started.
+
+    :param waiters: the result of each request, and its wait for a turn. The first turn starts the job for all.
+    """
 
     order: Order
-    waiters: list[Deferred[bytes]] = field(default_factory=list)
+    waiters: dict[Deferred[bytes], Deferred[None] | None] = field(default_factory=dict)
+    turn: Turn | None = None
     task: Deferred[None] | None = None
-    is_stalled: bool = False
     has_decoder: bool = False
+
+
+@dataclass(frozen=True)
+class _Caller:
+    """A request as the generator sees it. The process that serves it cancels it when its client leaves."""
+
+    order: Order
+
+    def client(self) -> Client:
+        return self.order.client
+
+    def has_left(self) -> bool:
+        return False
+
+    def moved_bytes(self) -> int:
+        return 0
+
+    def round_trip_seconds(self) -> float:
+        return 0.0
 
 
 class Generator:
@@ -65,7 +88,7 @@ class Generator:
         cache: Cache,
         threads: JobRunner,
         pool: ThreadPool,
-        clock: IReactorTime,
+        queues: Queues,
         disk_key: Callable[[], Awaitable[Key | None]],
     ) -> None:
         self._disk_key = disk_key
@@ -77,12 +100,14 @@ class Generator:
             self._idle.put(decoder)
         self._cache = cache
         self._threads = threads
-        self._clock = clock
-        self._queued: dict[str, _Job] = {}
-        self._turns: dict[str, dict[str, dict[str, _Job]]] = {}
-        """The queued jobs by client, sub and key. The first client's first sub is next. No inner dict is empty."""
-        self._started: dict[str, _Job] = {}
-        self._is_dispatching = False
+        self._clock = queues.clock
+        capacity = (len(decoders) + 1) * _JOB_COST - 1
+
+        def ceiling(_client: Client, started: int) -> int:
+            return capacity if started < _MAX_STARTED_PER_CLIENT else 0
+
+        self._queue = FairQueue(queues, "thumbnails", "decoder for thumbnails", capacity, ceiling, MAX_QUEUED)
+        self._jobs: dict[str, _Job] = {}
 
     @returns_deferred
     async def get(self, order: Order) -> bytes:
@@ -94,15 +119,13 @@ class Generator:
             result = decode_result(cached)
             if isinstance(result, Thumbnail) or self._clock.seconds() < result.expires_seconds:
                 return cached
-        job = self._started.get(key) or self._queued.get(key)
-        if job is None:
-            if not self._has_room(order):
-                return encode(NoThumbnail("unavailable", "too many thumbnails are queued; retry later"))
-            job = self._queued[key] = _Job(order)
-            self._turns.setdefault(order.client, {}).setdefault(order.sub, {})[key] = job
+        job = self._jobs.setdefault(key, _Job(order))
         waiter: Deferred[bytes] = Deferred(lambda canceled: self._leave(job, canceled))
-        job.waiters.append(waiter)
-        self._dispatch()
+        job.waiters[waiter] = None
+        if job.turn is None:
+            queuing = self._start_in_turn(job, order, waiter)
+            if waiter in job.waiters:
+                job.waiters[waiter] = queuing
         return await waiter
 
     @returns_deferred
@@ -110,10 +133,10 @@ class Generator:
         """End the decoder processes and close the cache. Call this after the last request."""
         if not self._pool.started:
             return
-        self._queued.clear()
-        self._turns.clear()
+        for job in list(self._jobs.values()):
+            _leave_queue(job)
         # The jobs that have a decoder come last, so that they cannot pass it on to another.
-        for job in sorted(self._started.values(), key=lambda each: each.has_decoder):
+        for job in sorted(self._jobs.values(), key=lambda each: each.has_decoder):
             if job.task is not None:
                 job.task.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
         await DeferredList([decoder.stop() for decoder in self._decoders])
@@ -128,64 +151,53 @@ class Generator:
             return None
         return await self._threads.run(method, *args)
 
-    def _has_room(self, order: Order) -> bool:
-        subs = self._turns.get(order.client, {})
-        return (
-            len(self._queued) < MAX_QUEUED
-            and sum(map(len, subs.values())) < MAX_QUEUED_PER_CLIENT
-            and len(subs.get(order.sub, ())) < MAX_QUEUED_PER_SUB
-        )
+    @returns_deferred
+    async def _start_in_turn(self, job: _Job, order: Order, waiter: Deferred[bytes]) -> None:
+        """Queue for one of a job's requests, whose client need not be that of the job's first order."""
+        Requester(self._clock, _Caller(order)).enter()
+        # A picture in a viewer must not wait for the tiles of a grid.
+        lane = "large" if order.variant.size >= LARGE else "small"
+        try:
+            turn = await self._queue.acquire(order.client, _JOB_COST, lane)
+        except CancelledError:
+            return
+        except ServerBusy as refusal:
+            job.waiters[waiter] = None
+            self._leave(job, waiter)
+            waiter.callback(encode(NoThumbnail("busy", refusal.message)))
+            return
+        if job.turn is not None:  # another of its requests has just started it, and is leaving the queue
+            turn.release()
+            return
+        job.turn, job.waiters[waiter] = turn, None
+        _leave_queue(job)
+        job.task = self._run(job, turn)
 
     def _leave(self, job: _Job, waiter: Deferred[bytes]) -> None:
-        job.waiters.remove(waiter)
-        if not job.waiters and self._queued.get(job.order.key) is job:
-            self._dequeue(job.order)
-
-    def _dequeue(self, order: Order) -> None:
-        subs = self._turns[order.client]
-        del self._queued[order.key], subs[order.sub][order.key]
-        if not subs[order.sub]:
-            del subs[order.sub]
-        if not subs:
-            del self._turns[order.client]
-
-    def _dispatch(self) -> None:
-        """Start a job for each decoder that would otherwise be idle."""
-        if self._is_dispatching:
-            return  # a job has ended without waiting, and the loop below continues
-        self._is_dispatching = True
-        while self._turns and len(self._started) < _MAX_STARTED:
-            if sum(not job.is_stalled for job in self._started.values()) >= len(self._decoders):
-                break
-            subs = _take_turn(self._turns)
-            jobs = _take_turn(subs)
-            # The oldest of the largest: a picture in a viewer must not wait for the tiles of a grid.
-            job = max(jobs.values(), key=lambda each: each.order.variant.size)
-            self._dequeue(job.order)
-            self._started[job.order.key] = job
-            job.task = self._run(job)
-        self._is_dispatching = False
-
-    def _stall(self, job: _Job) -> None:
-        job.is_stalled = True
-        self._dispatch()
+        queuing = job.waiters.pop(waiter)
+        if not job.waiters and job.turn is None:
+            del self._jobs[job.order.key]
+        if queuing is not None:
+            queuing.cancel()
 
     @returns_deferred
-    async def _run(self, job: _Job) -> None:
-        result = await self._result(job)
-        if isinstance(result, NoThumbnail) and result.kind == "unsupported":
-            result = NoThumbnail(result.kind, result.reason, self._clock.seconds() + FAILURE_SECONDS)
-        encoded = encode(result)
-        if isinstance(result, Thumbnail) or result.kind == "unsupported":
-            await self._use_cache(self._cache.put, job.order.key, encoded)
-        del self._started[job.order.key]
-        while job.waiters:
-            job.waiters.pop(0).callback(encoded)
-        self._dispatch()
+    async def _run(self, job: _Job, turn: Turn) -> None:
+        requesters.detach()
+        with turn:
+            result = await self._result(job, turn)
+            if isinstance(result, NoThumbnail) and result.kind == "unsupported":
+                result = NoThumbnail(result.kind, result.reason, self._clock.seconds() + FAILURE_SECONDS)
+            encoded = encode(result)
+            if isinstance(result, Thumbnail) or result.kind == "unsupported":
+                await self._use_cache(self._cache.put, job.order.key, encoded)
+            del self._jobs[job.order.key]
+            while job.waiters:
+                del job.waiters[waiter := next(iter(job.waiters))]
+                waiter.callback(encoded)
 
-    async def _result(self, job: _Job) -> Result:
+    async def _result(self, job: _Job, turn: Turn) -> Result:
         try:
-            return await self._generate(job)
+            return await self._generate(job, turn)
         except CancelledError:
             raise
         except ContentLost:
@@ -196,9 +208,9 @@ class Generator:
             _log.failure("a thumbnail could not be generated", event="thumbnail_failed")
             return NoThumbnail("unavailable", "the server log has the cause")
 
-    async def _generate(self, job: _Job) -> Result:
+    async def _generate(self, job: _Job, turn: Turn) -> Result:
         with ExitStack() as cleanup:
-            timer = self._clock.callLater(_STALLED_SECONDS, self._stall, job)
+            timer = self._clock.callLater(_STALLED_SECONDS, self._queue.shrink, turn, 1)
             try:
                 opened = await self._open_file(job.order.inode_id)
                 cleanup.callback(opened.reader.close)
@@ -206,7 +218,7 @@ class Generator:
                     return NoThumbnail("unavailable", "the file has just been replaced; retry")
                 await prepare_read(opened.reader, 0, opened.inode.size)
             finally:
-                job.is_stalled = False
+                self._queue.force(turn, _JOB_COST)
                 if timer.active():
                     timer.cancel()
             decoder = await self._idle.get()
@@ -215,8 +227,8 @@ class Generator:
             return await decoder.render(opened.reader, job.order.variant)
 
 
-def _take_turn(turns: dict[str, T]) -> T:
-    """Move the first item to the end, and return its value."""
-    name = next(iter(turns))
-    turns[name] = turns.pop(name)
-    return turns[name]
+def _leave_queue(job: _Job) -> None:
+    """End the waits for a turn, but not those for the result."""
+    for queuing in list(job.waiters.values()):
+        if queuing is not None:
+            queuing.cancel()

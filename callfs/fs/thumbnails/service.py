@@ -9,17 +9,19 @@ from itertools import count
 import msgspec
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
-from callfs.errors import ContentLost, NotAFile, ServiceUnavailable, UnsupportedMediaType
+from callfs.errors import ContentLost, NotAFile, ServerBusy, ServiceUnavailable, UnsupportedMediaType
 from callfs.fs.thumbnails.generator import Generator
 from callfs.fs.thumbnails.types import MAX_SOURCE_BYTES, Order, Thumbnail, Variant, decode_result, encode
 from callfs.model import Inode
+from callfs.runtime import requesters
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import Procedure
+from callfs.runtime.requesters import Client, ClientLeft
 
 _ERRORS = {"unsupported": UnsupportedMediaType, "unavailable": ServiceUnavailable, "lost": ContentLost}
 
 
-def order_for(inode: Inode, variant: Variant, client: str, *, sub: str = "") -> Order:
+def order_for(inode: Inode, variant: Variant, client: Client) -> Order:
     """
     Return the order for a thumbnail of a file.
 
@@ -30,7 +32,7 @@ def order_for(inode: Inode, variant: Variant, client: str, *, sub: str = "") -> 
         raise NotAFile("a directory has no thumbnail")
     if inode.size > MAX_SOURCE_BYTES:
         raise UnsupportedMediaType(f"no thumbnail: the file is larger than {MAX_SOURCE_BYTES >> 20} MiB")
-    return Order(inode.id, inode.content_id, variant, client, sub)
+    return Order(inode.id, inode.content_id, variant, client)
 
 
 class Thumbnails:
@@ -55,16 +57,19 @@ class Thumbnails:
 
         :raises UnsupportedMediaType: the file is not a supported image, or is damaged or too large.
         :raises ServiceUnavailable: the thumbnail cannot be generated at the moment.
+        :raises ServerBusy: the client got no turn.
         :raises ContentLost: the file's content is lost.
         """
         call_id = f"{os.getpid()}-{next(self._numbers)}"
         try:
-            reply = await self._request(encode((call_id, order)))
-        except CancelledError:
+            reply = await requesters.queued(self._request(encode((call_id, order))), requesters.current())
+        except (CancelledError, ClientLeft):
             self._cancel(call_id.encode()).addErrback(lambda _: None)
             raise
         result = decode_result(reply)
         if not isinstance(result, Thumbnail):
+            if result.kind == "busy":
+                raise ServerBusy(result.reason)
             raise _ERRORS[result.kind](f"no thumbnail: {result.reason}")
         return result
 

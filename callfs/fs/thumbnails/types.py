@@ -6,6 +6,8 @@ from typing import Literal
 
 import msgspec
 
+from callfs.runtime.requesters import Client
+
 SMALL, LARGE = 320, 1600
 SIZES = (160, SMALL, 640, LARGE, 2560, 4096)
 """The lengths of the longer side that clients can request, in pixels."""
@@ -33,7 +35,7 @@ class NoThumbnail(msgspec.Struct, frozen=True, tag=True):
     :param expires_seconds: the Unix time until which a cached result is used.
     """
 
-    kind: Literal["unsupported", "unavailable", "lost"]
+    kind: Literal["unsupported", "unavailable", "busy", "lost"]
     reason: str
     expires_seconds: float = 0
 
@@ -57,15 +59,13 @@ class Order(msgspec.Struct, frozen=True):
     """
     A request for a thumbnail of the content that a file had when the caller's permission was checked.
 
-    :param client: the user, or the address of an anonymous visitor. Clients are served in turn.
-    :param sub: the user of the client's application, if any. These share the client's turns.
+    :param client: the party whose turn it takes.
     """
 
     inode_id: str
     content_id: str
     variant: Variant
-    client: str
-    sub: str = ""
+    client: Client
 
     @property
     def key(self) -> str:

@@ -9,6 +9,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.fs.thumbnails.service import order_for
 from callfs.fs.thumbnails.types import SIZES, SMALL, SQUARE, Variant
 from callfs.model import Inode
+from callfs.runtime.requesters import current_client
 from callfs.web.messages import Policy, Request, Response
 from callfs.web.query import Parameter
 from callfs.web.schemas import documented
@@ -54,10 +55,7 @@ async def thumbnail_response(filesystem: Filesystem, request: Request, inode: In
         raise BadRequest("thumbnail can't be combined with archive or manifest")
     if (thumbnails := filesystem.thumbnails) is None:
         raise BadRequest("thumbnails are disabled on this node; see thumbnails.enabled")
-    user, token = request.principal.user, request.principal.token
-    order = order_for(
-        inode, variant, f"user {user}" if user else request.client_address, sub=token.sub if token else ""
-    )
+    token, order = request.principal.token, order_for(inode, variant, current_client(request.principal))
     # Browsers must revalidate, so that a revoked permission takes effect.
     headers = {"ETag": f'"{order.key}"', "Cache-Control": "private, no-cache"}
     policy = Policy.STORED
