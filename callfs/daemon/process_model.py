@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
-from twisted.internet.defer import Deferred, DeferredSemaphore, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.protocol import DatagramProtocol
 from twisted.python.threadpool import ThreadPool
 
@@ -17,8 +17,9 @@ from callfs.daemon.storage import LocalDisk, SharedBucket
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.readers import Lookups
+from callfs.runtime.fair_queue import Queues
 from callfs.runtime.ipc import Procedure
-from callfs.storage.context import Semaphore
+from callfs.storage.upload_slots import LocalSlots, Slots
 from callfs.telemetry.metrics import Metrics
 from callfs.web.rest.system import Render
 from callfs.web.server.site import CallFSSite
@@ -95,9 +96,9 @@ class ProcessModel:
         """Return the function that renders the metrics of the whole node."""
         return metrics.render
 
-    def semaphore(self, count: int) -> Semaphore:
-        """Create a node-wide semaphore with ``count`` permits. This may be called only once."""
-        return DeferredSemaphore(count)
+    def upload_slots(self, queues: Queues) -> Slots:
+        """Create the node's slots for erasure-coded uploads to S3. This may be called only once."""
+        return LocalSlots(queues)
 
     def share_of_limit(self, count: int) -> int:
         """Return this process's share of a node-wide limit."""

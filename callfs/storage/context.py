@@ -6,9 +6,8 @@ import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Any, Protocol
 
-from twisted.internet.defer import Deferred, DeferredSemaphore, fail, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.backends.interfaces import IBlobBackend, IPeers
@@ -29,6 +28,7 @@ from callfs.storage.alarms import Alarms
 from callfs.storage.placement.cluster import Cluster
 from callfs.storage.placement.rules import LOCAL_BACKEND, backend_of
 from callfs.storage.settings import EngineSettings
+from callfs.storage.upload_slots import Slots
 from callfs.telemetry.metrics import Metrics
 
 MICROSECONDS = 1_000_000
@@ -69,20 +69,6 @@ def microseconds(seconds: float) -> int:
 
 def do_nothing() -> None:
     """Ignore a notification. This is the default for the callbacks below."""
-
-
-class Semaphore(Protocol):
-    """A limit on concurrent operations. Operations over the limit wait."""
-
-    def acquire(self) -> Deferred[Any]:
-        """Wait for a slot. A caller that cancels the wait does not hold one."""
-
-    def release(self) -> None:
-        """Release the slot."""
-
-
-MAX_S3_CODED_UPLOADS = 2
-"""Maximum number of concurrent erasure-coded uploads to S3 per node. Each uses up to 32 MiB of memory per shard."""
 
 
 @dataclass
@@ -156,7 +142,7 @@ class StorageContext:
     :param jobs: the runner for erasure encoding and decoding.
     :param memory: this process's memory for transfers.
     :param damage_reports: the copies and shards that readers have recently found damaged.
-    :param s3_upload_slots: the semaphore that limits erasure-coded uploads to S3 to :data:`MAX_S3_CODED_UPLOADS`.
+    :param s3_upload_slots: the limit on erasure-coded uploads to S3.
     :param on_replication_queued: called when a command may have given the reconciler work.
     :param has_disk: a function that returns whether the data directory is still the one that the node started with.
     :param keys: the encryption keys, which the backends share.
@@ -180,11 +166,11 @@ class StorageContext:
     keys: Keyring
     maintenance: LeaseState
     memory: TransferMemory
+    s3_upload_slots: Slots
     recent_metadata: IMetadataStore | None = None
     failpoint: Failpoint = no_failpoint
     background: BackgroundTasks = field(default_factory=BackgroundTasks)
     jobs: JobRunner = field(default_factory=SynchronousRunner)
-    s3_upload_slots: Semaphore = field(default_factory=lambda: DeferredSemaphore(MAX_S3_CODED_UPLOADS))
     damage_reports: DamageReports = field(default_factory=DamageReports)
     on_replication_queued: Callable[[], None] = do_nothing
     cache: ClusterCache = field(default_factory=ClusterCache)

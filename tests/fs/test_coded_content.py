@@ -21,7 +21,7 @@ from callfs.errors import (
     PayloadTooLarge,
     PeerUnavailable,
     PreconditionFailed,
-    ServiceUnavailable,
+    ServerBusy,
 )
 from callfs.fs.write.spec import Coding, ExpectedDigest, WriteSpec
 from callfs.jobs.redundancy.drain import drain_batch
@@ -436,7 +436,7 @@ class TestInS3(CodedCase):
         while not feeds[2].asked:
             await turn()
         await self.advance(11)
-        await self.refused(ServiceUnavailable, writing[3])
+        await self.refused(ServerBusy, writing[3])
         for number in (1, 2):
             for piece in (CONTENT, None):
                 feeds[number].give(piece)

@@ -7,6 +7,7 @@ The product has no such defaults, so that it cannot lose a guard by omitting an 
 from functools import partial
 
 from twisted.internet.defer import succeed
+from twisted.internet.task import Clock
 
 from callfs.auth.authenticator import Authenticator
 from callfs.auth.rate_limit import RateLimiter
@@ -29,6 +30,7 @@ from callfs.runtime.fair_queue import Queues
 from callfs.runtime.periodic_job import LeaseState
 from callfs.storage.alarms import Alarms
 from callfs.storage.context import QuotaSettings, StorageContext, disk_is_present, never_rewound
+from callfs.storage.upload_slots import LocalSlots
 from callfs.web.internal.blobs import InternalBlobResource
 from tests.support.memory import transfer_memory
 
@@ -44,6 +46,7 @@ def _storage_guards():
         "keys": Keyring(),
         "maintenance": LeaseState(),
         "memory": transfer_memory(),
+        "s3_upload_slots": LocalSlots(Queues(Clock())),
     }
 
 

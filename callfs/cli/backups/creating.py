@@ -58,6 +58,7 @@ from callfs.runtime.transfer_memory import TransferMemory
 from callfs.storage.context import QuotaSettings, StorageContext, disk_is_present, never_rewound
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.storage.settings import EngineSettings
+from callfs.storage.upload_slots import LocalSlots
 from callfs.telemetry.metrics import Metrics
 
 
@@ -288,6 +289,7 @@ async def _back_up_cluster(
         quotas=QuotaSettings(),
         maintenance=LeaseState(is_contested=True),
         memory=memory,
+        s3_upload_slots=LocalSlots(Queues(reactor)),
     )
     builder = ClusterBackup(context, order.directory, set_lease, bool(order.include_s3))
     builder.shares_node_backup = is_on_other_disk(order.directory, config.data_paths())

@@ -39,7 +39,7 @@ from callfs.fs.webhooks.addresses import AddressGuard
 from callfs.fs.webhooks.registry import Webhooks
 from callfs.fs.webhooks.sender import Sender
 from callfs.runtime.threads import ResilientThreadPool, ThreadRunner
-from callfs.storage.context import MAX_S3_CODED_UPLOADS, StorageContext
+from callfs.storage.context import StorageContext
 from callfs.web.semantics.dates import rfc3339
 
 
@@ -134,7 +134,7 @@ def _build_context(
         has_inline_space=inline_space_check(config, adapters.raw_store, runtime.reactor.seconds),
         free_inline_space=None if config.raft_metadata else space_requests.free_inline_space,
         free_allowance=space_requests.free_allowance,
-        s3_upload_slots=processes.semaphore(MAX_S3_CODED_UPLOADS),
+        s3_upload_slots=processes.upload_slots(runtime.queues),
         on_garbage_queued=processes.notifier("garbage", lambda: jobs().janitor.kick()),
         on_replication_queued=processes.notifier("replication", storage.on_replication_queued),
     )

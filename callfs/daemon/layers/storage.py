@@ -10,8 +10,10 @@ from callfs.daemon.process import CLOCK, random_source, wall_clock
 from callfs.daemon.settings import (
     engine_settings,
 )
+from callfs.runtime.fair_queue import Queues
 from callfs.runtime.periodic_job import LeaseState
 from callfs.storage.context import StorageContext, disk_is_present
+from callfs.storage.upload_slots import LocalSlots
 
 
 def build_storage(config: Config, runtime: Runtime, adapters: Adapters, jobs: GetJobs) -> StorageContext:
@@ -38,6 +40,7 @@ def build_storage(config: Config, runtime: Runtime, adapters: Adapters, jobs: Ge
         metrics=runtime.metrics,
         failpoint=runtime.failpoint,
         jobs=runtime.disk_threads(),
+        s3_upload_slots=LocalSlots(Queues(runtime.reactor)),  # no request waits for those of the jobs
         memory=runtime.memory,
         on_replication_queued=lambda: jobs().reconciler.kick(),
     )

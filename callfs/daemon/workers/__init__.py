@@ -15,7 +15,7 @@ Worker processes that serve a node's clients (``server.workers``).
 - ``presence``: tells the main process that the client of such a request has left
 - ``bucket``: shares the state of the S3 bucket among the processes
 - ``body_writer``: lets a worker write the body of a forwarded request directly to disk
-- ``semaphore``: a semaphore that is shared by all processes
+- ``upload_slots``: the slots for erasure-coded uploads to S3, which all processes share
 - ``rate_limits``: rate limits that are shared by all processes
 
 The main process accepts all connections, so that limits are counted in one place. It passes each to the worker that

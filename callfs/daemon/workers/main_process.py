@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from twisted.internet.defer import Deferred, DeferredList, DeferredSemaphore
+from twisted.internet.defer import Deferred, DeferredList
 
 from callfs.auth.rate_limit import RateLimiter
 from callfs.backends.localfs.reservations import SLOT_BYTES, ReservationTable
@@ -18,14 +18,15 @@ from callfs.daemon.workers.channel import Channel
 from callfs.daemon.workers.datagrams import PortConnectionTracker
 from callfs.daemon.workers.rate_limits import SharedRateLimiter, shared_tables
 from callfs.daemon.workers.requests import ForwardedRequestHandler
-from callfs.daemon.workers.semaphore import WorkerPermits
 from callfs.daemon.workers.stores import cluster_handlers
+from callfs.daemon.workers.upload_slots import WorkerPermits
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.clock import SHARED_BYTES
 from callfs.runtime.deferreds import returns_deferred, with_timeout
+from callfs.runtime.fair_queue import Queues
 from callfs.runtime.ipc import IpcHandlers, Procedure
 from callfs.runtime.shared_memory import shared_memory
-from callfs.storage.context import Semaphore
+from callfs.storage.upload_slots import LocalSlots, Slots
 from callfs.telemetry.aggregation import AggregatingCollector
 from callfs.telemetry.metrics import Metrics
 from callfs.telemetry.registry import exposition
@@ -60,7 +61,7 @@ class MainProcessModel(ProcessModel):
         self._listeners: dict[str, Callable[[], None]] = {}
         self._procedures: dict[str, Procedure] = {}
         self._resources: dict[str, object] = {}
-        self._semaphore: DeferredSemaphore
+        self._slots: Slots
         self._metrics: AggregatingCollector
 
     def close_memory(self) -> None:
@@ -84,10 +85,10 @@ class MainProcessModel(ProcessModel):
         self._procedures[name] = handler
         return handler
 
-    def semaphore(self, count: int) -> Semaphore:
+    def upload_slots(self, queues: Queues) -> Slots:
         """See :class:`ProcessModel`."""
-        self._semaphore = DeferredSemaphore(count)
-        return self._semaphore
+        self._slots = LocalSlots(queues)
+        return self._slots
 
     def wrap_resource(self, resource: object) -> object:
         """See :class:`ProcessModel`. Workers may forward requests to any resource."""
@@ -120,7 +121,7 @@ class MainProcessModel(ProcessModel):
         :param extra_handlers: additional handlers for the worker's calls.
         :param lost: called after the worker has exited and everything it held in this process has been released.
         """
-        requests, permits = ForwardedRequestHandler(self._resources, self._reactor), WorkerPermits(self._semaphore)
+        requests, permits = ForwardedRequestHandler(self._resources, self._reactor), WorkerPermits(self._slots)
         port_connections = PortConnectionTracker(node.site)
         cluster, release_locks = cluster_handlers(node.membership, node.locks.raw_service)
         channel: Channel

@@ -36,13 +36,13 @@ from callfs.daemon.workers.datagrams import serve_port
 from callfs.daemon.workers.presence import WAITED
 from callfs.daemon.workers.rate_limits import SharedRateLimiter
 from callfs.daemon.workers.requests import RequestForwarder
-from callfs.daemon.workers.semaphore import RemoteSemaphore
 from callfs.daemon.workers.stores import (
     StoreShare,
     replicated_store,
     uses_database_server,
     with_connections,
 )
+from callfs.daemon.workers.upload_slots import RemoteSlots
 from callfs.errors import InsufficientStorage, MetadataUnavailable
 from callfs.locks.interfaces import ILockService
 from callfs.locks.shared import SharedLocks
@@ -53,9 +53,10 @@ from callfs.metadata.sqlite.readers import Lookups
 from callfs.metadata.sqlite.shared_store import SharedSqliteStore
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import no_failpoint
+from callfs.runtime.fair_queue import Queues
 from callfs.runtime.ipc import Procedure
 from callfs.runtime.threads import ThreadRunner
-from callfs.storage.context import Semaphore
+from callfs.storage.upload_slots import Slots
 from callfs.telemetry.aggregation import encode_samples
 from callfs.telemetry.audit import AuditLog
 from callfs.telemetry.log import LogObserver
@@ -148,9 +149,9 @@ class WorkerProcessModel(ProcessModel):
         """See :class:`ProcessModel`."""
         return partial(self._channel.call, name)
 
-    def semaphore(self, _count: int) -> Semaphore:
+    def upload_slots(self, _queues: Queues) -> Slots:
         """See :class:`ProcessModel`."""
-        return RemoteSemaphore(self._channel)
+        return RemoteSlots(self._channel)
 
     def share_of_limit(self, count: int) -> int:
         """See :class:`ProcessModel`."""

@@ -41,6 +41,7 @@ from callfs.errors import (
     MetadataUnavailable,
     OutcomeUnknown,
     PeerUnavailable,
+    ServerBusy,
     ServiceUnavailable,
 )
 from callfs.fs.context import FileContext
@@ -89,6 +90,7 @@ from callfs.storage.discard import discard_all
 from callfs.storage.placement.rules import LOCAL_BACKEND, backend_type, lacks_replica
 from callfs.storage.shards.content import open_coded
 from callfs.storage.shards.labels import label_shards_soon
+from callfs.storage.upload_slots import NoUploadSlot
 
 MakeCopy = Callable[[Collection[str]], Awaitable[BlobRef | None]]
 """A function that commits the content as a new blob in one of the given locations, or returns ``None``."""
@@ -330,7 +332,10 @@ class Write:
         with await reserve(context.memory, client, writer.memory_bytes, may_wait, self._is_unread) as turn:
             if turn.has_waited:
                 await self._publisher.check_after_wait()
-            await self._fill(writer, turn)
+            try:
+                await self._fill(writer, turn)
+            except NoUploadSlot as error:
+                raise ServerBusy(error.message) from None
         return await context.background.run(self._commit(writer, goal, self._streamed_bytes))
 
     async def _fill(self, writer: CopyWriter | ShardWriter, turn: Turn) -> None:

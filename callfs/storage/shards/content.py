@@ -16,10 +16,10 @@ from callfs.errors import (
     InsufficientShards,
     InsufficientStorage,
     PayloadTooLarge,
-    ServiceUnavailable,
 )
 from callfs.metadata.storage.layout import location_of, placement_at
-from callfs.model import BlobPlacement, BlobRef, ErasurePlacement, Inode, S3Placement, Shard
+from callfs.model import BlobPlacement, BlobRef, ErasurePlacement, Inode, Principal, S3Placement, Shard
+from callfs.runtime import requesters
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 from callfs.runtime.quantities import size_text
 from callfs.storage.context import StorageContext, do_nothing
@@ -40,6 +40,7 @@ from callfs.storage.shards.rebuild import rebuild
 from callfs.storage.shards.shard_storage import BackendShardStorage
 from callfs.storage.shards.staged_shards import StagedShards
 from callfs.storage.shards.upload import CodedUpload
+from callfs.storage.upload_slots import NoUploadSlot
 
 _log = Logger()
 
@@ -85,15 +86,11 @@ async def _acquire_s3_slot(context: StorageContext) -> Callable[[], None]:
     """
     Wait for a slot to upload shards to S3, which bounds memory use, and return a function that releases it.
 
-    :raises callfs.errors.ServiceUnavailable: no slot became free in time.
+    :raises NoUploadSlot: no slot became free in time.
     """
-    await with_timeout(
-        context.s3_upload_slots.acquire(),
-        context.settings.file_op_timeout_seconds,
-        context.clock,
-        lambda: ServiceUnavailable("too many erasure-coded uploads to S3 are in progress; retry later"),
-    )
-    return context.s3_upload_slots.release
+    acquiring = context.s3_upload_slots.acquire(requesters.current_client(Principal("")))
+    acquiring = with_timeout(acquiring, context.settings.file_op_timeout_seconds, context.clock, NoUploadSlot)
+    return await requesters.queued(acquiring, requesters.current())
 
 
 async def _ensure_min_shards(

@@ -13,6 +13,7 @@ from callfs.daemon.workers.channel import Channel
 from callfs.daemon.workers.main_process import MainProcessModel
 from callfs.locks.local import LocalLocks
 from callfs.locks.shared import SharedLocks
+from callfs.runtime.fair_queue import Queues
 from callfs.telemetry.metrics import Metrics
 
 
@@ -22,7 +23,7 @@ class LostWorkerTests(SynchronousTestCase):
         model, locks = MainProcessModel(clock, 1), LocalLocks(clock)
         for descriptor in model.memory:
             self.addCleanup(os.close, descriptor)
-        model.semaphore(1)
+        model.upload_slots(Queues(clock))
         model.metrics_renderer(Metrics())
         node = mock.Mock(membership=None, locks=mock.Mock(raw_service=locks))
         main, worker = model.channel_to_worker(node, {}, lambda: None), Channel({}, lambda: None)
