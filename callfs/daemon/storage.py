@@ -32,6 +32,7 @@ from callfs.backends.peer.tls import VerifiedPeers, policy_for
 from callfs.backends.s3.part_memory import PartMemory
 from callfs.backends.s3.startup_gate import StartupGate
 from callfs.config.schema import Config
+from callfs.daemon.process import node_budget
 from callfs.encryption.keys import Keyring
 from callfs.metadata.features import accepts_node_tokens
 from callfs.metadata.interfaces import IMetadataStore
@@ -205,9 +206,14 @@ def build_shared_bucket(
 
     :param on_recovered: called when S3 responds again after an outage, provided the bucket has been verified.
     :param keys: the encryption keys. A blob whose key is missing can be listed but not read.
+    :param part_memory: a node's memory for parts. A command, which has no other transfers, gets a quarter of the
+        whole budget instead.
     """
     if config.backend.s3_bucket_name is None:
         return None
+    if part_memory is None:
+        limit_bytes = node_budget(config).total_bytes // 4
+        part_memory = PartMemory(reactor, limit_bytes, limit_bytes)
     # botocore takes half a second to import, which nodes and commands without S3 can avoid.
     from callfs.backends.s3.backend import S3Backend
     from callfs.backends.s3.settings import S3Settings

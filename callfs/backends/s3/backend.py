@@ -109,7 +109,7 @@ class S3Backend:
     :param on_recovered: called when S3 responds again after a request failed because it was unavailable.
     :param copy_limits: S3's size limits for server-side copies.
     :param keyring: the keys for labels. Content is encrypted by :mod:`callfs.backends.encrypted`.
-    :param part_memory: the memory for the parts of uploads. By default, it has no limit.
+    :param part_memory: the memory for the parts of uploads.
     :ivar location: the bucket, prefix and endpoint.
     :ivar client: the client that sends all requests.
     :ivar staged_elsewhere: returns the IDs of the blobs that other processes of this node are writing.
@@ -126,12 +126,12 @@ class S3Backend:
         now: Callable[[], int],
         clock: IReactorTime,
         random: Callable[[], float],
+        part_memory: PartMemory,
         on_recovered: Callable[[], None] = lambda: None,
         copy_limits: CopyLimits = CopyLimits(),
         keyring: Keyring | None = None,
-        part_memory: PartMemory | None = None,
     ) -> None:
-        self._part_memory = part_memory or PartMemory(clock)
+        self._part_memory = part_memory
         self._keyring = keyring or Keyring()
         self.has_failed_check = False
         self.location = settings.location

@@ -14,6 +14,7 @@ from callfs.backends.s3.parts import MIB, MIN_PART_BYTES, PartBuffer
 from callfs.backends.s3.request import Chunks
 from callfs.backends.s3.spills import S3Spills, Spill
 from callfs.ids import upload_prefix
+from callfs.runtime import requesters
 from callfs.runtime.deferreds import Signal, gather_all, returns_deferred
 
 FREE_BYTES = 256 * 1024
@@ -115,7 +116,7 @@ class PartCollector:
         self._leasing = self._memory.lease(self, size)
         try:
             with self.excused():
-                await self._leasing
+                await requesters.queued(self._leasing, requesters.current())
         finally:
             self._leasing = None
 

@@ -12,7 +12,6 @@ parts that fast senders have recently filled.
 from __future__ import annotations
 
 import math
-import sys
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
@@ -75,8 +74,8 @@ class PartMemory:
     def __init__(
         self,
         clock: IReactorTime,
-        limit_bytes: int = sys.maxsize,
-        initial_bytes: int = sys.maxsize,
+        limit_bytes: int,
+        initial_bytes: int,
         on_freed: Callable[[int], None] = lambda _: None,
         on_congested: Callable[[bool], None] = lambda _: None,
     ) -> None:

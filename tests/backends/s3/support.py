@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import sys
 import time
 from collections.abc import Callable
 from typing import Any
@@ -14,6 +15,7 @@ from twisted.internet import reactor
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.s3.backend import S3Backend
+from callfs.backends.s3.part_memory import PartMemory
 from callfs.backends.s3.settings import S3Settings
 from callfs.config.secret import Secret
 from tests.backends.support import start_pool
@@ -57,6 +59,7 @@ def backend_of(
 ) -> S3Backend:
     """A backend, closed at the end of the test."""
     given: dict[str, Any] = {"reactor": reactor, "clock": reactor, "pool": start_pool(case), "now": now}
+    given["part_memory"] = PartMemory(options.get("clock", reactor), sys.maxsize, sys.maxsize)
     backend = S3Backend(settings, random=random, **(given | options))
     case.addCleanup(backend.close)
     return backend

@@ -13,9 +13,11 @@ from callfs.backends.s3.part_collector import FREE_BYTES
 from callfs.backends.s3.part_memory import PartMemory
 from callfs.errors import InternalError, PeerUnavailable
 from callfs.ids import new_shard_ids
+from callfs.runtime.requesters import ClientLeft
 from tests.backends.s3.support import FaultyServer, wall_clock
 from tests.contract.backends import MIB, content, get, new_id, put
 from tests.support.faulty_s3 import cut_after, reply
+from tests.support.requesters import Visit
 
 DATA = content(2 * MIB)
 HEAD = 3 * MIB // 2
@@ -26,7 +28,7 @@ class SlowSenderTests(FaultyServer, TestCase):
         """Return a backend with memory for one upload. Its senders become slow when the test advances the clock."""
         await self.begin()
         self.clock = Clock()
-        self.memory = PartMemory(self.clock, 2 * MIB)
+        self.memory = PartMemory(self.clock, 2 * MIB, 2 * MIB)
         return self.backend({"part_memory": self.memory})
 
     async def spilled(self, backend, size=2 * MIB):
@@ -60,6 +62,18 @@ class SlowSenderTests(FaultyServer, TestCase):
         await slow.write(DATA[HEAD:])
         assert (await slow.commit()).sha256 == hashlib.sha256(DATA).digest()
         assert await get(backend, blob_id) == DATA
+        self.assert_nothing_is_left()
+
+    async def test_a_wait_for_memory_ends_with_its_client(self):
+        backend = await self.begun()
+        first, second = [await backend.stage(new_id(), len(DATA)) for _ in range(2)]
+        await first.write(DATA[:HEAD])
+        visit = Visit(request_clock := Clock(), lambda: second.write(DATA))
+        visit.close()
+        request_clock.pump([0.25] * 5)
+        self.failureResultOf(visit.done, ClientLeft)
+        for staged in (first, second):
+            await staged.abort()
         self.assert_nothing_is_left()
 
     async def test_spill_in_a_multipart_upload(self):
