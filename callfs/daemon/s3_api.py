@@ -13,6 +13,7 @@ from callfs.daemon.process import CLOCK
 from callfs.daemon.process_model import ProcessModel
 from callfs.daemon.tls.server_tls import HTTP1TLS, ServerTLS
 from callfs.fs.filesystem import Filesystem
+from callfs.runtime.fair_queue import Queues
 from callfs.runtime.threads import JobRunner
 from callfs.web.rest.system import ReadinessCheck
 from callfs.web.s3.auth.authenticator import S3Authenticator
@@ -39,12 +40,13 @@ class S3Api:
         site: CallFSSite,
         tls: ServerTLS | None,
         readiness: ReadinessCheck,
+        queues: Queues,
     ) -> None:
         self._services = S3Services(
             filesystem=filesystem, settings=_settings(config), now=CLOCK.likeliest, clock=reactor, jobs=jobs
         )
         checks = HealthChecks(self._services, readiness, config.backend.default_backend)
-        front_end = S3FrontEnd(self._services, S3Authenticator(self._services, authenticator), checks)
+        front_end = S3FrontEnd(self._services, S3Authenticator(self._services, authenticator, queues), checks)
         self.listener: Factory = site.add_listener(front_end, None if tls is None else HTTP1TLS(tls))
 
     def reload(self, config: Config) -> None:

@@ -108,7 +108,15 @@ def build_protocols(
 
         check = in_main_process(readiness, processes)
         s3_api = S3Api(
-            config, runtime.reactor, filesystem, storage.jobs, auth.authenticator, site, certificates.server, check
+            config,
+            runtime.reactor,
+            filesystem,
+            storage.jobs,
+            auth.authenticator,
+            site,
+            certificates.server,
+            check,
+            runtime.queues,
         )
     if certificates.for_peers is not None:
         peer_listener = site.add_listener(None, certificates.for_peers)

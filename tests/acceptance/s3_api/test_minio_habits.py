@@ -197,14 +197,16 @@ def test_a_signature_without_the_payload_header_covers_the_body(daemon, raw, buc
 
 
 def test_few_unverified_bodies_are_buffered(start_s3):
-    raw = RawS3(daemon := start_s3())
+    settings = {"server": {"trusted_proxies": ["127.0.0.1"]}, "limits": {"queue_timeout": 1}}
+    raw = RawS3(daemon := start_s3(settings))
     raw("PUT", "/bucket")
     headers = signed_like_curl(daemon, "PUT", "/bucket/a", b"ab")
     with ExitStack() as stack:
-        for wire in (stack.enter_context(raw.http.connect()) for _ in range(32)):
+        for wire in (stack.enter_context(raw.http.connect()) for _ in range(24)):
             wire.send_request("PUT", "/bucket/a", headers | {"Content-Length": "2", "Expect": "100-continue"})
             assert wire.read_head().status == 100
         assert error_of(raw.send("PUT", "/bucket/a", b"ab", headers)) == (503, "SlowDown")
+        assert raw.send("PUT", "/bucket/a", b"ab", headers | {"X-Forwarded-For": "192.0.2.2"}).status == 200
         assert raw.send("GET", "/bucket", None, signed_like_curl(daemon, "GET", "/bucket", b"")).status == 200
     eventually(lambda: raw.send("PUT", "/bucket/a", b"ab", headers).status == 200, what="the end of the uploads")
 

@@ -9,6 +9,8 @@ from functools import partial
 
 from callfs.auth.authenticator import ANONYMOUS, Authenticator
 from callfs.model import Principal
+from callfs.runtime.fair_queue import MAX_WAITING, FairQueue, Queues
+from callfs.runtime.requesters import current_client
 from callfs.web.messages import Sender
 from callfs.web.query import query_parameters
 from callfs.web.s3.auth import signature_v2, signature_v4
@@ -25,6 +27,8 @@ _SESSION_TOKEN = "x-amz-security-token"  # noqa: S105 - the name of a header
 _EMPTY_CRC32 = "AAAAAA=="
 _MAX_UNVERIFIED_BODIES = 32
 """Limits the memory that clients without credentials can fill."""
+_FEW_UNVERIFIED_BODIES = 4
+"""The last quarter of that is kept for addresses that send fewer."""
 
 
 class S3Authenticator:
@@ -34,10 +38,17 @@ class S3Authenticator:
     :param authenticator: finds the secrets of an access key ID.
     """
 
-    def __init__(self, services: S3Services, authenticator: Authenticator) -> None:
+    def __init__(self, services: S3Services, authenticator: Authenticator, queues: Queues) -> None:
         self._services = services
         self._authenticator = authenticator
-        self._unverified_bodies = 0
+        self._unverified_bodies = FairQueue(
+            queues,
+            "unverified_bodies",
+            f"memory for bodies without {PAYLOAD_HEADER}",
+            _MAX_UNVERIFIED_BODIES,
+            lambda _, count: _MAX_UNVERIFIED_BODIES * (4 if count < _FEW_UNVERIFIED_BODIES else 3) // 4,
+            MAX_WAITING,  # the sender is a visitor only until its signature has been verified
+        )
 
     async def __call__(self, incoming: Incoming, address: Address) -> Caller:
         """Return the sender of a request, which is anonymous if there is no signature."""
@@ -60,13 +71,8 @@ class S3Authenticator:
         head, signed_at = incoming.head, self._services.now()
         await self._find_signer(incoming, without_body)
         has_body = incoming.body.declared_length != 0
-        if has_body and self._unverified_bodies >= _MAX_UNVERIFIED_BODIES:
-            raise S3Error("SlowDown", f"too many bodies without {PAYLOAD_HEADER} are arriving; retry, or set it")
-        self._unverified_bodies += has_body
-        try:
+        with await self._unverified_bodies.acquire(current_client(ANONYMOUS), int(has_body), may_wait=has_body):
             payload = await HashedPayload.read(incoming.body, headers)
-        finally:
-            self._unverified_bodies -= has_body
         digest = await self._services.jobs.run(hashlib.sha256, payload.data)
         claim = signature_v4.header_claim(head, head.headers["authorization"], signed_at, digest.hexdigest())
         principal, _ = await self._verify(incoming, claim, without_body if payload.data else None)
