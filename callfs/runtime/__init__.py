@@ -21,6 +21,7 @@ Low-level building blocks that the rest of CallFS runs on.
 ``queued_jobs.py``        Runs costly jobs in threads, in the turns of such a queue
 ``transfer_memory.py``    Divides a process's memory for transfers among them
 ``downloads.py``          Suspends the downloads whose clients have stopped reading
+``unwinding.py``          Lets a write wait for that memory without holding its source
 ``copy_progress.py``      Counts the bytes that the kernel copies as a turn's progress
 ``receive_window.py``     Sizes a flow-control window within that memory
 ``http/``                 The HTTP client

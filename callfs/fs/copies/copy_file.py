@@ -18,7 +18,6 @@ from callfs.fs.types import OpenFile
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import Source, WriteSpec, digests_of_copy
-from callfs.fs.write.waiting import repeat_after_wait
 from callfs.ids import key_number
 from callfs.metadata.commands import Written
 from callfs.metadata.storage.layout import location_of
@@ -26,6 +25,7 @@ from callfs.metadata.storage.stored import damaged_ids
 from callfs.metadata.system_attributes import of_content
 from callfs.model import FILE_MODE, BlobRef, Inode, Principal
 from callfs.permissions import is_copy_private
+from callfs.runtime.unwinding import repeat_after_wait
 from callfs.sharing import Intent, closed, intent_of_copy, is_private
 from callfs.storage.content.joining import verify_or_discard
 from callfs.storage.content.read import require_blob

@@ -21,7 +21,6 @@ from callfs.fs.types import MoveRequest
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import WriteSpec
-from callfs.fs.write.waiting import repeat_after_wait
 from callfs.metadata.buckets.versioning import versioning_of
 from callfs.metadata.commands import Restored, Written
 from callfs.metadata.decisions.history.protection import check_stays_inside
@@ -29,6 +28,7 @@ from callfs.metadata.history.policy import SECOND
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import NO_PRECONDITIONS, Inode, Principal
 from callfs.runtime.requesters import outliving
+from callfs.runtime.unwinding import repeat_after_wait
 from callfs.sharing import Intent, is_private
 
 _PAGE_SIZE = 500

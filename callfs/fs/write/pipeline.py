@@ -48,7 +48,6 @@ from callfs.fs.context import FileContext
 from callfs.fs.types import OpenFile
 from callfs.fs.write.publisher import Admission, Publisher, StoredContent
 from callfs.fs.write.spec import CHECKSUMS_HEADER, MAX_COLLECTED_BYTES, ExpectedDigest, Source
-from callfs.fs.write.waiting import reserve
 from callfs.ids import key_number
 from callfs.metadata.commands import Written
 from callfs.metadata.features import stores_crcs
@@ -69,6 +68,7 @@ from callfs.runtime.fair_queue import Turn
 from callfs.runtime.requesters import current_client
 from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.runtime.unadmitted import AdmissionRequired, Unadmitted
+from callfs.runtime.unwinding import reserve
 from callfs.runtime.written_file import set_written_path
 from callfs.storage.cluster_state import recent_root
 from callfs.storage.content.copy_blob import NewContent, iter_chunks, read_source

@@ -25,8 +25,8 @@ from callfs.fs.filesystem import Filesystem
 from callfs.fs.links.single_write import SingleWrite
 from callfs.fs.types import FoundLink
 from callfs.fs.write.spec import Source, WriteSpec
-from callfs.fs.write.waiting import MustWait, repeat_after_wait
 from callfs.model import LinkKind
+from callfs.runtime.unwinding import MustWait, repeat_after_wait
 from callfs.telemetry.metrics import Metrics
 from callfs.web import write_options
 from callfs.web.links.gate import TOKEN_AND_PATH, admit, link_cookie

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from callfs.errors import ChecksumMismatch, PeerUnavailable, PreconditionFailed
 from callfs.fs.types import OpenFile
 from callfs.fs.write.spec import Source, WriteSpec, digests_of_copy
-from callfs.fs.write.waiting import repeat_after_wait
 from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.buckets.settings import has_default_encryption
@@ -20,6 +19,7 @@ from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.system_attributes import CHECKSUM, ETAG, PARTS, PUBLIC, RETENTION
 from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode
 from callfs.permissions import PRIVATE_FILE_MODE
+from callfs.runtime.unwinding import repeat_after_wait
 from callfs.web import write_options
 from callfs.web.messages import Response
 from callfs.web.s3 import acl, attributes, checksums, encryption, keys, lifecycle, versioning

@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from callfs.errors import CallFSError
 from callfs.fs.buckets.parts import MultipartUpload
 from callfs.fs.write.spec import Source, WriteSpec
-from callfs.fs.write.waiting import repeat_after_wait
 from callfs.metadata.buckets.multipart import MAX_PARTS, UploadState, no_such_upload, part_number
 from callfs.metadata.buckets.objects import etag_of
 from callfs.model import IN_BUCKET, ByteRange, Inode
+from callfs.runtime.unwinding import repeat_after_wait
 from callfs.web import write_options
 from callfs.web.messages import Response
 from callfs.web.s3 import checksums, completion, copies, encryption, keys, lifecycle, listing, versioning
