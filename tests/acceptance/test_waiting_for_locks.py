@@ -5,8 +5,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.support.stalled_uploads import metric, sent
 from tests.support.http import Wire
+from tests.support.stalled_uploads import metric, sent
 from tests.support.waiting import eventually, stays
 
 ACQUIRED = 'callfs_lock_operations_total{operation="acquire",status="success"}'

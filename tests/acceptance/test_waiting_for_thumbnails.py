@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.stalled_uploads import sent, small_node
 from tests.support.images import plain
 from tests.support.procfs import process_tree
+from tests.support.stalled_uploads import sent, small_node
 from tests.support.waiting import stays
 
 

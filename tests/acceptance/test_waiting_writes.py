@@ -9,9 +9,9 @@ from callfs.runtime.requesters import PATIENCE_SECONDS
 from tests.acceptance.test_link_chunks import new_link
 from tests.support import copies, tus
 from tests.support.encryption import enable
-from tests.support.stalled_uploads import CONTENT, EXPECT, sent, small_node, stalled_uploads, wait_until_waiting
 from tests.support.procfs import open_files
 from tests.support.s3_api import RawS3, error_of, s3_settings
+from tests.support.stalled_uploads import CONTENT, EXPECT, sent, small_node, stalled_uploads, wait_until_waiting
 from tests.support.waiting import eventually, pace
 
 
