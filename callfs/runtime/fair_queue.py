@@ -228,7 +228,7 @@ class FairQueue:
 
     def _enqueue(self, lane: _Lane, cost: int, requester: Requester | None) -> Deferred[Turn]:
         limit = self._max_waiting or (MAX_WAITING_PER_VISITOR if lane[0].kind == "visitor" else MAX_WAITING)
-        if len(self._new.get(lane, ())) >= limit:
+        if requester is not None and len(self._new.get(lane, ())) >= limit:
             self.refusals += 1
             reason = f"{limit} of your requests are already waiting for {self._what}"
             return fail(ServerBusy(f"the server is busy: {reason}; send fewer at once"))
@@ -280,9 +280,11 @@ class FairQueue:
             for waiter in waiters
             if now - waiter.since >= timeout_seconds and _can_be_refused(waiter)
         ]
-        for granted in [self._remove(waiter) for waiter in stalled]:
-            self.refusals += 1
-            granted.errback(ServerBusy(f"the server is busy: it has no free {self._what}; try again later"))
+        for waiter in stalled:
+            if not waiter.granted.called:  # refusing one request can end or admit others
+                self.refusals += 1
+                error = ServerBusy(f"the server is busy: it has no free {self._what}; try again later")
+                self._remove(waiter).errback(error)
         self._serve()
 
     def _latest_progress(self, client: Client, now: float) -> float:

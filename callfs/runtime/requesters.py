@@ -95,13 +95,16 @@ class Requester:
 
     :ivar has_waited: whether the request has waited in any queue.
     :ivar is_answered: whether its response has begun. Work that continues after that is never dropped.
+    :ivar is_proxied: whether a proxy forwards it. A proxy that streams a body can miss a close that follows it.
     """
 
     has_waited = False
+    is_proxied = False
     is_answered = False
     _waited_seconds = 0.0
-    _waiting_since = 0.0
-    _waits: tuple[Deferred[Any], ...] = ()
+    _counted_until = -math.inf
+    _waits: tuple[tuple[float, Deferred[Any]], ...] = ()
+    """The running waits with their start times, oldest first."""
     _check: IDelayedCall | None = None
     _is_dropped = False
 
@@ -121,7 +124,7 @@ class Requester:
     @property
     def has_waited_long(self) -> bool:
         """Whether a close of the connection drops the request."""
-        running_seconds = self.clock.seconds() - self._waiting_since if self._waits else 0.0
+        running_seconds = self._uncounted_seconds(self._waits[0][0]) if self._waits else 0.0
         return self._waited_seconds + running_seconds > PATIENCE_SECONDS
 
     @property
@@ -151,9 +154,9 @@ class Requester:
         """See :func:`queued`."""
         self.has_waited = True
         if not self._waits:
-            self._waiting_since = self.clock.seconds()
             self._check = self.clock.callLater(CHECK_SECONDS, self._drop_if_abandoned)
-        self._waits += (waiting,)
+        wait = self.clock.seconds(), waiting
+        self._waits += (wait,)
         try:
             return await waiting
         except CancelledError:
@@ -161,19 +164,26 @@ class Requester:
                 raise ClientLeft from None
             raise
         finally:
-            self._waits = tuple(each for each in self._waits if each is not waiting)
+            if seconds := self._uncounted_seconds(wait[0]):
+                self._waited_seconds += seconds
+                self._counted_until = self.clock.seconds()
+            self._waits = tuple(each for each in self._waits if each is not wait)
             if not self._waits and self._check is not None:
-                self._waited_seconds += self.clock.seconds() - self._waiting_since
                 self._check.cancel()
                 self._check = None
+
+    def _uncounted_seconds(self, since: float) -> float:
+        """Return the part of a wait that no other has covered. A brief one is a round trip to a lock server."""
+        now = self.clock.seconds()
+        return now - max(since, self._counted_until) if now - since >= CHECK_SECONDS else 0.0
 
     def _drop_if_abandoned(self) -> None:
         self._check = self.clock.callLater(CHECK_SECONDS, self._drop_if_abandoned)
         if self.is_abandoned:
             self._is_dropped = True
-            for waiting in self._waits:
-                if waiting in self._waits:  # dropping one wait may have ended another
-                    waiting.cancel()
+            for wait in self._waits:
+                if wait in self._waits:  # dropping one wait may have ended another
+                    wait[1].cancel()
 
 
 _current: ContextVar[Requester | None] = ContextVar("callfs_requester", default=None)

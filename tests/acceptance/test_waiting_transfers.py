@@ -92,6 +92,24 @@ def test_an_upload_that_is_abandoned_behind_nginx(start_daemon, tmp_path, buffer
         abandon_uploads(node, Client(("127.0.0.1", port), node.keys["alice"]))
 
 
+def test_an_upload_through_a_proxy_yields_to_what_was_saved_while_it_waited(start_daemon):
+    """If nginx streams a body that exceeds its buffers, it does not pass on the close that follows."""
+    node = start_daemon(SMALL_NODE)
+    headers = {"Content-Length": "300000", "X-Forwarded-For": "192.0.2.1"}
+    with contextlib.closing(node.client()) as alice, contextlib.ExitStack() as stack:
+        paths = ("/replaced", "/deleted", "/unchanged")
+        for path in paths:
+            alice.put(path, b"old")
+        with full(node):
+            wires = [stack.enter_context(begin(alice, "PUT", f"/v1/files{path}", headers)) for path in paths]
+            wait_long(node, len(wires))
+            alice.put("/replaced", b"newer")
+            alice.delete("/deleted")
+        wires[2].send(CONTENT[:300_000])
+        assert [wire.read_answer().status for wire in wires] == [503, 503, 200]
+        assert (alice.get("/replaced").body, alice.head("/deleted").status) == (b"newer", 404)
+
+
 def test_the_queue_forgets_clients_that_have_left(start_daemon):
     node = start_daemon(SMALL_NODE)
     with contextlib.closing(node.client()) as alice:

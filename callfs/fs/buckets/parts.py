@@ -122,6 +122,7 @@ class PartPublisher(Publisher):
         hidden = await context.metadata.get_chain(self.path)
         chain = await context.metadata.get_chain(upload.path)
         item = self.find_item(hidden, chain)
+        self.admitted_etag = hidden[-1].etag if hidden[-1].path == self.path else None
         total = state_of(item).parts.bytes + size - hidden[-1].size
         check_total(total, self.max_total)
         # The parts are charged to their user. They must also fit into the object's directory.

@@ -20,6 +20,7 @@ from callfs.errors import (
     CallFSError,
     PayloadTooLarge,
     ResourceLocked,
+    ServerBusy,
 )
 from callfs.fs.admission import check_early
 from callfs.fs.context import FileContext, locked
@@ -97,6 +98,7 @@ class Publisher:
     :ivar requester: the request that must not have been abandoned when the content is published, if any.
     :ivar yields_to_newer: whether the write can outlast its request, and so must not replace what has been written
         while it waited for memory.
+    :ivar admitted_etag: the entity tag of the file at ``path`` when the write was admitted, if there was one.
     :cvar needs_sha256: false if a CRC digest suffices for the content; see :mod:`callfs.crc_digests`.
     """
 
@@ -105,7 +107,7 @@ class Publisher:
     needs_sha256 = True
     yields_to_newer = False
     access: Access
-    _admitted_etag: str | None = None
+    admitted_etag: str | None = None
 
     def __init__(
         self, context: FileContext, principal: Principal, path: str, spec: WriteSpec, recheck: Recheck | None = None
@@ -139,7 +141,7 @@ class Publisher:
         chain, existing = lookup.access.whole_chain, lookup.inode
         quota_bytes = await self.check_quotas(chain, existing, self.size or 0)
         self._confine(chain)
-        self._admitted_etag = None if existing is None else existing.etag
+        self.admitted_etag = None if existing is None else existing.etag
         return Admission(chain, existing, quota_bytes)
 
     def check_options(self) -> None:
@@ -206,14 +208,15 @@ class Publisher:
         self.principal = await self.context.users.current(self.principal)
 
     async def check_after_wait(self) -> None:
-        """Refuse a write with :attr:`yields_to_newer` if its path has changed since it was admitted."""
-        if not self.yields_to_newer:
+        """Refuse a write whose client may have left unnoticed, if its path has changed since it was admitted."""
+        requester = self.requester
+        may_be_abandoned = requester is not None and requester.is_proxied and requester.has_waited_long
+        if not (self.yields_to_newer or (may_be_abandoned and not self.spec.create_only)):
             return
         current = await self.context.metadata.get(self.path)
-        if (current and current.etag) != self._admitted_etag:
-            raise ResourceLocked(
-                "the file was changed while its upload was waiting for memory; retry to replace it"
-            )
+        if (current and current.etag) != self.admitted_etag:
+            message = "the file was changed while its upload was waiting for memory; retry to replace it"
+            raise ResourceLocked(message) if self.yields_to_newer else ServerBusy(message)
 
     def publish(self, content: StoredContent, needs_lock: bool, /) -> Awaitable[Written]:
         """

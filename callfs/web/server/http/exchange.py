@@ -49,6 +49,7 @@ CLIENT_CLOSED_REQUEST = 499
 T = TypeVar("T")
 
 REQUEST_ID_BYTES = 8
+_PROXY_HEADERS = frozenset(("x-forwarded-for", "x-real-ip", "forwarded", "via"))
 _NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
 
 
@@ -181,6 +182,7 @@ class Exchange:
 
     async def _run_with_large_body(self) -> None:
         self.body.memory = self.site.memory
+        self._requester.is_proxied = not _PROXY_HEADERS.isdisjoint(self.head.headers)
         with self.site.memory.stream():
             await self._run()
 
