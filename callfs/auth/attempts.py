@@ -10,7 +10,7 @@ from twisted.logger import Logger
 from callfs.auth.passwords import Passwords, check_length
 from callfs.auth.rate_limit import RateLimiter
 from callfs.auth.root_password import RootPassword
-from callfs.errors import AuthenticationFailed, CodeRequired, PermissionDenied, RateLimited, ServerBusy
+from callfs.errors import AuthenticationFailed, CodeRequired, PermissionDenied, RateLimited
 from callfs.fs.accounts.keys import NewKey, SessionTerms
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import User
@@ -59,7 +59,7 @@ class Attempts:
     def counted(self, address: str, name: str | None = None) -> Iterator[None]:
         """
         Count the block as a failed attempt unless it completes. It counts from its start, which also limits
-        concurrent attempts.
+        concurrent attempts. A refusal as busy counts too, because it reveals that a guess is not the root password.
 
         :param name: the user whose password is tried. It is not logged, because it may be a mistyped password.
         :raises RateLimited: too many attempts have failed. The block does not run.
@@ -72,9 +72,6 @@ class Attempts:
             yield
         except CodeRequired:
             self._refund(address, name)  # the first step of a sign-in has succeeded
-            raise
-        except ServerBusy:
-            self._refund(address, name)  # the password has not been checked
             raise
         except (AuthenticationFailed, PermissionDenied) as error:
             self._metrics.auth_failure()

@@ -28,8 +28,14 @@ from callfs.storage.placement.rules import backend_type
 MAX_LOOKUP_ATTEMPTS = 8
 """Maximum number of consecutive times that a file may change between looking up its inode and opening its blob."""
 
-Admit = Callable[[Inode], Awaitable[bool]]
-"""A function that waits until there is memory to send a large file, and returns whether it had to."""
+CheckCredentials = Callable[[], Awaitable[None]]
+"""A function that raises an error if a request's credentials have expired or been revoked since it arrived."""
+
+Admit = Callable[[Inode], Awaitable[CheckCredentials | None]]
+"""
+A function that waits until there is memory to send a large file. It returns ``None`` if there was no wait, and
+otherwise the check that must pass before the request gets content that was written meanwhile.
+"""
 
 
 def download_cost(context: FileContext, inode: Inode) -> int:
@@ -122,8 +128,10 @@ async def open_with_retry(
     :raises callfs.errors.ContentLost: every holder of the content reports it missing or damaged.
     """
     found = await find()
-    if admit is not None and found.inode.size > SMALL_BYTES and await admit(found.inode):
-        found = await find()
+    if admit is not None and found.inode.size > SMALL_BYTES and (check_credentials := await admit(found.inode)):
+        requested, found = found.inode, await find()
+        if found.inode.etag != requested.etag:
+            await check_credentials()
     for _ in range(MAX_LOOKUP_ATTEMPTS):
         inode, blob = found.inode, require_blob(found.inode)
         marked = damaged_ids(inode)

@@ -138,7 +138,7 @@ class RestFrontEnd(FrontEnd):
         principal = ANONYMOUS if is_public else await self.authenticate(incoming, entry.access)
         incoming.user = principal.user
         CALLER.set(principal)
-        if not (incoming.body.complete or is_public):
+        if not is_public:
             incoming.body.sender = Sender(principal, partial(self.authenticate, incoming, entry.access))
         request = incoming.request(principal, target or route.target())
         if request.parameters:

@@ -9,6 +9,8 @@ from typing import Any, Protocol
 import msgspec
 
 from callfs.backends.interfaces import IBlobReader
+from callfs.errors import ServerBusy
+from callfs.fs.read import CheckCredentials
 from callfs.model import ByteRange, Principal
 from callfs.runtime.downloads import Suspension
 from callfs.telemetry.audit import AuditDetails
@@ -24,6 +26,11 @@ class Sender(msgspec.Struct, frozen=True):
 
     principal: Principal
     authenticate: Callable[[], Awaitable[Principal]]
+
+    async def check_unchanged(self) -> None:
+        """Raise unless the credentials are still valid, and give the same permissions."""
+        if await self.authenticate() != self.principal:
+            raise ServerBusy("your permissions changed while the request was waiting; send it again")
 
 
 class Body(Protocol):
@@ -55,10 +62,10 @@ class Body(Protocol):
         """
 
 
-ReserveMemory = Callable[[int], Awaitable[bool]]
+ReserveMemory = Callable[[int], Awaitable[CheckCredentials | None]]
 """
-A function that waits until a response has the given memory, and returns whether it had to. Only the first call
-reserves. The transport does this itself, but a route must call it before it opens content.
+A function that waits until a response has the given memory; see :data:`callfs.fs.read.Admit` for its result. Only
+the first call reserves. The transport does this itself, but a route must call it before it opens content.
 """
 
 

@@ -4,6 +4,7 @@ import contextlib
 import random
 import socket
 import struct
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -16,7 +17,7 @@ from tests.support.http import Client
 from tests.support.nginx import running_nginx
 from tests.support.ports import free_port
 from tests.support.s3_api import RawS3, new_bucket, refused, s3_address, s3_client, s3_settings, target_of
-from tests.support.tokens import sign, signing_key
+from tests.support.tokens import key_id, post_json, sign, signing_key
 from tests.support.waiting import eventually, stays
 from tests.support.websocket import WebSocket, websocket_target
 
@@ -97,7 +98,7 @@ def test_an_upload_through_a_proxy_yields_to_what_was_saved_while_it_waited(star
     node = start_daemon(SMALL_NODE)
     headers = {"Content-Length": "300000", "X-Forwarded-For": "192.0.2.1"}
     with contextlib.closing(node.client()) as alice, contextlib.ExitStack() as stack:
-        paths = ("/replaced", "/deleted", "/unchanged")
+        paths = ("/replaced", "/deleted", "/replaced-later", "/unchanged")
         for path in paths:
             alice.put(path, b"old")
         with full(node):
@@ -105,8 +106,12 @@ def test_an_upload_through_a_proxy_yields_to_what_was_saved_while_it_waited(star
             wait_long(node, len(wires))
             alice.put("/replaced", b"newer")
             alice.delete("/deleted")
-        wires[2].send(CONTENT[:300_000])
-        assert [wire.read_answer().status for wire in wires] == [503, 503, 200]
+        wait_for_gauge(node, "callfs_open_uploads", 2)
+        alice.put("/replaced-later", b"newer")
+        for wire in wires[2:]:
+            wire.send(CONTENT[:300_000])
+        assert [wire.read_answer().status for wire in wires] == [503, 503, 503, 200]
+        assert alice.get("/replaced-later").body == b"newer"
         assert (alice.get("/replaced").body, alice.head("/deleted").status) == (b"newer", 404)
 
 
@@ -224,6 +229,35 @@ def test_a_waiting_download_gets_the_current_file(start_daemon):
             alice.delete("/deleted")
         assert wires[0].read_answer().body == b"newer"
         assert wires[1].read_answer().status == 404
+
+
+def test_a_waiting_download_gets_nothing_that_was_written_after_its_revocation(start_daemon):
+    node = start_daemon(s3_settings(SMALL_NODE))
+    s3_client(node).create_bucket(Bucket="app")
+    with contextlib.closing(node.client()) as alice, contextlib.ExitStack() as stack:
+        key, signer = post_json(alice, "/v1/keys").json()["key"], signing_key(alice)
+        holder, target = Client(node.address, key), "/v1/files/app/replaced"
+        alice.put("/app/replaced", CONTENT)
+        alice.put("/app/unchanged", CONTENT)
+        expires_at = int(time.time()) + 4
+        tokens = sign(signer, "/app/", exp=expires_at), sign(signer, "/app/")
+        url = s3_client(node).generate_presigned_url("get_object", {"Bucket": "app", "Key": "replaced"})
+        with full(node):
+            wires = [
+                begin(holder, "GET", "/v1/files/app/unchanged"),
+                begin(holder, "GET", target),
+                *(begin(Client(node.address, token), "GET", target) for token in tokens),
+                begin(Client(s3_address(node), None), "GET", target_of(url)),
+            ]
+            for wire in wires:
+                stack.enter_context(wire)
+            websocket = stack.enter_context(WebSocket(holder, websocket_target("/app/replaced", "mode=download")))
+            wait_for_gauge(node, WAITING, 6)
+            assert alice.request("DELETE", f"/v1/keys/{key_id(key)}").status == 204
+            alice.put("/app/replaced", b"secret")
+            eventually(lambda: time.time() > expires_at, what="the expiry of a token")
+        assert [wire.read_answer().status for wire in wires] == [200, 401, 401, 200, 503]
+        assert websocket.receive_all() == ([], 1008)
 
 
 @pytest.mark.parametrize("kind", ["token", "presigned"])

@@ -174,11 +174,11 @@ class TestSecondFactor(SignInCase):
             await self.refused(AuthenticationFailed, self.login("not-a-recovery-code"))
         await self.refused(RateLimited, self.login(self.code(), terms=SessionTerms("192.0.2.99")))
 
-    async def test_a_refusal_as_busy_is_not_a_failed_attempt(self):
+    async def test_a_refusal_as_busy_is_a_failed_attempt(self):
         self.nodes[0].set_limit(1)
         with mock.patch.object(QuickPasswords, "matches", side_effect=ServerBusy("busy")):
-            for _ in range(2):
-                await self.refused(ServerBusy, self.login())
+            await self.refused(ServerBusy, self.login())
+            await self.refused(RateLimited, self.login())
 
     async def test_recovery_codes(self):
         old = await self.enable()

@@ -269,7 +269,7 @@ def made_request(method: str, **values: Any) -> Request:
         "headers": {},
         "parameters": {},
         "body": MemoryBody(b""),
-        "reserve_memory": lambda cost: succeed(False),
+        "reserve_memory": lambda cost: succeed(None),
     }
     return Request(method=method, **(defaults | values))
 

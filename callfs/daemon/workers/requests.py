@@ -449,9 +449,8 @@ def _request(forwarded: _ForwardedRequest, body: _RemoteBody) -> Request:
     )
 
 
-async def _reserve_nothing(_cost: int) -> bool:
+async def _reserve_nothing(_cost: int) -> None:
     """Return at once. The routes that send files run in the workers."""
-    return False
 
 
 async def _iter_chunks(body: ResponseBody) -> AsyncIterator[bytes]:

@@ -39,7 +39,7 @@ from callfs.metadata.history.items import ITEM_DEPTH
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.quotas import quotas_along
 from callfs.metadata.system_attributes import CHECKSUM
-from callfs.model import Inode
+from callfs.model import Inode, Preconditions
 from callfs.runtime.written_file import PART_PREFIX
 from callfs.storage.content.joining import join_in_bucket, may_join
 from callfs.storage.content.read import require_blob
@@ -101,6 +101,9 @@ class PartPublisher(Publisher):
     def find_item(self, hidden: Sequence[Inode], chain: Sequence[Inode], /) -> Inode:
         """Return the upload's directory, given the inodes along the paths of the part and of the object."""
         return find_upload(hidden, self.upload.id, chain, self.upload.path)
+
+    def preconditions(self) -> Preconditions:
+        return self.spec.preconditions  # the completion names the entity tag of each part
 
     def label_path(self) -> str:
         return PART_PREFIX + self.upload.path

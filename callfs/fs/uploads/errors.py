@@ -6,6 +6,9 @@ tus clients interpret 409 only as an offset mismatch and 423 as a temporary cond
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from callfs.errors import (
     CallFSError,
     FileNotFound,
@@ -17,6 +20,7 @@ from callfs.errors import (
     QuotaExceeded,
     ResourceLocked,
     RetryableError,
+    ServerBusy,
 )
 from callfs.runtime.quantities import size_text
 
@@ -45,6 +49,15 @@ def not_yet_published(error: CallFSError | None = None) -> ResourceLocked:
     """Return the error for an upload that is complete but not yet published."""
     reason = "" if error is None else f": {error.message}"
     return ResourceLocked(f"the upload is complete but not stored yet{reason}; retry shortly")
+
+
+@contextmanager
+def after_storing() -> Iterator[None]:
+    """Keep a refusal as busy from promising that a request has changed nothing, when its body has been stored."""
+    try:
+        yield
+    except ServerBusy as error:
+        raise not_yet_published(error) from None
 
 
 def to_precondition_failed(error: CallFSError) -> PreconditionFailed:

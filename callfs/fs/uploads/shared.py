@@ -39,6 +39,7 @@ from callfs.fs.uploads.appending import Append
 from callfs.fs.uploads.claims import claimed
 from callfs.fs.uploads.errors import (
     TRANSIENT_ERRORS,
+    after_storing,
     to_precondition_failed,
     upload_not_found,
     with_unfinished_uploads,
@@ -170,7 +171,8 @@ class SharedUploads:
             check_offset(upload.state, offset)
             await self._append(principal, upload, body, checksum, length)
             progress = await self.peek(principal, upload_id)
-            return await self._complete(principal, upload_id) if progress.awaits_publication else progress
+            with after_storing():
+                return await self._complete(principal, upload_id) if progress.awaits_publication else progress
 
         return await (await self._lock_of(principal, upload_id)).run(add, preemptible=True)
 

@@ -38,6 +38,7 @@ from callfs.fs.leftovers import Claim, Endings, in_the_way, make_room
 from callfs.fs.upload_limits import UploadCounts, Uploader
 from callfs.fs.uploads.errors import (
     TRANSIENT_ERRORS,
+    after_storing,
     length_exceeded,
     not_yet_published,
     to_precondition_failed,
@@ -346,7 +347,8 @@ class UnfinishedUploads:
                     await append_body(upload.content, remaining, body, checksum)
             if not upload.is_complete or upload.plan.is_part:
                 return self._progress(upload)
-            return await self._publish_and_wait(principal, upload)
+            with after_storing():
+                return await self._publish_and_wait(principal, upload)
 
         return await upload.lock.run(add, preemptible=True)
 

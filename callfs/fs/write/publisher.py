@@ -51,6 +51,8 @@ from callfs.storage.content.publishing import apply_publishing
 Recheck = Callable[[], Awaitable[None]]
 """A function that raises an error if content that has arrived may no longer be published."""
 
+CHANGED_MEANWHILE = "the file was changed while its upload was waiting; retry to replace it"
+
 _DIGEST_ALGORITHMS = frozenset({"md5", "sha1", "sha256", "sha512"})
 
 _log = Logger()
@@ -207,16 +209,29 @@ class Publisher:
             await self.recheck()
         self.principal = await self.context.users.current(self.principal)
 
+    @property
+    def may_be_abandoned(self) -> bool:
+        """Whether the write could replace a file although its client has left, unnoticed behind a proxy."""
+        requester = self.requester
+        if requester is None or not requester.is_proxied or self.spec.create_only:
+            return False
+        return requester.has_waited_long
+
+    def preconditions(self) -> Preconditions:
+        """Return the conditions of the command. A write that may be abandoned replaces only what it has seen."""
+        if not self.may_be_abandoned:
+            return self.spec.preconditions
+        if self.admitted_etag is None:
+            return replace(self.spec.preconditions, if_none_match=("*",))
+        return replace(self.spec.preconditions, if_match=(self.admitted_etag,))
+
     async def check_after_wait(self) -> None:
         """Refuse a write whose client may have left unnoticed, if its path has changed since it was admitted."""
-        requester = self.requester
-        may_be_abandoned = requester is not None and requester.is_proxied and requester.has_waited_long
-        if not (self.yields_to_newer or (may_be_abandoned and not self.spec.create_only)):
+        if not (self.yields_to_newer or self.may_be_abandoned):
             return
         current = await self.context.metadata.get(self.path)
         if (current and current.etag) != self.admitted_etag:
-            message = "the file was changed while its upload was waiting for memory; retry to replace it"
-            raise ResourceLocked(message) if self.yields_to_newer else ServerBusy(message)
+            raise ResourceLocked(CHANGED_MEANWHILE) if self.yields_to_newer else ServerBusy(CHANGED_MEANWHILE)
 
     def publish(self, content: StoredContent, needs_lock: bool, /) -> Awaitable[Written]:
         """
@@ -256,7 +271,7 @@ class Publisher:
             content=content.data,
             goal=content.goal,
             is_guess=content.is_guess,
-            preconditions=spec.preconditions,
+            preconditions=self.preconditions(),
             content_type=spec.content_type,
             headers=headers,
             mode=spec.mode,

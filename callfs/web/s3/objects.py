@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from callfs.backends.interfaces import ContentReader
 from callfs.errors import PermissionDenied, RangeNotSatisfiable
+from callfs.fs.read import CheckCredentials
 from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.buckets.parts import part_sizes
 from callfs.metadata.system_attributes import RETENTION
@@ -100,9 +101,9 @@ async def get_object(request: S3Request) -> Response:
     )
 
 
-async def _reserve_memory(request: S3Request, inode: Inode) -> bool:
+async def _reserve_memory(request: S3Request, inode: Inode) -> CheckCredentials | None:
     _, _, part = _describe(request, inode, {})
-    return part.length > SMALL_BYTES and await request.reserve_memory(request.fs.download_cost(inode))
+    return await request.reserve_memory(request.fs.download_cost(inode)) if part.length > SMALL_BYTES else None
 
 
 @OPERATIONS.add("HeadObject", "HEAD", OBJECT, parameters=_READ_PARAMETERS, anonymous=True)

@@ -104,8 +104,7 @@ class TokenFrontEnd(RestFrontEnd):
         if token is not None:
             check_period(token, now)  # only once, so that a slow upload survives the expiry
         rule = rule_for(entry, method)
-        if not incoming.body.complete:
-            incoming.body.sender = Sender(principal, partial(self.authenticate, incoming, entry.access))
+        incoming.body.sender = Sender(principal, partial(self.authenticate, incoming, entry.access))
         request = incoming.request(principal, target or route.target())
         if token is not None:
             check_request(token, rule, entry, request)

@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import prepare_read
 from callfs.errors import CallFSError, InternalError, RangeNotSatisfiable, ServiceUnavailable
+from callfs.fs.read import CheckCredentials
 from callfs.fs.session import Session
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.model import ByteRange, Inode, Preconditions
@@ -22,6 +23,7 @@ from callfs.runtime.requesters import current_client
 from callfs.runtime.tcp import underlying_socket
 from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.errors import internal_error
+from callfs.web.messages import Sender
 from callfs.web.server.http.paced_output import PacedOutput, SourceFailed
 from callfs.web.websocket.caller import working_for
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
@@ -41,6 +43,7 @@ class DownloadSource:
     :param if_match: the entity tags of which the file must have one, so that a download resumes the same version.
     """
 
+    sender: Sender
     path: str
     offset: int
     if_match: tuple[str, ...] | None
@@ -150,12 +153,12 @@ class DownloadTransfer:
                 raise InternalError("the file could not be read to its end") from None
             await output.flush()
 
-    async def _reserve_memory(self, stack: ExitStack, inode: Inode) -> bool:
+    async def _reserve_memory(self, stack: ExitStack, inode: Inode) -> CheckCredentials | None:
         """See :data:`callfs.fs.read.Admit`. The memory is released with the stack."""
         client, cost = current_client(self._session.principal), self._cost_of(inode)
         turn = self._turn = stack.enter_context(await self._memory.reserve(client, "download", cost))
         stack.enter_context(self._memory.stream())
-        return turn.has_waited
+        return self._source.sender.check_unchanged if turn.has_waited else None
 
     def _unexpected_failure(self, failure: Failure) -> None:
         """Log an unexpected failure and abort the connection, so that a bug in this module cannot leak it."""

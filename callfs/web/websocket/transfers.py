@@ -122,7 +122,9 @@ class WebSocketTransfers:
         if handshake.mode is Mode.DOWNLOAD:
             header = request.header("if-match")
             if_match = None if header is None else entity_tags(header) or (header,)
-            source = DownloadSource(path=path, offset=handshake.offset, if_match=if_match, request_id=request_id)
+            source = DownloadSource(
+                sender=sender, path=path, offset=handshake.offset, if_match=if_match, request_id=request_id
+            )
             return DownloadTransfer(session, source, self._memory, self._filesystem.download_cost)
         target = UploadTarget(
             sender=sender,

@@ -10,6 +10,7 @@ from callfs import paths
 from callfs.backends.interfaces import ContentReader, IBlobReader
 from callfs.errors import RangeNotSatisfiable
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.read import CheckCredentials
 from callfs.fs.types import OpenFile
 from callfs.model import ByteRange, Inode
 from callfs.passive_types import is_passive
@@ -65,10 +66,10 @@ def not_modified_response(request: Request, inode: Inode, *, derived: bool = Fal
     return _not_modified(request, inode)
 
 
-async def reserve_memory(request: Request, filesystem: Filesystem, inode: Inode) -> bool:
+async def reserve_memory(request: Request, filesystem: Filesystem, inode: Inode) -> CheckCredentials | None:
     """Wait for the memory to send what a request selects of a file. See :data:`callfs.fs.read.Admit`."""
     is_large = selects_large_body(request, inode, inode.size)
-    return is_large and await request.reserve_memory(filesystem.download_cost(inode))
+    return await request.reserve_memory(filesystem.download_cost(inode)) if is_large else None
 
 
 def selects_large_body(request: Request, inode: Inode, size: int) -> bool:

@@ -146,7 +146,8 @@ class ShardResource:
         use_range = conditional.range_applies(request.headers, inode.etag, conditional.identifying_date(inode))
         parts = ranges.select(request.header("range"), shard.size) if use_range else None
         is_large = download.selects_large_body(request, inode, shard.size)
-        if is_large and await request.reserve_memory(TRANSFER_BYTES + READER_BYTES):
+        if is_large and (check_credentials := await request.reserve_memory(TRANSFER_BYTES + READER_BYTES)):
+            await check_credentials()
             return await self.read(request)  # the file may have changed during the wait
         reader = await self._filesystem.open_shard(inode, shard)
         if parts is not None:

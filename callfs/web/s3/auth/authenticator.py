@@ -149,9 +149,8 @@ class S3Authenticator:
         """
         principal, secrets = await self._find_signer(incoming, claim)
         if (secret := self._admitted_secret(incoming, claim, secrets)) is not None:
-            if not incoming.body.complete:
-                again = partial(self._verify_again, claim.access_key, secret, incoming.client_address)
-                incoming.body.sender = Sender(principal, again)
+            again = partial(self._verify_again, claim.access_key, secret, incoming.client_address)
+            incoming.body.sender = Sender(principal, again)
             self._authenticator.note_use(principal)
             return principal, secret
         # The advice confirms a secret, so nothing may be awaited between this check and counting the failure.

@@ -12,7 +12,9 @@ from twisted.python.failure import Failure
 
 from callfs.auth.authenticator import ANONYMOUS
 from callfs.auth.rate_limit import client_key
-from callfs.errors import BadRequest, CallFSError
+from callfs.auth.token_format import check_expiry
+from callfs.errors import BadRequest, CallFSError, ServerBusy
+from callfs.fs.read import CheckCredentials
 from callfs.model import INTERNAL_USER, Principal
 from callfs.paths import IS_STRICT
 from callfs.runtime.deferreds import Task
@@ -328,14 +330,23 @@ class Exchange:
             finally:
                 output.close()
 
-    async def reserve_memory(self, cost: int) -> bool:
+    async def reserve_memory(self, cost: int) -> CheckCredentials | None:
         """See :data:`callfs.web.messages.ReserveMemory`. Another node's request never waits."""
         if self._reservation is not None:
-            return False
+            return None
         memory = self.site.memory
         self._reservation = await memory.reserve(self.client(), "download", cost, self.user != INTERNAL_USER)
         memory.count_streams(1)
-        return self._reservation.has_waited
+        return self._check_credentials if self._reservation.has_waited else None
+
+    async def _check_credentials(self) -> None:
+        if self.body.sender is None:
+            return
+        if self._is_presigned:  # only its front end knows when the URL expires
+            raise ServerBusy("the file changed while the request was waiting; send it again")
+        if self._principal.token is not None:
+            check_expiry(self._principal.token, self.site.now())
+        await self.body.sender.check_unchanged()
 
     def _release_memory(self) -> None:
         if self._reservation is not None:

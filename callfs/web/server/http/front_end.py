@@ -15,6 +15,7 @@ from typing import Protocol
 from twisted.internet.interfaces import IProtocol
 
 from callfs.errors import CallFSError
+from callfs.fs.read import CheckCredentials
 from callfs.model import Principal
 from callfs.telemetry.audit import AuditDetails
 from callfs.web.application import Application, Target
@@ -110,7 +111,7 @@ class Incoming(Protocol):
         :param is_presigned: whether somebody else sends a request that the principal has signed.
         """
 
-    async def reserve_memory(self, cost: int) -> bool:
+    async def reserve_memory(self, cost: int) -> CheckCredentials | None:
         """See :data:`callfs.web.messages.ReserveMemory`."""
 
     def request(self, principal: Principal, target: Target) -> Request:
