@@ -4,7 +4,6 @@ import contextlib
 import io
 import json
 import random
-import re
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
 
@@ -17,7 +16,7 @@ from tests.acceptance.test_link_chunks import add, begun, new_link
 from tests.support import tus
 from tests.support.cgroups import CgroupUnavailable, NotDelegated, memory_cgroup
 from tests.support.daemon import Daemon, merged
-from tests.support.http import Client
+from tests.support.full_node import gauge
 from tests.support.images import decoded, heic, plain
 from tests.support.procfs import children
 from tests.support.rush_hour import large_photos, rush_hour
@@ -30,12 +29,6 @@ MIB = 1 << 20
 SMALLEST = {"limits": {"memory": "256MiB"}}
 ADMITTED = 48
 """The number of transfers of one user that run at once with that budget."""
-
-
-def gauge(node, name):
-    with contextlib.closing(Client((node.host, node.metrics_port), None)) as client:
-        metrics = client.request("GET", "/metrics").body.decode()
-    return int(re.search(rf"^{name} (\d+)", metrics, re.MULTILINE)[1])
 
 
 @pytest.mark.root
