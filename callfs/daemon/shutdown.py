@@ -53,9 +53,7 @@ class Shutdown:
         first_jobs_stopped = self._stop_jobs(node.jobs.stopping_first)
         node.filesystem.changes.stop()  # the site would otherwise wait for the long polls
         # Short requests finish in the first half. Long ones need the second to store what they have received.
-        halfway = self._reactor.callLater(
-            self._remaining_seconds() / 2, node.filesystem.shared_uploads.stop_appending
-        )
+        halfway = self._reactor.callLater(self._remaining_seconds() / 2, self._end_long_requests)
         await gatherResults([site_stopped, node.transfers.stop(), workers_stopped])
         if halfway.active():
             halfway.cancel()
@@ -92,6 +90,11 @@ class Shutdown:
             self._run_step(str(job.name), partial(maybeDeferred, job.stopService)) for job in jobs if job.running
         ]
         return gatherResults([Deferred.fromCoroutine(step) for step in steps])
+
+    def _end_long_requests(self) -> None:
+        for queue in self._node.queues.all.values():
+            queue.refuse_all("it is stopping")
+        self._node.filesystem.shared_uploads.stop_appending()
 
     def _remaining_seconds(self, extra_seconds: float = 0.0) -> float:
         now_seconds: float = self._reactor.seconds()

@@ -224,6 +224,10 @@ class FairQueue:
         if self.waiting:
             self._serve()
 
+    def refuse_all(self, reason: str) -> None:
+        """Refuse the new requests that are waiting, so that their clients hear why."""
+        self._refuse([waiter for waiters in self._new.values() for waiter in waiters], reason)
+
     # Waiting.
 
     def _enqueue(self, lane: _Lane, cost: int, requester: Requester | None) -> Deferred[Turn]:
@@ -278,13 +282,15 @@ class FairQueue:
             for (client, _), waiters in self._new.items()
             if now - self._progress_at[client] >= timeout_seconds
             for waiter in waiters
-            if now - waiter.since >= timeout_seconds and _can_be_refused(waiter)
+            if now - waiter.since >= timeout_seconds
         ]
-        for waiter in stalled:
-            if not waiter.granted.called:  # refusing one request can end or admit others
+        self._refuse(stalled, f"it has no free {self._what}")
+
+    def _refuse(self, waiters: list[_Waiter], reason: str) -> None:
+        for waiter in waiters:
+            if _can_be_refused(waiter) and not waiter.granted.called:  # one refusal can end or admit others
                 self.refusals += 1
-                error = ServerBusy(f"the server is busy: it has no free {self._what}; try again later")
-                self._remove(waiter).errback(error)
+                self._remove(waiter).errback(ServerBusy(f"the server is busy: {reason}; try again later"))
         self._serve()
 
     def _latest_progress(self, client: Client, now: float) -> float:

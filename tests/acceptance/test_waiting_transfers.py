@@ -2,6 +2,7 @@
 
 import contextlib
 import random
+import signal
 import socket
 import struct
 import time
@@ -185,7 +186,9 @@ def test_a_stalled_queue_refuses(start_daemon):
     bucket = new_bucket(s3)
     s3.put_object(Bucket=bucket, Key="video", Body=CONTENT)
     with contextlib.closing(node.client()) as alice, full(node):
-        for answer in alice.get(f"/{bucket}/video"), alice.put("/new", CONTENT):
+        link = post_json(alice, "/v1/links/generate", path=f"/{bucket}/video", expiry_seconds=600).json()["token"]
+        through_link = alice.request("GET", f"/download/{link}")
+        for answer in alice.get(f"/{bucket}/video"), alice.put("/new", CONTENT), through_link:
             assert answer.refused(503, "SERVICE_UNAVAILABLE")
             assert (answer["Retry-After"], answer.json()["busy"]) == ("5", True)
         chunk = tus.add(alice, tus.begun(alice, len(CONTENT), path="/new"), 0, CONTENT)
@@ -200,6 +203,14 @@ def test_a_stalled_queue_refuses(start_daemon):
         assert alice.request("GET", f"/v1/files/{bucket}/video", None, {"Range": "bytes=-5"}).body == CONTENT[-5:]
         assert node.health().status == 200
     wait_until_idle(node)
+
+
+def test_a_stopping_node_refuses_the_requests_that_still_wait(start_daemon):
+    node = start_daemon(merged(SMALL_NODE, {"server": {"shutdown_timeout": "2s"}}))
+    with full(node), begin(node.client(), "PUT", "/v1/files/a", {"Content-Length": "300000"}) as wire:
+        wait_for_gauge(node, WAITING, 1)
+        node.signal(signal.SIGTERM)
+        assert wire.read_answer().json()["busy"] is True
 
 
 def test_a_client_that_makes_progress_is_not_refused(start_daemon):

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from callfs.auth.rate_limit import RateLimiter
 from callfs.config.schema import LimitsConfig
-from callfs.errors import CallFSError, FileNotFound, LinkNotFound, NotADirectory, RateLimited
+from callfs.errors import CallFSError, FileNotFound, LinkNotFound, NotADirectory, RateLimited, ServerBusy
 from callfs.telemetry.metrics import Metrics
 from callfs.web.errors import error_response
 
@@ -147,6 +147,8 @@ def masked_errors() -> Iterator[None]:
         yield
     except (FileNotFound, NotADirectory):
         raise LinkNotFound("link not found") from None
+    except ServerBusy:
+        raise ServerBusy("the server is busy; try again later") from None
     except CallFSError as error:
         if error_response(error).status >= 500:
             error.message = _MASKED_MESSAGES.get(error.code, "the server cannot handle this link right now")
