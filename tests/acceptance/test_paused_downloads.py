@@ -35,7 +35,9 @@ def paused(node, target="/v1/files/video", count=VIEWERS, headers=None):
             stack.enter_context(begin(client, "GET", target, headers, receive_buffer_bytes=65536))
             for _ in range(count)
         ]
-        yield [(wire, wire.read_head()) for wire in wires]
+        viewers = [(wire, wire.read_head()) for wire in wires]
+        assert {head.status for _, head in viewers} <= {200, 206}
+        yield viewers
 
 
 def bodies(viewers):
@@ -93,6 +95,8 @@ def test_a_file_on_another_node(tmp_path, delay):
     settings = merged(SMALL_NODE, {"backend": {"garbage_delay": delay}})
     with running_cluster(tmp_path, "redis", settings=settings, nodes=2) as cluster:
         holder, front = cluster.nodes
+        front.write_config({"auth": holder.settings["auth"]})
+        front.restart()
         holder.keep_single_copies()
         store(holder)
         watch_while_replaced(front, holder)

@@ -34,6 +34,7 @@ from callfs.fs.types import MoveRequest
 from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Level
+from callfs.runtime.requesters import Client
 from callfs.storage.content import verified
 from tests import tiers
 from tests.support.engine import ADMIN, ALICE, BOB, SteppedBackend, SteppedReader, started
@@ -120,7 +121,7 @@ class TestHandles(HandlesCase):
 
     async def test_uploads_do_not_wait_for_memory(self):
         memory = self.filesystem.context.memory
-        with await memory.reserve("another user", memory.limit_bytes):
+        with await memory.reserve(Client("user", "another"), "upload", memory.limit_bytes):
             handle = await self.streaming("/file")
             assert (len(self.backend.stages), len(self.scratch_files())) == (0, 1)
             await self.table.close(handle)

@@ -3,6 +3,7 @@
 import runpy
 import socket
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
@@ -21,6 +22,7 @@ from callfs.runtime.transfer_memory import (
     TRANSFER_BYTES,
 )
 from tests.support.memory import transfer_memory as new_memory
+from tests.support.requesters import Visit
 
 MIB = 1 << 20
 
@@ -141,7 +143,8 @@ class TestTransferMemory(SynchronousTestCase):
         ):
             waiters = [reserve(self.memory, client) for _ in range(limit)]
             self.assertNoResult(waiters[-1])
-            self.failureResultOf(reserve(self.memory, client), ServerBusy)
+            self.failureResultOf(Visit(Clock(), partial(reserve, self.memory, client)).done, ServerBusy)
+            self.assertNoResult(reserve(self.memory, client))  # background work has nobody to refuse
             self.successResultOf(reserve(self.memory, client, may_wait=False))
 
     def test_some_transfers_never_wait(self):

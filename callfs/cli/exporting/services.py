@@ -27,7 +27,9 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobRef, LocalPlacement, Placement
 from callfs.offline.content import ReadAt
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.fair_queue import Queues
 from callfs.runtime.threads import ResilientThreadPool
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
 
 _THREADS = 4
@@ -72,7 +74,8 @@ class Services:
         if config.raft_metadata:
             click.echo(self.call(describe_local_copy, config.raft.data_dir, config.raft_node_id), err=True)
         self.call(partial(store.open, expected_id=expected_id))
-        clients = self.call(build_peer_clients, config, self._reactor, self._pool, Metrics(), store)
+        memory = TransferMemory(Queues(self._reactor))
+        clients = self.call(build_peer_clients, config, self._reactor, self._pool, Metrics(), store, memory)
         self._stack.callback(self.call, clients.peers.close)
         self.call(clients.configure_tls, config)
         self._peers = clients.peers

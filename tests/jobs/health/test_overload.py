@@ -1,6 +1,5 @@
 """The alarms about overload, with real queues and a fake clock. ``tests/acceptance/test_overload.py`` has nodes."""
 
-from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
@@ -11,6 +10,7 @@ from callfs.runtime.requesters import Client
 from callfs.storage.alarms import Alarms
 from tests.support.advice import follows_advice
 from tests.support.logged import Log
+from tests.support.requesters import Visit
 
 VISITOR = Client("visitor", "", "192.0.2.1")
 
@@ -43,7 +43,9 @@ class OverloadTests(TestCase):
 
     def send(self, count):
         for _ in range(count):
-            request = Deferred.fromCoroutine(self.queue.acquire(VISITOR))
+            visit = Visit(self.clock, lambda: self.queue.acquire(VISITOR))
+            visit.requester.is_answered = True  # so that only the length of the queue refuses it
+            request = visit.done
             self.requests.append(request.addErrback(lambda failure: failure.trap(ServerBusy) and None))
 
     def finish(self):

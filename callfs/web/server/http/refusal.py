@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from twisted.python.failure import Failure
 
-from callfs.errors import BadRequest, CallFSError, ServerBusy
+from callfs.errors import BadRequest, CallFSError, ServiceUnavailable
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.exchange import REQUEST_ID_BYTES
 from callfs.web.server.http.idle_timer import IdleTimer
@@ -16,7 +16,7 @@ from callfs.web.server.http.writer import ResponseWriter
 
 def too_many_connections() -> CallFSError:
     """Return the error for a connection that exceeds the site's connection limit."""
-    return ServerBusy("the server has too many connections; try again soon")
+    return ServiceUnavailable("the server has too many connections; try again soon", 5, busy=True)
 
 
 def wrong_scheme() -> CallFSError:
