@@ -398,7 +398,7 @@ class Exchange:
 
     def _finish(self) -> None:
         self._requester.end()
-        self.body.discard()
+        self.body.close()
         if not self._status:
             self._status = CLIENT_CLOSED_REQUEST
         received, sent = self.body.bytes_received, self._transport.bytes_sent

@@ -132,6 +132,14 @@ class BodyStream:
         if discarded:
             self._source.consumed(discarded)
 
+    def close(self) -> None:
+        """Free the buffer when the request has ended. Work that still reads gets an error, not a shorter body."""
+        if self._chunks:
+            self._error = self._error or BadRequest("the request ended before its body was read")
+            self.discard()
+        if not self._has_waited:
+            self.sender = None  # it refers to the request, and only the garbage collector frees a cycle
+
     def _wake(self) -> None:
         waiter, self._waiter = self._waiter, None
         if waiter is not None:
