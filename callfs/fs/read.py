@@ -128,7 +128,8 @@ async def open_with_retry(
     :raises callfs.errors.ContentLost: every holder of the content reports it missing or damaged.
     """
     found = await find()
-    if admit is not None and found.inode.size > SMALL_BYTES and (check_credentials := await admit(found.inode)):
+    may_wait = found.content is None and found.inode.size > SMALL_BYTES
+    if may_wait and admit is not None and (check_credentials := await admit(found.inode)):
         requested, found = found.inode, await find()
         if found.inode.etag != requested.etag:
             await check_credentials()

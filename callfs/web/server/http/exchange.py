@@ -202,8 +202,7 @@ class Exchange:
                 return
         except Exception as error:
             response = self._response_for_exception(error)
-        has_waited = self._reservation is not None and self._reservation.has_waited
-        if body_was_complete and not (self._is_long_poll or has_waited):
+        if body_was_complete and not (self._is_long_poll or (self._reservation and self._reservation.has_waited)):
             seconds = self.site.clock.seconds() - self._started_at
             report_if_slow(self.site, self.head.method, self.route, seconds, self.request_id, self.user)
         if response is not None:
