@@ -9,7 +9,7 @@ from typing import Protocol
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from callfs.errors import CallFSError, Conflict, InternalError, PayloadTooLarge, RetryableError
+from callfs.errors import BadRequest, CallFSError, Conflict, InternalError, PayloadTooLarge, RetryableError
 from callfs.runtime.quantities import size_text
 from callfs.runtime.requesters import ClientLeft, Requester
 from callfs.runtime.transfer_memory import TransferMemory

@@ -87,3 +87,12 @@ def test_a_long_body_outlasts_an_outage_but_not_its_key() -> None:
         clock.advance(SENDER_CHECK_SECONDS / 2)
         body.received(b"x", False)
         assert errors == expected
+
+
+def test_a_body_that_is_closed_unread_is_not_an_empty_one() -> None:
+    errors = []
+    body = BodyStream(None, Quiet())
+    body.received(b"content", True)
+    body.close()
+    Deferred.fromCoroutine(body.read(100)).addErrback(lambda failure: errors.append(failure.type))
+    assert errors == [BadRequest]
