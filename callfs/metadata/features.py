@@ -21,12 +21,13 @@ class Feature(enum.IntEnum):
     FORMAT_4 = 7
     FORMAT_5 = 8
     FORMAT_6 = 9
+    FORMAT_7 = 10
 
 
 COMMAND_VERSION = int(max(Feature))
 """The latest command version."""
 
-LATEST_RULES = 6
+LATEST_RULES = 7
 """The latest rules version; see :class:`callfs.metadata.decisions.facts.Facts`."""
 
 _RETRY_AFTER_SECONDS = 30.0
@@ -38,8 +39,10 @@ class _Store(Protocol):
 
 def rules_of(version: int) -> int:
     """Return the rules version for a command version."""
+    if version >= Feature.FORMAT_7:
+        return LATEST_RULES
     if version >= Feature.FORMAT_5:
-        return LATEST_RULES if version >= Feature.FORMAT_6 else 5
+        return 6 if version >= Feature.FORMAT_6 else 5
     if version >= Feature.FORMAT_3:
         return 4 if version >= Feature.FORMAT_4 else 3
     return min(version, 2)
