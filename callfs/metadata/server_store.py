@@ -93,7 +93,7 @@ class ServerStore(StoreReads):
         if isinstance(command, RegisterInstance | ForgetInstance):
             await self._raise_level()
             await self._record_level(command.at)
-        if isinstance(command, RegisterInstance) and before < Feature.FORMAT_6 <= self.version:
+        if isinstance(command, RegisterInstance) and self.version > max(before, Feature.FORMAT_5):
             await self._apply(command)  # The last node is upgraded. Under the new rules, this marks the store.
         return result
 

@@ -33,11 +33,11 @@ def user_version(path):
 
 
 class Marks:
-    """:cvar marks: the versions for encryption, a sharing policy and format 6, which releases compare with."""
+    """:cvar marks: the versions for encryption, a sharing policy, and formats 6 and 7, which releases compare with."""
 
     async def test_an_earlier_mark_does_not_lower_the_version(self):
         store = await self.open_store()
-        for command in (register(Feature.FORMAT_6), SHARE, ENCRYPT):
+        for command in (register(Feature.FORMAT_7), SHARE, ENCRYPT):
             await store.apply(command)
             assert self.schema() == self.marks[-1]
         await self.open_other()
@@ -61,28 +61,31 @@ class ServerMarks(Marks):
         shared = self.schema()
         await self.open_other()
         await store.apply(register(Feature.FORMAT_6))  # the upgrade of the last node
-        assert (encrypted, shared, self.schema()) == self.marks
+        upgraded = self.schema()
+        await store.apply(register(Feature.FORMAT_7))
+        assert (encrypted, shared, upgraded, self.schema()) == self.marks
 
 
 class RaftTests(StateCase):
     async def test_each_format_has_its_mark(self):
         (path,), marks = (self.place / "state").glob("state-*.sqlite3"), []
-        for number, command in enumerate((register(Feature.FORMAT_5), ENCRYPT, SHARE, register(Feature.FORMAT_6))):
-            version = Feature.FORMAT_6 if number == 3 else Feature.FORMAT_5
+        steps = [(Feature.FORMAT_5, each) for each in (register(Feature.FORMAT_5), ENCRYPT, SHARE)]
+        steps += [(each, register(each)) for each in (Feature.FORMAT_6, Feature.FORMAT_7)]
+        for number, (version, command) in enumerate(steps):
             await self.current.apply([step(3 + number, 1 + number, command, version=int(version))])
             marks.append(user_version(path))
         assert marks == [FORMAT_3, *SqliteTests.marks]
 
 
 class SqliteTests(SqliteBinding, Marks, TestCase):
-    marks = (6, 7, 8)
+    marks = (6, 7, 8, 9)
 
     def schema(self):
         return user_version(self.database)
 
 
 class PostgresTests(PostgresBinding, ServerMarks, TestCase):
-    marks = (1_000_000, 1_000_001, 1_000_002)
+    marks = (1_000_000, 1_000_001, 1_000_002, 1_000_003)
 
     def schema(self):
         with psycopg.connect(self.dsn) as connection:
@@ -90,7 +93,7 @@ class PostgresTests(PostgresBinding, ServerMarks, TestCase):
 
 
 class RedisTests(RedisBinding, ServerMarks, TestCase):
-    marks = (5, 6, 7)
+    marks = (5, 6, 7, 8)
 
     def schema(self):
         host, _, port = self.server.address.partition(":")

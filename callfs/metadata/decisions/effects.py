@@ -253,12 +253,14 @@ class MarkEncrypted(msgspec.Struct, frozen=True):
     """Raise the store's schema version, so that versions that would mistake ciphertext for damage refuse it."""
 
 
-class MarkFormat5(msgspec.Struct, frozen=True):
-    """Raise the store's schema version further, so that versions that would ignore a sharing policy refuse it."""
+class MarkFormat(msgspec.Struct, frozen=True):
+    """
+    Raise the store's schema version further, so that the versions before a format refuse it.
 
+    They would ignore a sharing policy (format 5), purge protected history (6), or ignore a child quota (7).
+    """
 
-class MarkFormat6(msgspec.Struct, frozen=True):
-    """Raise it again, so that versions that would purge protected history or held objects refuse the store."""
+    number: int
 
 
 class SetStoreId(msgspec.Struct, frozen=True):
@@ -298,8 +300,7 @@ Effect = (
     | AddCondemned
     | MarkImport
     | MarkEncrypted
-    | MarkFormat5
-    | MarkFormat6
+    | MarkFormat
     | SetStoreId
     | SetRecord
     | DropRecords

@@ -23,8 +23,7 @@ from callfs.metadata.decisions.effects import (
     Decision,
     Effect,
     MarkEncrypted,
-    MarkFormat5,
-    MarkFormat6,
+    MarkFormat,
     MarkImport,
     PutInstance,
     QueueReplication,
@@ -87,7 +86,7 @@ def finish_import(command: FinishImport, facts: Facts) -> Decision:
     _check_active(command.import_id, facts)
     conversion = conversion_effects(facts, command.at) if facts.rules >= 3 else ()
     rescan = changes.record(facts, ChangeKind.RESCAN, command.at, ROOT_USER, None, (facts.chain(paths.ROOT)[0], ()))
-    mark = (MarkFormat6(),) if facts.rules >= 6 else ()
+    mark = (MarkFormat(facts.rules),) if facts.rules >= 6 else ()
     return Decision(None, (*conversion, *rescan, *mark, SetStoreId(command.store_id)))
 
 
@@ -104,7 +103,7 @@ def _effects(record: Record) -> Iterator[Effect]:
             if inode.id == ROOT_INODE_ID and encryption_of(inode).fingerprints:
                 yield MarkEncrypted()
             if own_sharing(inode) is not None:
-                yield MarkFormat5()
+                yield MarkFormat(5)
             yield from (index(inode, subject) for subject in settings_of(inode).grants)
         case LinkRecord():
             link = record.link

@@ -11,7 +11,7 @@ from callfs.metadata.decisions.effects import (
     ChangeInode,
     Decision,
     Effect,
-    MarkFormat6,
+    MarkFormat,
     PutInstance,
     RemoveInstance,
 )
@@ -41,7 +41,7 @@ def register_instance(command: RegisterInstance, facts: Facts) -> Decision:
     Decide :class:`callfs.metadata.commands.RegisterInstance`.
 
     A node that registers without a local backend keeps its recorded data directory, which may still hold files.
-    Once all nodes support format 6, a registration also makes older versions refuse the store.
+    Once all nodes support format 6 or a later one, a registration also makes older versions refuse the store.
     """
     if facts.unfinished_import() is not None:
         raise Conflict("the metadata store has an unfinished import; finish it, or use another store")
@@ -57,7 +57,7 @@ def register_instance(command: RegisterInstance, facts: Facts) -> Decision:
     if isinstance(command.report, NodeReport):
         effects += (_drop_report(command.instance_id), NODE_REPORTS.create(command.instance_id, command.report))
     if facts.rules >= 6:
-        effects.append(MarkFormat6())
+        effects.append(MarkFormat(facts.rules))
     return Decision(None, tuple(effects))
 
 

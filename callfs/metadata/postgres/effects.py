@@ -24,8 +24,7 @@ from callfs.metadata.decisions.effects import (
     DropContent,
     Effect,
     MarkEncrypted,
-    MarkFormat5,
-    MarkFormat6,
+    MarkFormat,
     MarkImport,
     MoveTree,
     PutInstance,
@@ -46,7 +45,7 @@ from callfs.metadata.decisions.effects import (
 from callfs.metadata.postgres import feed
 from callfs.metadata.postgres.connection import adapt_sql
 from callfs.metadata.postgres.directories import directory_statements
-from callfs.metadata.postgres.migrations import ENCRYPTED_MARK, FORMAT_5_MARK, FORMAT_6_MARK
+from callfs.metadata.postgres.migrations import ENCRYPTED_MARK, FORMAT_MARKS
 from callfs.metadata.postgres.statements import Statement
 from callfs.metadata.records import DropRecords, SetRecord
 from callfs.metadata.sql import statements as sql
@@ -344,8 +343,7 @@ _EFFECTS: Mapping[type, Callable[[Any], Iterator[Statement]]] = MappingProxyType
         AddCondemned: _add_condemned,
         MarkImport: lambda effect: iter([Statement(adapt_sql(sql.MARK_IMPORT), (effect.import_id,))]),
         MarkEncrypted: lambda _: iter([Statement(_ADD_MARK, (ENCRYPTED_MARK,))]),
-        MarkFormat5: lambda _: iter([Statement(_ADD_MARK, (FORMAT_5_MARK,))]),
-        MarkFormat6: lambda _: iter([Statement(_ADD_MARK, (FORMAT_6_MARK,))]),
+        MarkFormat: lambda effect: iter([Statement(_ADD_MARK, (FORMAT_MARKS[effect.number],))]),
         SetStoreId: _take_identity,
     }
 )

@@ -23,10 +23,8 @@ MIN_SERVER_VERSION = 120000
 
 ENCRYPTED_MARK = 1_000_000
 """The row of ``callfs_migrations`` that makes older versions refuse an encrypted store. It is not a migration."""
-FORMAT_5_MARK = ENCRYPTED_MARK + 1
-"""The same for a store that has had a sharing policy."""
-FORMAT_6_MARK = ENCRYPTED_MARK + 2
-"""The same for a store whose nodes all support format 6."""
+FORMAT_MARKS = {5: ENCRYPTED_MARK + 1, 6: ENCRYPTED_MARK + 2, 7: ENCRYPTED_MARK + 3}
+"""The same for a store that needs a later format, by its number."""
 
 _MIGRATIONS = (
     "0001_names.sql",
@@ -175,8 +173,8 @@ def _version(connection: Connection) -> int:
     ).fetchone()
     if found is None:
         return 0
-    query = "SELECT coalesce(max(number), 0) FROM callfs_migrations WHERE number NOT IN (%s, %s, %s)"
-    return int(connection.execute(query, (ENCRYPTED_MARK, FORMAT_5_MARK, FORMAT_6_MARK)).fetchall()[0][0])
+    query = "SELECT coalesce(max(number), 0) FROM callfs_migrations WHERE number <> ALL(%s)"
+    return int(connection.execute(query, ([ENCRYPTED_MARK, *FORMAT_MARKS.values()],)).fetchall()[0][0])
 
 
 def _upgrade(connection: Connection, token_bytes: TokenBytes, scripts: Scripts, expected_id: str | None) -> None:

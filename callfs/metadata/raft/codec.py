@@ -18,7 +18,7 @@ Each entry has a version, and its command follows that version's rules wherever 
   Entries follow rules version 5.
 - Version 9: format 6. Keys can sign tokens, and a principal can have the limits of one.
   A removal or move can require that its entry is readable. Entries follow rules version 6.
-- Version 10: format 7. Entries follow rules version 7.
+- Version 10: format 7. Directories can have a child quota. Entries follow rules version 7.
 
 Newer command types and fields are omitted unless they are used, because a node that does not know them would halt.
 

@@ -41,10 +41,9 @@ from callfs.model import (
 
 ENCRYPTED_FORMAT = 5
 """The format number of a store in which encryption has been enabled. Its keys and records are those of format 4."""
-SHARING_FORMAT = 6
-"""The same for a store that has had a sharing policy."""
-LATEST_FORMAT = 7
-"""The same for a store whose nodes all run version 0.6.0 or later."""
+FORMAT_MARKS = {5: 6, 6: 7, 7: 8}
+"""The same for a store that needs a later format of the metadata, by that format's number."""
+LATEST_FORMAT = max(FORMAT_MARKS.values())
 
 _HEAD = struct.Struct(">qqqIB")
 _BLOB = struct.Struct(">q")

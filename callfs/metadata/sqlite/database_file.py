@@ -18,7 +18,7 @@ from callfs.metadata.sqlite.activation import FORMAT_2, FORMAT_3
 from callfs.metadata.sqlite.errors import is_contended, is_damaged
 from callfs.metadata.sqlite.queries import unfinished_import
 from callfs.metadata.sqlite.rows import REMOVED, ROOT
-from callfs.metadata.sqlite.statements import ADD_TOP, ENCRYPTED_SCHEMA, FORMAT_5_SCHEMA, FORMAT_6_SCHEMA
+from callfs.metadata.sqlite.statements import ADD_TOP, ENCRYPTED_SCHEMA, FORMAT_SCHEMAS
 from callfs.metadata.sqlite.upgrade import FORMAT_1, upgrade
 from callfs.runtime.copy_on_write import set_copy_on_write
 from callfs.runtime.durable_files import sync_path
@@ -271,7 +271,7 @@ class DatabaseFile:
         tables = connection.execute("SELECT count(*) FROM sqlite_schema").fetchall()[0][0]
         if application != APPLICATION_ID and (application or version or tables):
             raise StoreUnusable(f"{self.path} is the database of another program")
-        latest = FORMAT_6_SCHEMA
+        latest = max(FORMAT_SCHEMAS.values())
         if version > latest:
             raise StoreUnusable(
                 f"the database {self.path} has schema {version}, written by a newer CallFS, but this version "
@@ -281,7 +281,7 @@ class DatabaseFile:
             raise StoreUnusable(
                 f"the database {self.path} has the older schema {version}: start the daemon once to upgrade it"
             )
-        if version not in (0, FORMAT_1, FORMAT_2, FORMAT_3, ENCRYPTED_SCHEMA, FORMAT_5_SCHEMA, latest):
+        if version not in (0, FORMAT_1, FORMAT_2, FORMAT_3, ENCRYPTED_SCHEMA, *FORMAT_SCHEMAS.values()):
             raise StoreUnusable(
                 f"the database {self.path} has schema {version}, which no released CallFS version uses"
             )

@@ -125,10 +125,8 @@ BLOBS = f"""SELECT b.blob_id, b.size, b.sha256, p.kind, p.instance_id, b.inode_i
     ORDER BY b.blob_id LIMIT ?"""
 ENCRYPTED_SCHEMA = 6
 """The ``user_version`` of a database in which encryption has been enabled. Its tables are those of format 3."""
-FORMAT_5_SCHEMA = 7
-"""The same for a database that has had a sharing policy."""
-FORMAT_6_SCHEMA = 8
-"""The same for a database whose nodes all support format 6."""
+FORMAT_SCHEMAS = {5: 7, 6: 8, 7: 9}
+"""The same for a database that needs a later format, by its number."""
 BLOBS_WITH_CONTENT = f"""SELECT b.blob_id, b.sha256, CASE WHEN length(c.data) = b.size THEN c.data END, b.size,
     b.place FROM blobs b LEFT JOIN contents c ON b.place = {_INLINE_PLACE} AND c.blob_id = b.blob_id
     WHERE b.blob_id > ? AND b.place <> {ERASURE_PLACE} ORDER BY b.blob_id LIMIT ?"""

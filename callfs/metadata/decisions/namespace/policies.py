@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from callfs.errors import BadRequest, NotADirectory, PermissionDenied
 from callfs.metadata.commands import SetDirectory
-from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, MarkFormat5
+from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, MarkFormat
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import hidden_directory_effects
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
@@ -41,7 +41,7 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     changed = with_quota(with_policy(changed, new), changed_quota(own_quota(directory), command.quota))
     if command.sharing is not UNSET:
         changed = with_attribute(changed, SHARING_ATTRIBUTE, command.sharing and command.sharing.value)
-        effects.append(MarkFormat5())
+        effects.append(MarkFormat(5))
     if changed == directory:
         return Decision(directory)
     changed = replace(changed, ctime=command.at, generation=directory.generation + 1)
