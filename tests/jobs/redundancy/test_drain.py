@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import gc
+from random import Random
+from typing import Any
 
 from twisted.internet.defer import CancelledError
 from twisted.logger import capturedLogs
@@ -27,11 +29,16 @@ class DrainCase(NodesCase):
     files = 10
 
     async def setUp(self) -> None:
+        self.random = Random(1)
         await super().setUp()
         for number in range(self.files):
             await self.put_at(SECOND, f"/d/{number}", b"content %d" % number)
         await self.put_at(THIRD, "/third")
         await self.put_at(NODE, "/s3", backend="s3")
+
+    def parts_of(self, name: str) -> dict[str, Any]:
+        """Return a node's parts with seeded IDs, because the hash of a file's inode ID selects its receiver."""
+        return super().parts_of(name) | {"token_bytes": self.random.randbytes}
 
     async def drain(
         self, target: Placement | None, limit: int = 4, by: str = NODE, node: str = SECOND
@@ -89,6 +96,8 @@ class TestDrain(DrainCase):
         assert (done.moved, done.failed) == (self.files + 20, ())
         assert len(await self.ids_at(self.disks[NODE])) > 5
         assert len(await self.ids_at(self.disks[THIRD])) > 5
+        # The third node refused exactly one file, which went to the first node.
+        assert self.disks[THIRD].steps.passed["stage"] == len(await self.ids_at(self.disks[THIRD])) + 1
         await self.empty()
 
     async def test_one_of_the_others_is_down(self) -> None:
