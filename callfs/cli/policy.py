@@ -6,15 +6,16 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, replace
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
+from callfs import paths
 from callfs.cli.administrator import connected, server_options
 from callfs.cli.files import remote_paths
 from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
-from callfs.cli.files.quotas import parse_quota, quota_options
+from callfs.cli.files.quotas import child_quota_options, parse_quota, quota_options
 from callfs.cli.json_report import json_report, record
 from callfs.cli.options import config_option
 from callfs.cli.output import count_text, size_text, table
@@ -26,6 +27,7 @@ from callfs.client.policies import PolicyValue
 FIELDS = ("survive", "min_survive", "shards", "shards_from", "s3_after")
 QUOTA_FIELDS = {"quota": "bytes", "quota_files": "files"}
 """The names of a quota's limits on the command line and in the API."""
+CHILD_QUOTA_FIELDS = {"child_quota": "bytes", "child_quota_files": "files"}
 HISTORY_FIELDS = ("keep", "overwrites", "firm")
 OTHERS_MAY_CREATE, MAY_PUBLISH, SHARING = "others_may_create", "may_publish", "sharing"
 ACCESS_FIELDS = (OTHERS_MAY_CREATE, MAY_PUBLISH, SHARING)
@@ -37,13 +39,21 @@ _age = partial(Duration, "1s", "10000y", needs_unit=True, is_long=True)
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Only show the result and the space that it needs.")
 
 
+class _Limits(NamedTuple):
+    """The changes to the limits of a directory and of its subdirectories."""
+
+    quota: Mapping[str, int | None]
+    child_quota: Mapping[str, int | None]
+
+
 @click.group(epilog=STATUS_HELP)
 @config_option
 def policy() -> None:
     """
     Show or set a directory's retention and quota, who may create entries in it, and how its files are stored.
 
-    Changing keep, overwrites or others-may-create needs the level manage. Only administrators can change the rest.
+    Changing keep, overwrites or others-may-create needs the level manage. If the parent has a child quota, changing
+    the quota needs manage on the parent. Only administrators can change the rest.
 
     The commands use the same server as `callfs ls`. With -c, or if you have not logged in to a server, they use the
     running daemon of this machine's configuration and need no API key.
@@ -91,6 +101,7 @@ def show(path: str, server: str, as_json: bool) -> None:
     help="Move content to S3 at this age, such as 90d or 12h. Backups then omit it without --include-s3.",
 )
 @quota_options
+@child_quota_options
 @click.option(
     "--others-may-create", type=bool, metavar="yes|no", help="Whether users without a grant may create entries."
 )
@@ -119,6 +130,8 @@ def set_command(
     s3_after: int | None,
     quota: int | str | None,
     quota_files: str | None,
+    child_quota: int | str | None,
+    child_quota_files: str | None,
     others_may_create: bool | None,
     may_publish: str | None,
     sharing: str | None,
@@ -133,6 +146,9 @@ def set_command(
     A quota limits the directory and all its subdirectories together. Firm retention cannot be ended early: a
     reduction takes effect only after the old keep has passed.
 
+    A child quota gives each subdirectory the limits that it does not set itself. The history of each must also fit
+    into its quota: the oldest part of the rest is purged within minutes, unless it is protected.
+
     --survive is 0 to 7, and 1 in a new store. --min-survive defaults to 1, and never exceeds --survive. With Z
     zones, including those that are down, they are limited to Z - 1 and Z - 2, so that writes continue while a zone
     is down. A copy in S3 survives the loss of all zones.
@@ -142,12 +158,12 @@ def set_command(
     with _directory("set", path, server) as (client, directory):
         values = (survive, min_survive, shards, shards_from, s3_after)
         fields = {name: value for name, value in zip(FIELDS, values, strict=True) if value is not None}
-        limits = parse_quota(quota, quota_files)
+        limits = _Limits(parse_quota(quota, quota_files), parse_quota(child_quota, child_quota_files))
         given = {OTHERS_MAY_CREATE: others_may_create, MAY_PUBLISH: may_publish, SHARING: sharing}
         access = {name: value for name, value in given.items() if value is not None}
         retention = zip(HISTORY_FIELDS, (keep, overwrites, firm), strict=True)
         history = {name: value for name, value in retention if value is not None}
-        if not (fields or limits or access or history):
+        if not (fields or any(limits) or access or history):
             raise UsageFailure("specify at least one field, such as --keep 30d, --survive 1 or --quota 10GiB")
         _change(client, directory, fields, limits, history, access, dry_run, as_json)
 
@@ -155,7 +171,7 @@ def set_command(
 @policy.command(epilog=STATUS_HELP)
 @click.argument("path", metavar="[NAME:]PATH")
 @click.argument("fields", nargs=-1, metavar="FIELD...")
-@click.option("--all", "unset_all", is_flag=True, help="Unset the quota and all storage fields.")
+@click.option("--all", "unset_all", is_flag=True, help="Unset the quotas and all storage fields.")
 @_dry_run_option
 @server_options
 @json_option
@@ -164,18 +180,22 @@ def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, se
     Unset fields of a directory's policy, so that it inherits them.
 
     The fields are keep, overwrites, firm, survive, min-survive, shards, shards-from, s3-after, quota, quota-files,
-    others-may-create, may-publish and sharing.
+    child-quota, child-quota-files, others-may-create, may-publish and sharing.
 
     Existing files keep their replicas and shards, unless an ancestor sets another value. Content in S3 stays
     there until you run `callfs policy recall`.
     """
     with _directory("unset", path, server) as (client, directory):
-        known = (*HISTORY_FIELDS, *FIELDS, *QUOTA_FIELDS, *ACCESS_FIELDS)
+        known = (*HISTORY_FIELDS, *FIELDS, *QUOTA_FIELDS, *CHILD_QUOTA_FIELDS, *ACCESS_FIELDS)
         names = [name.replace("-", "_") for name in fields]
         if bool(names) == unset_all or not set(names) <= set(known):
             raise UsageFailure(f"specify either --all, or some of {', '.join(known).replace('_', '-')}")
         storage = dict.fromkeys(name for name in names or known if name in FIELDS)
-        limits = dict.fromkeys(QUOTA_FIELDS[name] for name in names or known if name in QUOTA_FIELDS)
+        quota = dict.fromkeys(QUOTA_FIELDS[name] for name in names or known if name in QUOTA_FIELDS)
+        child_quota = dict.fromkeys(CHILD_QUOTA_FIELDS[name] for name in names if name in CHILD_QUOTA_FIELDS)
+        if unset_all:  # older servers and clusters refuse the field
+            child_quota = dict.fromkeys(client.policy(directory).child_quota)
+        limits = _Limits(quota, child_quota)
         history = dict.fromkeys(name for name in names if name in HISTORY_FIELDS)
         access = dict.fromkeys(name for name in names if name in ACCESS_FIELDS)
         _change(client, directory, storage, limits, history, access, dry_run, as_json)
@@ -225,7 +245,7 @@ def _change(
     client: Client,
     path: str,
     fields: Mapping[str, PolicyValue],
-    limits: Mapping[str, int | None],
+    limits: _Limits,
     history: Mapping[str, int | bool | None],
     access: Mapping[str, Any],
     dry_run: bool,
@@ -239,13 +259,13 @@ def _change(
     preview = None
     if fields or dry_run:
         max_seconds = 0.0 if not fields else None if dry_run else PREVIEW_SECONDS
-        preview = client.preview_policy(path, storage=fields, quota=limits, max_seconds=max_seconds)
+        preview = client.preview_policy(path, storage=fields, **limits._asdict(), max_seconds=max_seconds)
     if SHARING in access:  # first, because a manager may change the history but not this
         result = client.set_sharing(path, access[SHARING])
     if preview and dry_run:
         result = preview.policy
-    elif fields or limits or history:
-        result = client.set_policy(path, storage=fields, quota=limits, history=history)
+    elif fields or any(limits) or history:
+        result = client.set_policy(path, storage=fields, **limits._asdict(), history=history)
     if MAY_PUBLISH in access:
         result = client.set_may_publish(path, access[MAY_PUBLISH])
     if OTHERS_MAY_CREATE in access:
@@ -281,10 +301,12 @@ def _print_policy(found: Policy) -> None:
         for name, value in found.effective_history.items()
     ]
     for source, limits in found.effective_quotas.items():
-        if limits["bytes"] is not None:
-            rows.append(("quota", size_text(limits["bytes"]), source))
-        if limits["files"] is not None:
-            rows.append(("quota-files", str(limits["files"]), source))
+        for name, unit in QUOTA_FIELDS.items():
+            is_inherited = source == found.path and unit not in found.quota
+            origin = f"{paths.parent(source)} (child quota)" if is_inherited and source != paths.ROOT else source
+            rows += _limit_rows(name, unit, limits[unit], origin)
+    for name, unit in CHILD_QUOTA_FIELDS.items():
+        rows += _limit_rows(name, unit, found.child_quota.get(unit), found.path)
     if found.others_may_create_source is not None:
         rows.append(
             ("others-may-create", "yes" if found.others_may_create else "no", found.others_may_create_source)
@@ -303,6 +325,12 @@ def _print_policy(found: Policy) -> None:
         )
     for warning in (*found.warnings, *found.history_warnings, *found.quota_warnings):
         click.echo(printable(f"Warning: {warning}."), err=True)
+
+
+def _limit_rows(name: str, unit: str, limit: int | None, source: str) -> list[tuple[str, str, str]]:
+    if limit is None:
+        return []
+    return [(name.replace("_", "-"), size_text(limit) if unit == "bytes" else str(limit), source)]
 
 
 def _s3_fields(s3: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

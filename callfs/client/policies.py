@@ -6,7 +6,7 @@ import json
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -32,13 +32,14 @@ class Policy:
     :ivar storage_sources: the directory that each of those values comes from, or ``None`` for a default.
     :ivar warnings: the parts of the policy that the cluster is too small for.
     :ivar quota: the limits that the directory sets itself, as ``bytes`` and ``files``.
+    :ivar child_quota: the limits that it gives to each subdirectory, in the same form.
     :ivar effective_quotas: the limits of the directory and of the ancestors that you may read, by path.
     :ivar others_may_create: whether users without a grant may create entries.
     :ivar others_may_create_source: the directory that this value comes from, or ``None`` for the default.
     :ivar history: the fields of the history policy that the directory sets: ``keep``, ``overwrites`` and ``firm``.
     :ivar effective_history: the value in effect for each, and ``history_sources`` the directory that it comes from.
     :ivar history_warnings: the fields that have no effect here, and why.
-    :ivar quota_warnings: says so if the directory's own quota is below its usage.
+    :ivar quota_warnings: says so if the directory's quota is below its usage.
     :ivar held_keep: the earlier firm ``keep`` that still applies after it was reduced, if any.
     :ivar held_until: when that reduction takes effect.
     :ivar s3: the bucket's versioning, object lock and lifecycle rules in the API's format, if it has any.
@@ -67,6 +68,7 @@ class Policy:
     may_publish: str | None = None
     sharing: str | None = None
     sharing_source: str | None = None
+    child_quota: Mapping[str, int] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -118,15 +120,20 @@ class PolicyMethods(BaseClient):
         storage: Mapping[str, PolicyValue] | None = None,
         quota: Mapping[str, int | None] | None = None,
         history: Mapping[str, int | bool | None] | None = None,
+        child_quota: Mapping[str, int | None] | None = None,
     ) -> Policy:
         """
         Change the policy of a directory. Only administrators can, except for ``keep`` and ``overwrites``.
 
+        If the parent has a child quota, ``manage`` on the parent is enough to change ``quota``.
+
         :param storage: the fields to change, such as ``{"survive": 1, "shards": "4+2"}``. ``None`` unsets a field.
         :param quota: the limits to change, such as ``{"bytes": 2**30, "files": 1000}``. ``None`` removes a limit.
         :param history: the fields to change, such as ``{"keep": 86400, "overwrites": True}``. ``None`` unsets one.
+        :param child_quota: like ``quota``, for the limits of each subdirectory that does not set them itself.
         """
-        return _parse(self._json(_change(_target(path), storage=storage, quota=quota, history=history)))
+        change = _change(_target(path), storage=storage, quota=quota, history=history, child_quota=child_quota)
+        return _parse(self._json(change))
 
     def set_others_may_create(self, path: ServerPath, value: bool | None) -> Policy:
         """Set whether users without a grant may create entries in a directory. ``None`` inherits the value."""
@@ -146,6 +153,7 @@ class PolicyMethods(BaseClient):
         *,
         storage: Mapping[str, PolicyValue] | None = None,
         quota: Mapping[str, int | None] | None = None,
+        child_quota: Mapping[str, int | None] | None = None,
         max_seconds: float | None = None,
     ) -> PolicyPreview:
         """
@@ -155,7 +163,8 @@ class PolicyMethods(BaseClient):
         """
         began_seconds, sums, query = time.monotonic(), Counter[str](), {"dry_run": "true"}
         while True:
-            response = self._json(_change(f"{_target(path)}?{urlencode(query)}", storage=storage, quota=quota))
+            target = f"{_target(path)}?{urlencode(query)}"
+            response = self._json(_change(target, storage=storage, quota=quota, child_quota=child_quota))
             page = response["estimate"]
             sums.update({name: page[name] for name in _SUMS})
             is_complete = "next_cursor" not in page
@@ -212,6 +221,7 @@ def _parse(response: Mapping[str, Any]) -> Policy:
         storage_sources={name: each["source"] for name, each in effective.items()},
         warnings=tuple(response["warnings"]),
         quota=response["quota"],
+        child_quota=response.get("child_quota", {}),
         effective_quotas={each.pop("source"): each for each in response["effective"]["quotas"]},
         others_may_create=response["effective"]["others_may_create"]["value"],
         others_may_create_source=response["effective"]["others_may_create"]["source"],

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import BaseClient
@@ -38,7 +38,8 @@ class Usage:
     The files at or below a path, or those that are charged to a user.
 
     :ivar bytes: the sum of the files' sizes, without the history.
-    :ivar quota_bytes: the limit that is set on the directory or user itself, if any. Likewise ``quota_files``.
+    :ivar quota_bytes: the limit of the directory or user itself, if any. Likewise ``quota_files``. It can come from
+        the parent's child quota.
     :ivar accuracy: ``current``, ``behind`` if recent changes are missing, or ``recounting`` if a part of the tree
         has not been counted yet.
     :ivar history: the history, or ``None`` if it was not requested or the key may not see it.
@@ -75,6 +76,20 @@ class UsageMethods(BaseClient):
         """
         target = "/v1/usage" + quote(path_text(path), errors="surrogateescape")
         return _parse(self._get_usage(target if history else target + "?history=false"))
+
+    def child_usage(self, path: ServerPath) -> Iterator[tuple[str, Usage]]:
+        """
+        Yield the path and usage of each subdirectory, sorted by name and without the history.
+
+        This needs ``manage`` on a directory with a child quota. Administrators can list any directory.
+        """
+        target, query = "/v1/child-usage" + quote(path_text(path), errors="surrogateescape"), ""
+        while True:
+            page = self._get_usage(target + query)
+            yield from ((each["path"], _parse(each)) for each in page["children"])
+            if "next_cursor" not in page:
+                return
+            query = "?" + urlencode({"cursor": page["next_cursor"]})
 
     def user_usage(self, user: str | None = None) -> Usage:
         """Return your own usage and quota. Administrators can specify any user."""

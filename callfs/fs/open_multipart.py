@@ -95,19 +95,19 @@ class UnfinishedMultipart:
         found = [each async for each in uploads if of_everyone or each.is_open_to(principal)]
         return sorted((each for each in found if not is_resumable(each.item)), key=lambda each: each.id)
 
-    async def reserved(self, chain: Sequence[Inode], upload_id: str) -> Sequence[tuple[str, int]]:
-        """Return the paths and sizes of the other uploads that may count against the quotas along a chain."""
-        limited = [part[-1] for part, _ in quotas_along(chain)]
+    async def reserved(self, path: str, chain: Sequence[Inode], upload_id: str) -> Sequence[tuple[str, int]]:
+        """Return the paths and sizes of the other uploads that may count against the quotas along a path."""
+        limited = [part[-1] for part, _ in quotas_along(chain, path)]
         if not limited:
             return ()
         is_global = any(each.path == paths.ROOT for each in limited)
         found, buckets = [], dict[str, str | None]()
         for each in await self._context.usage.uploads.all(self._context.metadata):
-            may_count = is_global or each.is_shared or each.bucket_id == chain[1].id
+            may_count = is_global or each.is_shared or (len(chain) > 1 and each.bucket_id == chain[1].id)
             if may_count and each.parts.bytes and each.id != upload_id:
-                path = await self._present_path(each.bucket_id, each.path, buckets)
-                if path is not None and any(paths.is_within(path, directory.path) for directory in limited):
-                    found.append((path, each.parts.bytes))
+                other = await self._present_path(each.bucket_id, each.path, buckets)
+                if other is not None and any(paths.is_within(other, directory.path) for directory in limited):
+                    found.append((other, each.parts.bytes))
         return found
 
     async def remove(self, principal: Principal, upload_id: str) -> None:

@@ -14,7 +14,16 @@ from callfs.grants import settings_of
 from callfs.metadata.commands import SetDirectory
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.policy import FIELDS, NO_HISTORY, HistoryPolicy, firm_keep, own_history
-from callfs.metadata.quotas import NO_QUOTA, changed_quota, own_quota, quotas_along, with_quota
+from callfs.metadata.quotas import (
+    NO_QUOTA,
+    changed_quota,
+    child_quota,
+    has_child_quota,
+    own_quota,
+    quotas_along,
+    with_child_quota,
+    with_quota,
+)
 from callfs.metadata.search import Criteria, Search
 from callfs.metadata.selections import Selection
 from callfs.metadata.storage.layout import BUCKET, Layout
@@ -82,6 +91,7 @@ class PolicyView:
     :param may_publish: the :class:`callfs.publishing.Publishers` of the bucket, if it sets them.
     :param warnings: the parts of the effective policy that the cluster is too small for, or that affect backups.
     :param quota: the directory's own quota.
+    :param child_quota: the quota that it gives to each subdirectory.
     :param quotas: the quotas that apply, by path, except those of ancestors that the principal may not read.
     :param sharing: the sharing policy, or ``None`` until all nodes support it.
     """
@@ -90,6 +100,7 @@ class PolicyView:
     effective: dict[str, EffectiveValue]
     warnings: list[str]
     quota: Quota
+    child_quota: Quota
     quotas: dict[str, Quota]
     others_may_create: EffectiveValue
     history: HistoryView
@@ -125,11 +136,13 @@ class PolicyChange:
     history: HistoryPolicy = NO_HISTORY
     unset_history: tuple[str, ...] = ()
     sharing: Sharing | msgspec.UnsetType | None = msgspec.UNSET
+    child_quota: dict[str, int | None] = field(default_factory=dict)
 
     @property
-    def is_only_history(self) -> bool:
-        """Whether it changes the history policy and nothing else."""
-        return self != PolicyChange() and replace(self, history=NO_HISTORY, unset_history=()) == PolicyChange()
+    def is_for_managers(self) -> bool:
+        """Whether it changes only the history policy or the quota, for which the command checks the permissions."""
+        rest = replace(self, history=NO_HISTORY, unset_history=(), quota={})
+        return self != PolicyChange() and rest == PolicyChange()
 
 
 class Policies:
@@ -181,7 +194,7 @@ class Policies:
     async def change(self, principal: Principal, path: str, change: PolicyChange) -> None:
         """Change a policy. Raises the errors of :meth:`preview`."""
         context = self._context
-        self._check(principal, change)
+        self._check(change, principal.is_admin or change.is_for_managers)
         await context.metadata.apply(
             SetDirectory(
                 at=context.now(),
@@ -193,6 +206,7 @@ class Policies:
                 history=change.history,
                 unset_history=change.unset_history,
                 sharing=change.sharing,
+                child_quota=change.child_quota,
             )
         )
 
@@ -208,11 +222,12 @@ class Policies:
         """
         if change.history != NO_HISTORY or change.unset_history:
             raise BadRequest("history applies only to later changes, and can't be part of a dry run")
-        self._check(principal, change)
+        self._check(change, principal.is_admin)
         *ancestors, directory = await self._chain(path)
         policy = change.storage.over(msgspec.structs.replace(own_policy(directory), **dict.fromkeys(change.unset)))
         policy.check()
         changed = with_quota(with_policy(directory, policy), changed_quota(own_quota(directory), change.quota))
+        changed = with_child_quota(changed, changed_quota(child_quota(directory), change.child_quota))
         cluster = await read_cluster(self._context)
         view = self._view(principal, [*ancestors, changed], cluster)
         if policy_of([*ancestors, directory]).s3_after and not view.effective["s3_after"].value:
@@ -221,17 +236,20 @@ class Policies:
             )
         return view, await self._estimate(changed, cluster, after)
 
-    def _check(self, principal: Principal, change: PolicyChange) -> None:
-        if not principal.is_admin and not change.is_only_history:
+    def _check(self, change: PolicyChange, is_permitted: bool) -> None:
+        if not is_permitted:
             raise PermissionDenied(
                 "only administrators may change a storage policy or a quota, or the sharing policy"
             )
         require(self._context.metadata, Feature.FORMAT_3, "changing a policy")
+        if change.child_quota:
+            require(self._context.metadata, Feature.FORMAT_7, "setting a child quota")
         if not 0 <= (change.history.keep or 0) <= self.max_keep:
             days = self.max_keep / 86_400
             raise BadRequest(f"keep must be from 0 to {self.max_keep} seconds ({days:g}d, limits.max_retention)")
         change.storage.check()
         changed_quota(NO_QUOTA, change.quota)
+        changed_quota(NO_QUOTA, change.child_quota)
         if change.storage.s3_after and S3_BACKEND not in self._context.backends:
             raise BadRequest("s3_after needs a bucket, and this node has none; configure the S3 backend first")
 
@@ -284,6 +302,7 @@ def _own_parts(directory: Inode) -> list[str]:
         "storage": own_policy(directory) != StoragePolicy(),
         "history": own_history(directory) != NO_HISTORY,
         "quota": own_quota(directory) != NO_QUOTA,
+        "child_quota": has_child_quota(directory),
         "others_may_create": settings_of(directory).others_may_create is not None,
         "sharing": own_sharing(directory) is not None,
     }
@@ -326,7 +345,7 @@ def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster, now: i
         }
     quotas = {
         part[-1].path: quota
-        for part, quota in quotas_along(chain)
+        for part, quota in quotas_along(chain, chain[-1].path)
         if permissions.Access.along(principal, part).level_at(part[-1].path) >= Level.READ
     }
     is_initial = effective["survive"] == EffectiveValue(NEW_STORE_POLICY.survive, paths.ROOT)
@@ -339,6 +358,7 @@ def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster, now: i
         effective,
         warnings,
         own_quota(chain[-1]),
+        child_quota(chain[-1]),
         quotas,
         others_may_create,
         _history_view(chain, now),

@@ -24,8 +24,23 @@ from callfs.locks.interfaces import QUOTA_PREFIX
 from callfs.metadata.buckets.multipart import CompleteUpload, PutPart
 from callfs.metadata.commands import Command, CreateFile, Move, PutFile, Restore
 from callfs.metadata.decisions.history.unfinished import KeepUnfinished
-from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS, check_demands, part_demands, write_demands
-from callfs.metadata.quotas import NO_QUOTA, NOTHING, USER_PREFIX, Totals, Usage, own_quota, user_account
+from callfs.metadata.decisions.tree.quotas import (
+    NEEDED_ACCOUNTS,
+    check_demands,
+    part_demands,
+    used_by,
+    write_demands,
+)
+from callfs.metadata.quotas import (
+    NEW_DIRECTORY,
+    NO_QUOTA,
+    NOTHING,
+    USER_PREFIX,
+    Totals,
+    Usage,
+    quota_in,
+    user_account,
+)
 from callfs.model import Inode, Principal, Quota
 from callfs.runtime import requesters
 from callfs.runtime.requesters import Requester
@@ -99,7 +114,7 @@ async def _make_room(context: FileContext, command: Command[Any]) -> bool:
         if isinstance(command, PutPart):
             await check_part(context, principal, command.object_path, size, existing.size if existing else 0)
         else:
-            await check_size(context, principal, chain, existing, size)
+            await check_size(context, principal, command.path, chain, existing, size, checks_history=False)
     except QuotaExceeded as refusal:
         continued_id = paths.name(paths.parent(command.path)) if isinstance(command, PutPart) else ""
         return await make_room(context, refusal, principal.user, continued_id)
@@ -187,7 +202,9 @@ async def _quota_of(context: FileContext, directory_id: str) -> Quota:
     quota, read_seconds = context.usage.quota_hints.get(directory_id, (NO_QUOTA, -math.inf))
     if context.clock.seconds() > read_seconds + 1:
         directory = await context.metadata.get_by_id(directory_id)
-        quota = NO_QUOTA if directory is None else own_quota(directory)
+        parent_id = directory and directory.parent_id
+        parent = await context.metadata.get_by_id(parent_id) if parent_id else None
+        quota = NO_QUOTA if directory is None else quota_in(parent, directory)
         context.usage.quota_hints[directory_id] = quota, context.clock.seconds()
     return quota
 
@@ -310,11 +327,13 @@ def _usage(reading: Reading) -> Usage:
 async def check_size(
     context: FileContext,
     principal: Principal,
+    path: str,
     chain: Sequence[Inode],
     existing: Inode | None,
     size: int,
     reserved: Sequence[tuple[str, int]] = (),
-    path: str | None = None,
+    *,
+    checks_history: bool = True,
     will_recheck: bool = False,
     charged: Totals = NOTHING,
     completed_id: str = "",
@@ -325,23 +344,27 @@ async def check_size(
     :param chain: the existing inodes along the file's path.
     :param existing: the file that would be replaced.
     :param reserved: the paths and sizes of files that the user is about to write too. A path can be empty.
-    :param path: the file's path, to check the user's history too. The command checks it in any case.
+    :param checks_history: whether to check the user's history too. The command checks it in any case.
     :param will_recheck: whether the caller checks again if the file outgrows the result, which may then be lower.
     :param charged: the part of the file and of ``reserved`` that the user's total already includes.
     :param completed_id: the upload whose parts become the file.
     :raises callfs.errors.QuotaExceeded: the file does not fit.
     """
-    if not (demands := write_demands(principal, chain, existing, size, context.now())):
+    if not (demands := write_demands(principal, path, chain, existing, size, context.now())):
         return None
-    _remember(context, {each.chain[-1].path: each.account for each in demands if each.chain})
-    quotas = {each.account: each.quota for each in demands}
-    if will_recheck and not reserved and await _ample_bounds(context, quotas, size):
+    quotas = {each.account: each.quota for each in demands if each.account != NEW_DIRECTORY}
+    directories = {each.chain[-1].path: each.account for each in demands if each.chain and each.account in quotas}
+    _remember(context, directories)
+    for account in directories.values():
+        context.usage.quota_hints[account] = quotas[account], context.clock.seconds()
+    are_counted = len(quotas) == len(demands)
+    if will_recheck and not reserved and are_counted and await _ample_bounds(context, quotas, size):
         return _UNLOCKED_WRITES * size
     others = _totals_of(reserved)
     reading = await _read(context, principal, list(quotas), size + others.bytes, completed_id)
     usage, limits = _usage(reading), []
     for demand in demands:
-        if (used := usage[demand.account]) is None:
+        if (used := used_by(demand.account, usage)) is None:
             continue
         if demand.chain:
             start = paths.subtree_start(demand.chain[-1].path)
@@ -353,7 +376,7 @@ async def check_size(
             limits.append(size - demand.growth.bytes + max(0, demand.quota.bytes - used.bytes))
     check_demands(principal, demands, usage)
     limit = min(limits, default=None)
-    if path is None:
+    if not checks_history:
         return limit
     return await _check_history(context, principal, reading, path, size, limit=limit, reserved=others + -charged)
 

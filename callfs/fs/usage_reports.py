@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from callfs import paths
-from callfs.errors import NotFound, PermissionDenied
-from callfs.fs.access import require_level
+from callfs.errors import NotADirectory, NotFound, PermissionDenied
+from callfs.fs.access import access_to, checked
 from callfs.fs.buckets.summary import bucket_usage
 from callfs.fs.context import FileContext
 from callfs.fs.history.service import History
@@ -19,7 +19,16 @@ from callfs.fs.usage.records import NO_FILES
 from callfs.fs.usage.steps import start_recount
 from callfs.metadata.decisions.tree.quotas import write_demands
 from callfs.metadata.features import Feature, require
-from callfs.metadata.quotas import NO_QUOTA, NOTHING, USER_PREFIX, Totals, limits_of, own_quota, user_account
+from callfs.metadata.quotas import (
+    NO_QUOTA,
+    NOTHING,
+    USER_PREFIX,
+    Totals,
+    has_child_quota,
+    limits_of,
+    quota_in,
+    user_account,
+)
 from callfs.model import FIRM_ID, HISTORY_ID, Inode, Level, Principal, Quota
 from callfs.runtime.quantities import excess_text
 
@@ -45,7 +54,7 @@ class HistoryTotals(NamedTuple):
 @dataclass(frozen=True)
 class Report:
     """
-    The usage of a file, directory or user, and its own quota.
+    The usage of a file, directory or user, and its quota, without those of its ancestors.
 
     :param totals: the live files.
     :param history: the retained files, or ``None`` if they were not requested or the key may not see them.
@@ -55,6 +64,17 @@ class Report:
     quota: Quota
     accuracy: Accuracy
     history: HistoryTotals | None
+
+
+class ChildrenPage(NamedTuple):
+    """
+    The usage of the subdirectories among a page of a directory's entries.
+
+    :param after: the name after which the next page starts, or ``None`` on the last.
+    """
+
+    children: list[tuple[Inode, Report]]
+    after: str | None
 
 
 class Space(NamedTuple):
@@ -88,7 +108,8 @@ class UsageReports:
         Raises the errors of :func:`callfs.fs.access.require_level`.
         """
         self._require()
-        inode = await require_level(self._context, principal, path, Level.READ)
+        access = await access_to(self._context.metadata, principal, path)
+        inode = checked(access, path, Level.READ)
         with_history &= principal.level >= Level.WRITE
         if not inode.is_directory and not with_history:
             return inode, Report(Totals(1, inode.size), NO_QUOTA, Accuracy.CURRENT, None)
@@ -101,7 +122,40 @@ class UsageReports:
                 history = await self._history_at(principal, path)
         if not inode.is_directory:
             return inode, Report(Totals(1, inode.size), NO_QUOTA, Accuracy.CURRENT, history)
-        return inode, Report(reading.totals[inode.id], own_quota(inode), reading.accuracy, history)
+        quota = quota_in(access.chain[-2] if path != paths.ROOT else None, inode)
+        return inode, Report(reading.totals[inode.id], quota, reading.accuracy, history)
+
+    async def of_children(self, principal: Principal, path: str, after: str, limit: int) -> ChildrenPage:
+        """
+        Return the usage of the subdirectories among ``limit`` entries of a directory, without their history.
+
+        Raises the errors of :func:`callfs.fs.access.require_level`. The principal must manage the directory. Unless
+        it has a child quota, they must also be an administrator, because private subdirectories are included.
+        """
+        self._require()
+        metadata = self._context.metadata
+        access = await access_to(metadata, principal, path)
+        directory = checked(access, path, Level.MANAGE)
+        if not directory.is_directory:
+            raise NotADirectory(f"{path} is a file")
+        if not principal.is_admin:
+            if not has_child_quota(directory):
+                raise PermissionDenied(
+                    f"{path} has no child quota, so only administrators may list its children's usage"
+                )
+            if not access.may_manage(len(await metadata.with_foreign_entries([directory.id]))):
+                raise PermissionDenied(f"{path} contains entries of other users, so this needs a grant of manage")
+        entries = await metadata.list_children(directory.id, after, limit + 1)
+        found = [each for each in entries[:limit] if each.is_directory]
+        children = []
+        for start in range(0, len(found), _TREES_PER_READ):
+            batch = found[start : start + _TREES_PER_READ]
+            reading = await self._read([each.id for each in batch])
+            for each in batch:
+                children.append(
+                    (each, Report(reading.totals[each.id], quota_in(directory, each), reading.accuracy, None))
+                )
+        return ChildrenPage(children, paths.name(entries[limit - 1].path) if len(entries) > limit else None)
 
     async def _history_at(self, principal: Principal, path: str) -> HistoryTotals:
         """Add up the first items at and below a path."""
@@ -159,7 +213,7 @@ class UsageReports:
         """
         demands = [
             each
-            for each in write_demands(principal, await self._chain(path), None, 0, self._context.now())
+            for each in write_demands(principal, path, await self._chain(path), None, 0, self._context.now())
             if each.quota.bytes is not None and each.is_visible_to(principal)
         ]
         if not demands:

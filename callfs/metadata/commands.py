@@ -1102,10 +1102,12 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     :param storage: the fields of the storage policy to set.
     :param unset: the names of the fields to inherit again.
     :param quota: the limits of the quota to set, by name. ``None`` removes a limit.
+    :param child_quota: the same for the quota of each subdirectory.
     :param history: the fields of the history policy to set. ``unset_history`` names those to inherit again.
     :param sharing: the sharing policy to set, or ``None`` to inherit it again.
     :raises callfs.errors.PermissionDenied: the principal does not manage the directory, or changes anything but
-        ordinary history without being an administrator.
+        ordinary history without being an administrator. A manager of the parent may change the quota if the parent
+        has a child quota.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: the path is a file.
     :raises callfs.errors.BadRequest: a field is unknown or invalid.
@@ -1119,10 +1121,13 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     history: HistoryPolicy = NO_HISTORY
     unset_history: tuple[str, ...] = ()
     sharing: Sharing | msgspec.UnsetType | None = msgspec.UNSET
+    child_quota: dict[str, int | None] = {}
 
     since = Feature.FORMAT_3
 
     def required_feature(self) -> Feature:
+        if self.child_quota:
+            return Feature.FORMAT_7
         return self.since if self.sharing is msgspec.UNSET else Feature.FORMAT_5
 
     def locks(self) -> tuple[str, ...]:

@@ -2,6 +2,9 @@
 The quotas of directories, and the accounts to which a file is charged.
 
 An *account* is a directory's ID, or a user's name after :data:`USER_PREFIX`.
+
+A directory's *child quota* supplies the limits that its immediate subdirectories do not set themselves. It is
+stored only in that directory, so it costs nothing per subdirectory.
 """
 
 from __future__ import annotations
@@ -11,16 +14,22 @@ from functools import lru_cache
 
 import msgspec
 
+from callfs import paths
 from callfs.errors import BadRequest
-from callfs.metadata.records import key_part
-from callfs.metadata.system_attributes import QUOTA, WRITER, with_attribute
-from callfs.model import Inode, Quota
+from callfs.metadata.records import RecordKind, key_part
+from callfs.metadata.system_attributes import CHILD_QUOTA, QUOTA, WRITER, with_attribute
+from callfs.model import ROOT_INODE, Inode, Quota
 
 MAX_LIMIT = 2**53 - 1
 """The largest integer that all JSON parsers represent exactly."""
 
 NO_QUOTA = Quota()
 USER_PREFIX = "@"
+NEW_DIRECTORY = "new"
+"""The account of a directory that a command has yet to create. It has no files."""
+
+CHILD_QUOTAS = RecordKind("job/child-quota", Quota)
+"""The index of the child quotas, named by the IDs of their directories. A record can outlast its directory."""
 
 _decode = lru_cache(maxsize=256)(msgspec.json.Decoder(Quota).decode)
 
@@ -94,11 +103,49 @@ def with_quota(directory: Inode, quota: Quota) -> Inode:
     return with_attribute(directory, QUOTA, None if quota == NO_QUOTA else msgspec.json.encode(quota).decode())
 
 
-def quotas_along(chain: Sequence[Inode]) -> Iterator[tuple[Sequence[Inode], Quota]]:
-    """Yield each quota in a chain of inodes, topmost first, after the part that ends at its directory."""
+def child_quota(directory: Inode) -> Quota:
+    """Return the quota that a directory gives to each of its subdirectories."""
+    text = directory.headers.get(CHILD_QUOTA) if directory.headers else None
+    return NO_QUOTA if text is None else _decode(text)
+
+
+def with_child_quota(directory: Inode, quota: Quota) -> Inode:
+    """Return the directory with its child quota replaced."""
+    return with_attribute(
+        directory, CHILD_QUOTA, None if quota == NO_QUOTA else msgspec.json.encode(quota).decode()
+    )
+
+
+def has_child_quota(directory: Inode) -> bool:
+    """Return whether a directory gives a quota to its subdirectories."""
+    return directory.headers is not None and CHILD_QUOTA in directory.headers
+
+
+def quota_in(parent: Inode | None, entry: Inode) -> Quota:
+    """Return the quota of an entry: its own limits, and for the others those of its parent's child quota."""
+    own = own_quota(entry)
+    if parent is None or not has_child_quota(parent) or not entry.is_directory or paths.is_hidden(entry.path):
+        return own
+    return msgspec.structs.replace(child_quota(parent), **limits_of(own))
+
+
+def quotas_along(chain: Sequence[Inode], path: str) -> Iterator[tuple[Sequence[Inode], Quota]]:
+    """
+    Yield each quota along a path, topmost first, after the part of the chain that ends at its directory.
+
+    A missing ancestor has a quota if the last inode has a child quota. Its ID is then :data:`NEW_DIRECTORY`.
+
+    :param chain: the existing inodes along ``path``, root first.
+    """
+    parent = None
     for length, inode in enumerate(chain, 1):
-        if inode.headers and QUOTA in inode.headers:
-            yield chain[:length], own_quota(inode)
+        if (inode.headers or parent) and (quota := quota_in(parent, inode)) != NO_QUOTA:
+            yield chain[:length], quota
+        parent = inode if has_child_quota(inode) else None
+    if parent is not None and paths.depth(path) > len(chain):
+        name = path[len(paths.subtree_start(parent.path)) :].partition("/")[0]
+        new = msgspec.structs.replace(ROOT_INODE, id=NEW_DIRECTORY, path=paths.join(parent.path, name))
+        yield (*chain, new), child_quota(parent)
 
 
 def writer_of(file: Inode) -> str | None:

@@ -94,6 +94,8 @@ ENCRYPTION = _declare(":encryption", Scope.INODE, Feature.FORMAT_4)
 QUOTA = _declare(":quota", Scope.INODE, Feature.FORMAT_3)
 WRITER = _declare(":writer", Scope.INODE, Feature.FORMAT_3)
 """The attributes of :mod:`callfs.metadata.quotas`, for directories and files respectively."""
+CHILD_QUOTA = _declare(":quota-of-children", Scope.INODE, Feature.FORMAT_7)
+"""The quota of each subdirectory. Its name starts with :data:`QUOTA`, so that the index of policies covers it."""
 
 LINEAGE = _declare(":lineage", Scope.INODE, Feature.FORMAT_4, Trait.KEPT_IN_TRACE, Trait.NOT_ROLLED_BACK)
 """The former paths and the predecessors of an inode; see :mod:`callfs.metadata.history.lineage`."""

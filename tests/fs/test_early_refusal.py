@@ -116,7 +116,7 @@ class TestVerdicts(EarlyCase):
         size = chance.randrange(60)
         try:
             chain, existing, _ = await Publisher(self.context, principal, path, spec).admit()
-            limit = await check_size(self.context, principal, chain, existing, 0, path=path)
+            limit = await check_size(self.context, principal, path, chain, existing, 0)
         except CallFSError as error:
             return error, size
         if limit is not None:
@@ -128,8 +128,8 @@ class TestVerdicts(EarlyCase):
     async def test_protected_history_limits_a_file_together_with_other_open_ones(self):
         await self.discard("/dave/0", "/dave/1", "/dave/2")
         chain = await self.store.get_chain("/dave")
-        assert await check_size(self.context, DAVE, chain, None, 0, (), "/dave/new") == 50
-        assert await check_size(self.context, DAVE, chain, None, 0, [("/dave/other", 20)], "/dave/new") == 30
+        assert await check_size(self.context, DAVE, "/dave/new", chain, None, 0) == 50
+        assert await check_size(self.context, DAVE, "/dave/new", chain, None, 0, [("/dave/other", 20)]) == 30
 
 
 class TestMultipart(EarlyCase):

@@ -33,7 +33,7 @@ def user_version(path):
 
 
 class Marks:
-    """:cvar marks: the versions for encryption, a sharing policy, and formats 6 and 7, which releases compare with."""
+    """:cvar marks: the versions for encryption and for formats 5 to 7, which releases compare with."""
 
     async def test_an_earlier_mark_does_not_lower_the_version(self):
         store = await self.open_store()

@@ -22,6 +22,7 @@ _PROBLEMS = {
 
 @click.command(epilog=STATUS_HELP, context_settings={"help_option_names": ["--help"]})
 @click.argument("paths", nargs=-1, metavar="[[NAME:]PATH]...")
+@click.option("--children", is_flag=True, help="Show each subdirectory of PATH instead, without the history.")
 @click.option("--me", is_flag=True, help="Show your own usage and quota instead.")
 @click.option("--user", "users", multiple=True, metavar="USER", help="Show a user's usage instead. Repeatable.")
 @click.option("--users", "all_users", is_flag=True, help="Show all users who have files (administrators only).")
@@ -32,6 +33,7 @@ _PROBLEMS = {
 @json_option
 def du(
     paths: tuple[str, ...],
+    children: bool,
     me: bool,
     users: tuple[str, ...],
     all_users: bool,
@@ -44,6 +46,8 @@ def du(
 
     PATH defaults to the root and can contain the wildcards '*' and '?'. With --me, --user or --users, the only
     allowed argument is NAME:, which selects the server. The command fails while the server is still counting.
+
+    --children needs the level manage on a directory with a child quota, or an administrator.
     """
 
     size: Callable[[int], str] = str if in_bytes else size_text
@@ -66,6 +70,18 @@ def du(
 
     with report_failures("du") as failures:
         servers = Servers()
+        if children + me + bool(users) + all_users > 1:
+            raise UsageFailure("specify only one of --children, --me, --user and --users")
+        if children:
+            for remote in servers.glob_all(paths or ("/",), failures, unique=False):
+                with failures.continuing(remote.path):
+                    accuracies = set()
+                    for path, usage in servers.client(remote).child_usage(remote.path):
+                        show("path", f"{remote.server}:{path}" if remote.server and not as_json else path, usage)
+                        accuracies.add(usage.accuracy)
+                    for accuracy in sorted(accuracies):
+                        _check(accuracy)
+            return
         if not (me or users or all_users):
             for remote, usage in attempt_all(
                 lambda each: servers.client(each).usage(each.path, history=not no_history),
@@ -80,8 +96,6 @@ def du(
                     )
                     _check(usage.accuracy)
             return
-        if me + bool(users) + all_users > 1:
-            raise UsageFailure("specify only one of --me, --user and --users")
         client = _selected_client(servers, paths)
         if all_users:
             found = client.usage_by_user()

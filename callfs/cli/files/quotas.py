@@ -22,6 +22,15 @@ def quota_options(function: F) -> F:
     return size(files(function))
 
 
+def child_quota_options(function: F) -> F:
+    """Add the options ``--child-quota`` and ``--child-quota-files``, likewise."""
+    size = click.option(
+        "--child-quota", type=_QUOTA, metavar="SIZE|none", help="Maximum size of each subdirectory, such as 500MB."
+    )
+    files = click.option("--child-quota-files", metavar="N|none", help="Maximum number of files in each of them.")
+    return size(files(function))
+
+
 def parse_quota(size: int | str | None, files: str | None) -> dict[str, int | None]:
     """
     Return the limits that were specified, as ``bytes`` and ``files``. ``None`` removes a limit.

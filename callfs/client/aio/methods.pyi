@@ -74,6 +74,7 @@ class AsyncMethods:
         limit: int | None = ...,
         rescan: bool = ...,
     ) -> ChangePage: ...
+    def child_usage(self, path: ServerPath) -> AsyncIterator[tuple[str, Usage]]: ...
     async def copy(
         self,
         source: ServerPath,
@@ -188,6 +189,7 @@ class AsyncMethods:
         *,
         storage: Mapping[str, PolicyValue] | None = ...,
         quota: Mapping[str, int | None] | None = ...,
+        child_quota: Mapping[str, int | None] | None = ...,
         max_seconds: float | None = ...,
     ) -> PolicyPreview: ...
     async def purge(self, path: ServerPath, version: str | None = ..., *, recursive: bool = ...) -> Purged: ...
@@ -248,6 +250,7 @@ class AsyncMethods:
         storage: Mapping[str, PolicyValue] | None = ...,
         quota: Mapping[str, int | None] | None = ...,
         history: Mapping[str, int | bool | None] | None = ...,
+        child_quota: Mapping[str, int | None] | None = ...,
     ) -> Policy: ...
     async def set_sharing(self, path: ServerPath, value: str | None) -> Policy: ...
     async def set_user(

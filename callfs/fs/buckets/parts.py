@@ -37,7 +37,7 @@ from callfs.metadata.commands import Written
 from callfs.metadata.decisions.buckets.multipart import check_total
 from callfs.metadata.history.items import ITEM_DEPTH
 from callfs.metadata.interfaces import StoredFile
-from callfs.metadata.quotas import quotas_along
+from callfs.metadata.quotas import NEW_DIRECTORY, quotas_along
 from callfs.metadata.system_attributes import CHECKSUM
 from callfs.model import Inode, Preconditions
 from callfs.runtime.written_file import PART_PREFIX
@@ -76,8 +76,8 @@ class PartPublisher(Publisher):
     upload: MultipartUpload
     max_total: int
     expiry_seconds: float
-    _accounts: Sequence[str] = ()
-    """The directories above the object that have a quota."""
+    _limited: Sequence[str] = ()
+    """The accounts of the directories above the object that have a quota."""
 
     async def admit(self) -> Admission:
         self.check_options()
@@ -113,7 +113,8 @@ class PartPublisher(Publisher):
 
     def guard(self, size: int, /) -> Guard | None:
         # Other parts may have been stored while this one arrived.
-        return Guard(self._accounts, partial(self.admit_size, size)) if self._accounts else None
+        accounts = [each for each in self._limited if each != NEW_DIRECTORY]
+        return Guard(accounts, partial(self.admit_size, size)) if self._limited else None
 
     async def admit_size(self, size: int) -> Admission:
         """Check that the upload exists, and that a part of this size fits within its limit and the quotas."""
@@ -130,11 +131,13 @@ class PartPublisher(Publisher):
         check_total(total, self.max_total)
         # The parts are charged to their user. They must also fit into the object's directory.
         await check_part(context, self.principal, upload.path, size, hidden[-1].size, is_resumable(item))
-        self._accounts = [part[-1].id for part, _ in quotas_along(chain)]
+        self._limited = [part[-1].id for part, _ in quotas_along(chain, upload.path)]
         existing = chain[-1] if chain[-1].path == upload.path else None
-        reserved = await UnfinishedMultipart(context).reserved(chain, upload.id)
+        reserved = await UnfinishedMultipart(context).reserved(upload.path, chain, upload.id)
         try:
-            await check_size(context, replace(self.principal, quota=None), chain, existing, total, reserved)
+            await check_size(
+                context, replace(self.principal, quota=None), upload.path, chain, existing, total, reserved
+            )
         except QuotaExceeded as error:
             if reserved:
                 error.message += "; unfinished uploads count too, see 'callfs upload list'"
@@ -157,7 +160,7 @@ class Completion(Publisher):
 
     def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> Awaitable[int | None]:
         # The parts are already charged to the user, so the user's total does not grow.
-        return check_size(self.context, replace(self.principal, quota=None), chain, existing, size)
+        return check_size(self.context, replace(self.principal, quota=None), self.path, chain, existing, size)
 
     def command(self, **fields: Any) -> CompleteUpload:
         return CompleteUpload(**asdict(super().command(**fields)), upload_id=self.upload.id)

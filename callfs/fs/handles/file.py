@@ -443,7 +443,7 @@ class File:
             for each in self._state.files_of_user()
             if each.is_dirty and each is not self
         ]
-        check = partial(check_size, context, principal, chain, existing, size, others, self.path)
+        check = partial(check_size, context, principal, self.path, chain, existing, size, others)
         return await with_room(context, check, principal.user)
 
     def _spec(self) -> WriteSpec:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from callfs import paths
-from callfs.errors import BadRequest, Conflict, FileNotFound, NotADirectory, PermissionDenied
+from callfs.errors import BadRequest, CallFSError, Conflict, FileNotFound, NotADirectory, PermissionDenied
 from callfs.fs.access import access_to
 from callfs.fs.context import FileContext
 from callfs.fs.devices import Device, Devices
@@ -40,6 +40,7 @@ from callfs.metadata.history.periods import NEVER
 from callfs.metadata.history.policy import SECOND
 from callfs.metadata.history.traces import NO_NAME, Cause, Trace
 from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.quotas import has_child_quota
 from callfs.model import Inode, Level, Principal
 from callfs.permissions import OTHERS_MAY_READ, check_scope
 from callfs.runtime.recovering import recovering
@@ -162,10 +163,20 @@ class History:
         scan = partial(search.scan, path, recursive, kinds=kinds or HISTORY_KINDS, by_time=by_time)
         return await self._page(f"newest {path}" if by_time else f"list {path}", scan, kinds, cursor, limit)
 
-    def is_protected(self, item: Item) -> bool:
-        """Return whether no shortage can purge a deleted entry before it expires."""
+    async def shortages(self, principal: Principal, item: Item) -> tuple[str, ...]:
+        """Return the shortages that can purge an entry which the principal has just deleted, before it expires."""
         period = item.retained.expires_at - item.retained.at
-        return item.is_firm or 0 < period <= self._context.quotas.protected_seconds * SECOND
+        if item.is_firm or 0 < period <= self._context.quotas.protected_seconds * SECOND:
+            return ()
+        if principal.quota is not None:
+            return "disk", "quota"
+        directory = item.path if item.inode.is_directory else paths.parent(item.path)
+        try:
+            chain = await self._context.metadata.get_chain(directory)
+        except CallFSError:
+            return "disk", "quota"  # the deletion has succeeded, and must be reported as such
+        has_quota = any(has_child_quota(each) and each.path != directory for each in chain)
+        return ("disk", "quota") if has_quota else ("disk",)
 
     async def first_items(self, principal: Principal, path: str, limit: int) -> ItemPage:
         """Like a recursive :meth:`list`, but without the stranded files, which can be parts of other items."""

@@ -52,12 +52,12 @@ class Reservation:
             chain = await context.metadata.get_chain(path) if path else ()
         except MetadataUnavailable:
             return None  # uploads continue during an outage, and the command that publishes them checks again
-        if principal.quota is None and not any(quotas_along(chain)):
+        if principal.quota is None and not any(quotas_along(chain, path)):
             return None
         reserved = self._reserved()
         existing = chain[-1] if chain and chain[-1].path == path else None
         try:
-            return await check_size(context, principal, chain, existing, size, reserved, path)
+            return await check_size(context, principal, path, chain, existing, size, reserved)
         except QuotaExceeded as error:
             if not reserved:
                 raise

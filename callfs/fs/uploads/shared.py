@@ -85,10 +85,10 @@ class _Completion(Completion):
         return await check_size(
             self.context,
             self.principal,
+            self.path,
             chain,
             existing,
             size,
-            path=self.path,
             charged=self.charged,
             completed_id=self.upload.id,
         )
@@ -240,7 +240,7 @@ class SharedUploads:
         """Check that further bytes fit even if the user's own uploads reach their declared lengths."""
         context = self._context
         chain = await context.metadata.get_chain(plan.path) if plan.path else ()
-        if principal.quota is None and not any(quotas_along(chain)):
+        if principal.quota is None and not any(quotas_along(chain, plan.path)):
             return
         existing = chain[-1] if chain and chain[-1].path == plan.path else None
         others = [
@@ -251,7 +251,17 @@ class SharedUploads:
         reserved = [("" if each.path == paths.ROOT else each.path, each.claimed_bytes) for each in others]
         charged = Totals(sum(each.parts.bytes > 0 for each in others), sum(each.parts.bytes for each in others))
         try:
-            await check_size(context, principal, chain, existing, size, reserved, charged=charged)
+            await check_size(
+                context,
+                principal,
+                plan.path,
+                chain,
+                existing,
+                size,
+                reserved,
+                checks_history=False,
+                charged=charged,
+            )
         except QuotaExceeded as error:
             if not reserved:
                 raise

@@ -24,6 +24,7 @@ from callfs.runtime.deferreds import Mutex
 
 _MAX_AGE_SECONDS = 60.0
 """How long exact totals are relied on. A recount corrects totals without a feed entry."""
+_MAX_ACCOUNTS = 10_000
 _ALL_FILES = ""
 
 _decode = msgspec.msgpack.Decoder(Change).decode
@@ -106,7 +107,8 @@ class UsageBounds:
     ) -> None:
         """Replace the bounds of some accounts with their exact totals at a cursor."""
         state = self._current(clock)
-        if state is None or cursor.position > state.cursor.position + BATCH_ENTRIES:
+        is_full = state is not None and len(state.bases) > _MAX_ACCOUNTS
+        if state is None or is_full or cursor.position > state.cursor.position + BATCH_ENTRIES:
             state = self._state = _State(cursor, clock.seconds() + _MAX_AGE_SECONDS)
             self._finished_round = 0
         elif cursor.position < state.cursor.position:

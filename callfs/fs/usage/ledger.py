@@ -12,7 +12,7 @@ A tree that moves into the counted part is counted from the start, and one that 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from itertools import islice
 from typing import Any
 
@@ -55,6 +55,8 @@ _ENTRIES_PER_PAGE_READ = 20
 """The cost of reading a page, in entries."""
 _PREFETCHED = 100
 """The number of changes or directories whose records are read in one query."""
+_MAX_KEPT_ACCOUNTS = 16
+"""More accounts than this are read together, and not kept in memory. A listing can visit millions."""
 
 
 ALL_USERS = USER_PREFIX
@@ -119,7 +121,7 @@ class Ledger:
                 found[account] = await self.records.get(USERS, account) or NO_FILES
         return found
 
-    async def totals(self, accounts: Iterable[str]) -> dict[str, Totals]:
+    async def totals(self, accounts: Collection[str]) -> dict[str, Totals]:
         """
         Return the totals that count against the quotas of some accounts.
 
@@ -128,7 +130,14 @@ class Ledger:
         """
         found: dict[str, Totals] = {}
         pending: Totals | None = None
+        if len(accounts) > _MAX_KEPT_ACCOUNTS:
+            ids = [account for account in accounts if not account.startswith(USER_PREFIX)]
+            records = await self.records.peek(DIRECTORIES, ids)
+            for directory_id, each in zip(ids, records, strict=True):
+                found[directory_id] = NOTHING if each is None else each.totals
         for account in accounts:
+            if account in found:
+                continue
             if account.startswith(USER_PREFIX):
                 pending = pending or await self._pending_release()
                 found[account] = _at_least_nothing(

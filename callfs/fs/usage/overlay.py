@@ -58,6 +58,15 @@ class Overlay:
                 self._stored[name] = found.data
         return cast("V | None", self._values.get(name))
 
+    async def peek(self, kind: RecordKind[V], names: Sequence[str]) -> Sequence[V | None]:
+        """Return the current values of many records. Those that were not known are read together, and not kept."""
+        found: dict[str, V] = {}
+        if unknown := [name for name in names if not self.has_read(name)]:
+            self.reads += 1
+            pages = await self._metadata.record_pages([key_range(kind.prefix + name) for name in unknown], 1)
+            found = {record.name: record.value for page in pages for record in kind.decode(page)}
+        return [self._values.get(name, found.get(name)) for name in names]
+
     def put(self, name: str, value: object) -> None:
         """Set a record that has been read or is known not to exist. ``None`` deletes it."""
         self._values[name] = value

@@ -36,6 +36,6 @@ async def overwritten_bytes(
     for path, size in (+uploaded).items():
         chain = await metadata.get_chain(path)
         if chain[-1].path == path and not chain[-1].is_directory:
-            of_user = write_demands(principal, chain, chain[-1], 0, at)[-1]
+            of_user = write_demands(principal, path, chain, chain[-1], 0, at)[-1]
             total += min(size, -of_user.growth.bytes)
     return total

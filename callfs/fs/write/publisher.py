@@ -181,7 +181,7 @@ class Publisher:
     def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> Awaitable[int | None]:
         """See :func:`callfs.fs.quotas.check_size`."""
         context, principal = self.context, self.principal
-        check = partial(check_size, context, principal, chain, existing, size, path=self.path, will_recheck=True)
+        check = partial(check_size, context, principal, self.path, chain, existing, size, will_recheck=True)
         return with_room(context, check, principal.user)
 
     def _confine(self, chain: Sequence[Inode]) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.history.early_purges import BURST, EARLY_PURGES, LOST, REPORT_PERIOD, EarlyPurges
+from callfs.metadata.history.early_purges import BURST, CHILD_QUOTA, EARLY_PURGES, LOST, REPORT_PERIOD, EarlyPurges
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
 from callfs.runtime.quantities import count_text, size_text
@@ -14,6 +14,7 @@ _CAUSES = {
     "disk": ("a disk was full", "add space"),
     "metadata": ("the metadata store was full", "add space"),
     "quota": ("a quota was full", "check for ransomware, or raise the quota"),
+    CHILD_QUOTA: ("a child quota was full", ""),
     LOST: ("the content was lost", "check the disks"),
 }
 _ACKNOWLEDGED = RecordKind("job/acknowledged", EarlyPurges)
@@ -21,7 +22,7 @@ _ACKNOWLEDGED = RecordKind("job/acknowledged", EarlyPurges)
 
 
 async def check_early_purges(store: IMetadataStore, now: int) -> list[Finding]:
-    """Return a finding for each reason. It is an alarm, except for bursts and for a quota's older history."""
+    """Return a finding for each reason. It is an alarm, except for bursts, child quotas and older history."""
     found = []
     for stored in await EARLY_PURGES.read_page(store):
         if stored.name == BURST:
@@ -37,7 +38,8 @@ async def check_early_purges(store: IMetadataStore, now: int) -> list[Finding]:
             )
             step = f"list the losses with callfs trash ls --purged, and {step}"
             seen = await _ACKNOWLEDGED.read(store, stored.name)
-            if seen is not None and seen.value == purges:
+            # Any customer can fill a child quota, and must not be able to raise an alarm.
+            if stored.name == CHILD_QUOTA or (seen is not None and seen.value == purges):
                 found.append(Finding(Code.HISTORY_PURGED_EARLY, about(Kind.HISTORY), text))
                 continue
             if seen is not None and stored.name == "quota" and seen.value.fresh_at == purges.fresh_at:

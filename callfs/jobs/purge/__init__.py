@@ -3,6 +3,7 @@ The early purge, which destroys ordinary history before it expires if space is s
 
 - ``early_purge``: the service
 - ``disk_purge``, ``store_purge``, ``quota_purge``: its rules for a disk, the metadata store and quotas
+- ``child_purge``: its rule for the subdirectories that have a child quota
 - ``trace_purge``: merges the traces of moves and purges that take too much space
 - ``candidates``: finds the files for them
 - ``bursts``: finds the versions that go first

@@ -130,6 +130,8 @@ class Candidates:
     :param select: returns whether an item counts at all. By default, all do.
     :param is_protectable: false if only unfinished uploads are selected.
     :param waited_seconds: returns how long the current write has waited. All its searches share one deadline.
+    :param list_items: returns a page of the items, given the last version and a limit. By default, all are listed.
+    :param shortage: the name under which the status reports the purges, if it is not ``reason``.
     :ivar weight: the total weight as of the last finished count, less what has been purged here since.
     """
 
@@ -142,7 +144,11 @@ class Candidates:
         select: Callable[[Inode], Awaitable[bool]] | None = None,
         is_protectable: bool = True,
         waited_seconds: Callable[[], float] = lambda: 0.0,
+        list_items: Callable[[str, int], Awaitable[Sequence[Inode]]] | None = None,
+        shortage: str | None = None,
     ) -> None:
+        self._shortage = shortage or reason
+        self._list_items = list_items or (lambda *page: context.metadata.list_children(HISTORY_ID, *page))
         self._waited_seconds = waited_seconds
         self._is_protectable = is_protectable
         self._until_at = NEVER
@@ -263,6 +269,11 @@ class Candidates:
             return thinned
         return await self._purge_oldest(wanted, until_at)
 
+    async def purge_oldest(self, wanted: int) -> int | None:
+        """Like :meth:`purge`, but take only the oldest unprotected files."""
+        await self._read_protection()
+        return await self._purge_oldest(wanted, NEVER)
+
     async def has_surplus(self, wanted: int) -> bool:
         """Return whether the surplus of bursts has the weight ``wanted``. Raises like :meth:`suffice`."""
         if await self._surplus_after(0, wanted) >= wanted:
@@ -372,7 +383,7 @@ class Candidates:
     async def _choose_holders(self) -> Counter[str] | None:
         """Return each holder's weight once it is known, and rewind the purge if it has spared the now largest."""
         if self._reason == "quota":
-            return Counter()  # all candidates are one user's
+            return Counter()  # all candidates are one user's, or one directory's
         if not await self.count() and not self._by_holder:
             return None
         holders = self._by_holder | self._counted.by_holder
@@ -413,7 +424,7 @@ class Candidates:
         self._discount(batch)
         trees = {entry.item.id: entry for entry in batch if entry.item.is_directory}
         if files := [entry.path for entry in batch if entry.position != _FINISHED or not entry.item.is_directory]:
-            destroyed = await self._apply(files, self._reason)
+            destroyed = await self._apply(files, self._shortage)
             self._unreported_files += len(destroyed.paths)
             self._unreported_bytes += destroyed.bytes
             self._context.metrics.history_purged_early(self._reason, destroyed.bytes)
@@ -424,7 +435,7 @@ class Candidates:
             if not (await self._has_file(last.item, last.position) or await self._has_file(last.item, ""))
         ]
         if emptied:
-            await self._apply(emptied, self._reason)
+            await self._apply(emptied, self._shortage)
 
     async def _apply(self, paths: Sequence[str], shortage: str) -> Destroyed:
         at = self._context.now()
@@ -449,7 +460,7 @@ class Candidates:
         """Yield the entries that a scan has not visited yet, and record each in the scan."""
         context, after = self._context, scan.after
         settled_at = context.now() - _SETTLED
-        while items := await self._timed(partial(context.metadata.list_children, HISTORY_ID, after, _PAGE_SIZE)):
+        while items := await self._timed(partial(self._list_items, after, _PAGE_SIZE)):
             for item, item_shared in await self._with_shared(items):
                 after = name(item.path)
                 if retained_of(item).at > until_at:

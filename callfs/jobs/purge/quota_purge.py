@@ -24,6 +24,7 @@ from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.fs.usage.records import NO_FILES, STATE_NAME, STATES, UserTotals
 from callfs.fs.users import Users
 from callfs.jobs.purge.candidates import MAX_REFUSAL_AGE_SECONDS, Candidates
+from callfs.jobs.purge.child_purge import ChildPurge
 from callfs.jobs.purge.collector import purge_expired
 from callfs.jobs.purge.history_pools import HistoryPools, Pool
 from callfs.metadata.commands import WriteRecords
@@ -80,6 +81,7 @@ class QuotaPurge:
         self._should_stop = should_stop
         self._not_before_seconds = 0.0
         self._pools = HistoryPools(context)
+        self._children = ChildPurge(context, self._usage, should_stop, self._may_purge)
         self._candidates: dict[_Target, Candidates] = {}
         self._for_writes: dict[_Target, Candidates] = {}
         """The candidates of :meth:`thin`, which can be called during a run."""
@@ -104,10 +106,15 @@ class QuotaPurge:
         return not await self._context.is_rewound() and await attempt(shortfall.amount)
 
     async def run(self) -> None:
-        """Bring every user's history within their quota, as far as it may be purged."""
+        """Bring the history of every user and every child within its quota, as far as it may be purged."""
+        if await self._has_lease():
+            await self._purge_users()
+            await self._children.run()
+
+    async def _purge_users(self) -> None:
         context = self._context
         began_seconds = context.clock.seconds()
-        if began_seconds < self._not_before_seconds or not await self._has_lease():
+        if began_seconds < self._not_before_seconds:
             return
         reading = await self._usage.read(context.metadata, context.clock, context.now(), [ALL_USERS])
         users = {account.removeprefix(USER_PREFIX): totals for account, totals in reading.users.items()}
@@ -134,6 +141,9 @@ class QuotaPurge:
     async def _has_lease(self) -> bool:
         state = await STATES.read(self._context.metadata, STATE_NAME)
         return state is not None and state.value.holder in ("", self._context.settings.instance_id)
+
+    async def _may_purge(self) -> bool:
+        return not self._should_stop() and await self._has_lease() and not await self._context.is_rewound()
 
     async def _limits(self, user: str) -> dict[str, int]:
         record = await self._users.record(user)
@@ -230,7 +240,7 @@ class QuotaPurge:
         candidates = self._candidates[target]
         candidates.refresh()
         try:
-            while not self._should_stop() and await self._has_lease() and not await context.is_rewound():
+            while await self._may_purge():
                 began_seconds = context.clock.seconds()
                 if not (excesses := await self._excesses(target)):
                     return

@@ -33,6 +33,7 @@ from callfs.metadata.decisions.effects import (
 )
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.namespace.grants import SHARED, index
+from callfs.metadata.decisions.namespace.policies import index_child_quota
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.export_format import (
     MAX_BATCH_RECORDS,
@@ -47,6 +48,7 @@ from callfs.metadata.export_format import (
 )
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import BY_EXPIRY, BY_PATH, UNFINISHED_ITEMS, UPLOADS
+from callfs.metadata.quotas import has_child_quota
 from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, prefix_range
 from callfs.metadata.storage.encryption import encryption_of
 from callfs.metadata.storage.layout import INDEX_PREFIX
@@ -104,6 +106,8 @@ def _effects(record: Record) -> Iterator[Effect]:
                 yield MarkEncrypted()
             if own_sharing(inode) is not None:
                 yield MarkFormat(5)
+            if has_child_quota(inode):
+                yield from index_child_quota(inode)
             yield from (index(inode, subject) for subject in settings_of(inode).grants)
         case LinkRecord():
             link = record.link

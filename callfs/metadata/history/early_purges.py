@@ -14,6 +14,8 @@ REPORT_PERIOD = 3 * 86_400 * SECOND
 
 BURST = "burst"
 """The name for the surplus versions of bursts, whatever the shortage."""
+CHILD_QUOTA = "child_quota"
+"""The name for history beyond the quota of the subdirectory that it came from."""
 LOST = "lost"
 """The name for content that was purged because it is lost. The other names are the shortages."""
 

@@ -124,6 +124,11 @@ def locate(lookups: Lookups, hidden: Sequence[Inode]) -> Place:
     return place
 
 
+def slot_of(lookups: Lookups, item: Inode) -> Sequence[Inode]:
+    """Return only :attr:`Place.slot` of an item."""
+    return _slot(lookups, (item,), 0)
+
+
 def _target_private_to(lookups: Lookups, item: Inode, slot: Sequence[Inode]) -> str | None:
     """Return the other user to whom the target of an unfinished upload is private. An edit has parts of it."""
     target = lookups.inode((item.headers or {})[UNFINISHED])

@@ -31,6 +31,7 @@ from callfs.web.schemas import Count, DateTime, documented
 from callfs.web.semantics.dates import rfc3339
 
 _DRY_RUN = Parameter("dry_run", "Change nothing, and estimate the space that the change needs.", bool, False)
+_PARTS = ["storage", "history", "quota", "child_quota", "others_may_create", "sharing"]
 _Zones = Annotated[int, documented(minimum=0, maximum=MAX_SURVIVE)]
 
 
@@ -74,6 +75,7 @@ class PolicyChange(JsonBody, frozen=True):
     """
     The changes to a policy. null unsets a field, and omitted fields are unchanged.
 
+    :param child_quota: the limits of each subdirectory that does not set them itself.
     :param others_may_create: whether users without a grant may create entries. null inherits the value.
     :param may_publish: who may publish in a top-level directory. null leaves it to s3.managers_may_publish.
     :param sharing: with explicit, only sharing actions change who can read. null inherits the value.
@@ -83,6 +85,7 @@ class PolicyChange(JsonBody, frozen=True):
 
     storage: _StorageChange = _StorageChange()
     quota: QuotaChange = {}
+    child_quota: QuotaChange = {}
     history: _HistoryChange = _HistoryChange()
     others_may_create: bool | UnsetType | None = UNSET
     may_publish: Literal["administrators", "managers", "writers"] | UnsetType | None = UNSET
@@ -114,7 +117,7 @@ class _EffectiveHistory(Struct):
 
 
 class _EffectiveQuota(Limits):
-    """:param source: the directory that sets it."""
+    """:param source: the directory that it limits. That directory sets it, or gets it from a child quota."""
 
     source: str
 
@@ -208,9 +211,10 @@ class Policy(Struct):
     """
     The fields that the directory sets itself, and the values in effect.
 
+    :param child_quota: the limits of each subdirectory that does not set them itself.
     :param warnings: the parts of the policy that the cluster is too small for, or that affect backups.
     :param history_warnings: the history fields that have no effect, and why.
-    :param quota_warnings: says so if the directory's own quota is below its usage.
+    :param quota_warnings: says so if the directory's quota is below its usage.
     :param estimate: present with dry_run.
     :param sharing: null if it is inherited. It is present only if all nodes honor X-CallFS-Readers.
     """
@@ -218,6 +222,7 @@ class Policy(Struct):
     path: str
     storage: _Storage
     quota: Quota
+    child_quota: Quota
     history: _History
     effective: _Effective
     warnings: list[str]
@@ -231,7 +236,7 @@ class _OwnPolicy(Struct):
     """:param sets: the parts of the policy that the directory sets itself."""
 
     path: str
-    sets: list[Annotated[str, documented(enum=["storage", "history", "quota", "others_may_create", "sharing"])]]
+    sets: list[Annotated[str, documented(enum=_PARTS)]]
 
 
 class PolicyList(Struct):
@@ -279,8 +284,9 @@ class PolicyResource:
         """
         Change the policy of a directory.
 
-        keep, overwrites and others_may_create require manage, and the rest is for administrators. Existing files
-        follow a new storage policy in the background.
+        keep, overwrites and others_may_create require manage. If the parent has a child quota, quota requires
+        manage on the parent. The rest is for administrators. Existing files follow a new storage policy in the
+        background.
         """
         path = request.path
         if not _DRY_RUN.of(request):
@@ -297,7 +303,7 @@ class PolicyResource:
         return await self._describe(path, view, PolicyEstimate(**page))
 
     async def _describe(self, path: str, view: PolicyView, estimate: PolicyEstimate | UnsetType = UNSET) -> Policy:
-        excess = await self._filesystem.usage.directory_quota_warnings(path, view.quota)
+        excess = await self._filesystem.usage.directory_quota_warnings(path, view.quotas.get(path, view.quota))
         return _describe(path, view, excess, await self._filesystem.buckets.policy(path), estimate)
 
     async def _apply(self, principal: Principal, path: str, body: PolicyChange) -> PolicyView:
@@ -319,7 +325,13 @@ def _parse(body: PolicyChange) -> Change:
     storage, history = msgspec.to_builtins(body.storage), msgspec.to_builtins(body.history)
     sharing = Sharing(body.sharing) if isinstance(body.sharing, str) else body.sharing
     return Change(
-        StoragePolicy(**storage), _unset(storage), body.quota, HistoryPolicy(**history), _unset(history), sharing
+        storage=StoragePolicy(**storage),
+        unset=_unset(storage),
+        quota=body.quota,
+        history=HistoryPolicy(**history),
+        unset_history=_unset(history),
+        sharing=sharing,
+        child_quota=body.child_quota,
     )
 
 
@@ -345,9 +357,9 @@ def _describe(
         may_publish=_Value(**asdict(view.may_publish)) if view.may_publish.source else UNSET,
     )
     storage, history = _Storage(**msgspec.to_builtins(view.own)), msgspec.convert(view.history.own, _History)
-    quota = Quota.of(view.quota)
+    quotas = Quota.of(view.quota), Quota.of(view.child_quota)
     policy = Policy(
-        path, storage, quota, history, effective, view.warnings, view.history.warnings, excess, estimate
+        path, storage, *quotas, history, effective, view.warnings, view.history.warnings, excess, estimate
     )
     if view.sharing is not None:
         effective.sharing = _Value(**asdict(view.sharing))

@@ -20,6 +20,7 @@ from callfs.metadata.quotas import MAX_LIMIT, NO_QUOTA
 from callfs.model import InodeType
 from callfs.web.messages import Request
 from callfs.web.query import Parameter
+from callfs.web.rest.files.cursors import CURSOR, DEFAULT_LIMIT, LIMIT, next_cursor, position
 from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import any_of, documented
 
@@ -92,7 +93,7 @@ class _Usage(Struct, kw_only=True):
     """
     :param files: the number of files, without the history.
     :param bytes: the sum of their sizes, without replicas or parity.
-    :param quota: its own quota.
+    :param quota: its quota, which can come from its parent's child quota. Those of its ancestors also apply.
     :param history: null with history=false, and for a path if the key is below write.
     """
 
@@ -108,6 +109,17 @@ class PathUsage(_Usage):
 
     path: str
     type: InodeType
+
+
+class ChildUsageList(Struct):
+    """
+    The subdirectories, sorted by name.
+
+    :param next_cursor: present if more entries follow.
+    """
+
+    children: list[PathUsage]
+    next_cursor: str | UnsetType = UNSET
 
 
 class UserUsage(_Usage):
@@ -145,6 +157,20 @@ class UsageResource:
         if request.directory_expected and not inode.is_directory:
             raise NotADirectory(f"{inode.path} is a file; request it without the trailing slash")
         return PathUsage(inode.path, inode.type, **_fields(report))
+
+    @route(router, "/v1/child-usage/{path}", parameters=(LIMIT, CURSOR))
+    @Operation("listChildUsage", "directories", errors=(400, 403, 404))
+    async def of_children(self, request: Request) -> ChildUsageList:
+        """
+        List the usage and quota of each subdirectory, without the history.
+
+        This requires manage on a directory with a child quota. Administrators can list any directory. The files in
+        it count toward the limit and are omitted, so a page can be short or empty although more follow.
+        """
+        path, limit = request.path, LIMIT.of(request) or DEFAULT_LIMIT
+        page = await self._reports.of_children(request.principal, path, position(request, path, False), limit)
+        children = [PathUsage(inode.path, inode.type, **_fields(report)) for inode, report in page.children]
+        return ChildUsageList(children, next_cursor(path, False, page.after))
 
     @route(router, "/v1/me/usage")
     @Operation("readOwnUsage", "system")

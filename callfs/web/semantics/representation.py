@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Annotated
 from urllib.parse import quote
@@ -341,14 +341,9 @@ def readers_header(outcome: str | None) -> dict[str, str]:
     return {} if outcome is None else {"X-CallFS-Readers": outcome}
 
 
-def retention_headers(
-    item: Item | None, principal: Principal, is_protected: Callable[[Item], bool]
-) -> dict[str, str]:
-    """Return the headers that tell a client how to undo its DELETE request, if the entry was retained."""
-    if item is None:
-        return {}
-    shortages = "disk" if principal.quota is None else "disk, quota"
-    return ({} if is_protected(item) else {"X-CallFS-Retained-Unless-Full": shortages}) | {
+def retention_headers(item: Item, shortages: tuple[str, ...]) -> dict[str, str]:
+    """Return the headers that tell a client how to undo its DELETE request, and what can purge the entry early."""
+    return ({"X-CallFS-Retained-Unless-Full": ", ".join(shortages)} if shortages else {}) | {
         "X-CallFS-Version": item.version,
         "X-CallFS-Retained-At": rfc3339(item.retained.at),
         "X-CallFS-Retained-Until": rfc3339(item.retained.expires_at),

@@ -140,9 +140,10 @@ class WebdavResource:
         item = await self._filesystem.session(request.principal).remove(
             inode.path, recursive=True, preconditions=conditions.target, is_save=True
         )
-        return Response(
-            status=204, headers=retention_headers(item, request.principal, self._filesystem.history.is_protected)
-        )
+        if item is None:
+            return Response(status=204)
+        shortages = await self._filesystem.history.shortages(request.principal, item)
+        return Response(status=204, headers=retention_headers(item, shortages))
 
     @route(router, PATTERN, methods=("MKCOL",))
     async def mkcol(self, request: Request) -> Response:

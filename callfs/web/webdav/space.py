@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from callfs.fs.filesystem import Filesystem
-from callfs.metadata.quotas import own_quota
+from callfs.metadata.quotas import child_quota, own_quota
 from callfs.model import Inode, Principal
 from callfs.web.webdav.properties import QUOTA_AVAILABLE, QUOTA_USED, PropertyGetter, PropertySelection
 
@@ -23,6 +23,8 @@ class DirectorySpace:
         self._disk_space = disk_space
         self._under_quota: dict[str, tuple[int, int] | None] = {}
         """The figures of each directory that has been loaded, by ID, or ``None`` if it has no quota."""
+        self._limit_children: set[str] = set()
+        """The IDs of those directories whose child quota limits the bytes."""
 
     def getters(self) -> dict[str, PropertyGetter]:
         """Return the getters of the properties, for the directories that have been loaded."""
@@ -38,7 +40,10 @@ class DirectorySpace:
         for inode in inodes:
             if not inode.is_directory:
                 continue
-            if inode.parent_id in self._under_quota and own_quota(inode).bytes is None:
+            if child_quota(inode).bytes is not None:
+                self._limit_children.add(inode.id)
+            has_limit = own_quota(inode).bytes is not None or inode.parent_id in self._limit_children
+            if inode.parent_id in self._under_quota and not has_limit:
                 self._under_quota[inode.id] = self._under_quota[inode.parent_id]
             else:
                 self._under_quota[inode.id] = await self._reports.space(self._principal, inode.path)

@@ -44,7 +44,7 @@ from callfs.metadata.decisions.tree.lookup import (
 from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
 from callfs.metadata.decisions.tree.properties import with_new_headers
 from callfs.metadata.decisions.tree.publishing import with_public_acl
-from callfs.metadata.decisions.tree.quotas import admit_write
+from callfs.metadata.decisions.tree.quotas import admit_write, check_new_directories
 from callfs.metadata.decisions.tree.replaced import replaced_retention
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
@@ -109,6 +109,7 @@ def _check_destination(write: _Write, create_only: bool, facts: Facts) -> PathLo
         if not access.may_create(path):
             default = f"{principal.user} is not allowed to create entries in {access.inode.path}"
             raise access.refusal(Level.APPEND, path, default)
+        check_new_directories(principal, lookup)
         check_preconditions(None, write.preconditions)
         _check_name_unlocked(write, lookup, facts)
         return lookup

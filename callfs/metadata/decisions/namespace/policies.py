@@ -1,10 +1,13 @@
-"""The decision that changes a directory's storage policy, history policy, sharing policy and quota."""
+"""The decision that changes a directory's storage policy, history policy, sharing policy and quotas."""
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from callfs import paths
 from callfs.errors import BadRequest, NotADirectory, PermissionDenied
 from callfs.metadata.commands import SetDirectory
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, MarkFormat
@@ -12,7 +15,17 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import hidden_directory_effects
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
 from callfs.metadata.history.policy import NO_HISTORY, own_history, rule_of, with_history
-from callfs.metadata.quotas import changed_quota, own_quota, with_quota
+from callfs.metadata.quotas import (
+    CHILD_QUOTAS,
+    NO_QUOTA,
+    changed_quota,
+    child_quota,
+    has_child_quota,
+    own_quota,
+    with_child_quota,
+    with_quota,
+)
+from callfs.metadata.records import DropRecords, key_range
 from callfs.metadata.storage.policy import NO_POLICY, StoragePolicy, own_policy, with_policy
 from callfs.metadata.storage.walks import TIERING, WALKS, restart
 from callfs.metadata.system_attributes import KEPT_SINCE, with_attribute
@@ -25,13 +38,16 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     """Decide :class:`SetDirectory`."""
     if command.sharing is not UNSET and not command.principal.is_admin:
         raise PermissionDenied("only administrators may change the sharing policy")
-    is_only_history = command.storage == NO_POLICY and not command.unset and not command.quota
-    if not command.principal.is_admin and not is_only_history:
+    is_delegated = bool(command.quota) and _manages_child_quota(command, facts)
+    needs_admin = command.storage != NO_POLICY or command.unset or command.child_quota
+    if not command.principal.is_admin and (needs_admin or (command.quota and not is_delegated)):
         raise PermissionDenied("only administrators may change a storage policy or a quota")
     access = existing_entry(facts, command.path, command.principal)
     directory = access.inode
     if not directory.is_directory:
         raise NotADirectory(f"{command.path} is a file; a policy belongs to a directory")
+    if not is_delegated or command.history != NO_HISTORY or command.unset_history:
+        check_may_manage(access, facts, "policy")
     changed, effects = _with_changed_history(command, access, facts)
     if unknown := set(command.unset) - set(StoragePolicy.__struct_fields__):
         raise BadRequest(f"a storage policy has no field {min(unknown)[:64]!r}")
@@ -39,6 +55,9 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     new = command.storage.over(replace(old, **dict.fromkeys(command.unset)))
     new.check()
     changed = with_quota(with_policy(changed, new), changed_quota(own_quota(directory), command.quota))
+    if command.child_quota:
+        changed = with_child_quota(changed, changed_quota(child_quota(directory), command.child_quota))
+        effects += index_child_quota(changed)
     if command.sharing is not UNSET:
         changed = with_attribute(changed, SHARING_ATTRIBUTE, command.sharing and command.sharing.value)
         effects.append(MarkFormat(5))
@@ -51,10 +70,26 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     return Decision(changed, (ChangeInode(changed), *effects, *restart(WALKS, directory.id, command.at), *tiering))
 
 
+def index_child_quota(directory: Inode) -> Sequence[Effect]:
+    """Return the effects that bring a directory's entry in the index of child quotas up to date."""
+    if (quota := child_quota(directory)) == NO_QUOTA:
+        return (DropRecords(*key_range(CHILD_QUOTAS.prefix + directory.id)),)
+    return CHILD_QUOTAS.put(directory.id, quota)
+
+
+def _manages_child_quota(command: SetDirectory, facts: Facts) -> bool:
+    """Return whether the directory's parent has a child quota, and the principal manages that parent."""
+    if command.principal.is_admin or command.path == paths.ROOT:
+        return False
+    parent = Access.along(command.principal, facts.chain(command.path)[: paths.depth(command.path)])
+    if parent.inode.path != paths.parent(command.path) or not has_child_quota(parent.inode):
+        return False
+    return parent.may_manage(facts.foreign_entries(parent.inode.id))
+
+
 def _with_changed_history(command: SetDirectory, access: Access, facts: Facts) -> tuple[Inode, list[Effect]]:
-    """Check the permission to change a directory's policy, and return the directory and further effects."""
+    """Return the directory with its new history policy, and further effects."""
     directory, old = access.inode, own_history(access.inode)
-    check_may_manage(access, facts, "policy")
     if command.history == NO_HISTORY and not command.unset_history:
         return directory, []
     if not command.principal.is_admin and (command.history.firm or old.firm_keep(command.at)):

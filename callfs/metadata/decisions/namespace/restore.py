@@ -149,7 +149,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
     check_destination_locks(move, lookup, facts)
     if facts.rules >= 4 and not is_in_place:
         _check_stays_kept(command, facts, access, hidden[-1], lookup)
-    check_move_fits(move, inode, lookup.inode, hidden[:-1], lookup.ancestors)
+    check_move_fits(move, inode, lookup.inode, hidden[:-1], lookup.ancestors, is_in_place)
     kind = Kind.VERSION if lookup.inode and outlives_replacement(lookup.chain, lookup.inode) else None
     charges: Sequence[Effect] = ()
     if not is_in_place:

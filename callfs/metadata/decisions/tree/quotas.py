@@ -11,18 +11,39 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from callfs.errors import Conflict, QuotaExceeded
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.errors import Conflict, PermissionDenied, QuotaExceeded
 from callfs.metadata.buckets.versioning import outlives_replacement
 from callfs.metadata.commands import CreateFile, Move, PutFile
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.tree.lookup import PathLookup
 from callfs.metadata.history.policy import rule_of
-from callfs.metadata.quotas import NOTHING, Totals, Usage, charged_to, quotas_along, user_account, writer_of
+from callfs.metadata.quotas import (
+    NEW_DIRECTORY,
+    NO_QUOTA,
+    NOTHING,
+    Totals,
+    Usage,
+    charged_to,
+    child_quota,
+    has_child_quota,
+    limits_of,
+    own_quota,
+    quotas_along,
+    user_account,
+    writer_of,
+)
 from callfs.model import Inode, Level, Principal, Quota
 from callfs.permissions import Access
 from callfs.runtime.quantities import amount_text, excess_text
 
 NEEDED_ACCOUNTS = "needed_accounts"
 """The detail of a ``Conflict`` that maps each needed account to the path of its quota, if any."""
+
+MAX_DIRECTORIES_PER_UPLOAD = 8
+"""The number of directories that a token's upload may create under a child quota, which does not count them."""
 
 
 class Demand(NamedTuple):
@@ -43,10 +64,10 @@ class Demand(NamedTuple):
 
 
 def write_demands(
-    principal: Principal, chain: Sequence[Inode], old: Inode | None, size: int, at: int
+    principal: Principal, path: str, chain: Sequence[Inode], old: Inode | None, size: int, at: int
 ) -> list[Demand]:
     """Return the demands of writing ``size`` bytes to a file below ``chain``, replacing the content of ``old``."""
-    quotas = list(quotas_along(chain))
+    quotas = list(quotas_along(chain, path))
     if not quotas and principal.quota is None:
         return []
     growth = Totals(1, size) if old is None else Totals(0, size - old.size)
@@ -77,28 +98,62 @@ def admit_write(
     """Check a write against the quotas, and return the written file, charged to its writer."""
     if facts.rules < 3:
         return inode
-    if demands := write_demands(command.principal, ancestors, old, inode.size, command.at):
+    if demands := write_demands(command.principal, command.path, ancestors, old, inode.size, command.at):
         check_demands(command.principal, demands, command.usage or {})
     return charged_to(inode, command.principal.user)
 
 
+def check_new_directories(principal: Principal, lookup: PathLookup) -> None:
+    """Refuse a token's upload that would create too many directories under a child quota."""
+    if principal.token is None or len(lookup.missing) <= MAX_DIRECTORIES_PER_UPLOAD:
+        return
+    if any(map(has_child_quota, lookup.ancestors)):
+        raise PermissionDenied(
+            f"the upload would create {len(lookup.missing)} directories, but a token may create at most "
+            f"{MAX_DIRECTORIES_PER_UPLOAD} with one file; use a shorter path"
+        )
+
+
 def check_move_fits(
-    command: Move, inode: Inode, replaced: Inode | None, source: Sequence[Inode], destination: Sequence[Inode]
+    command: Move,
+    inode: Inode,
+    replaced: Inode | None,
+    source: Sequence[Inode],
+    destination: Sequence[Inode],
+    is_returning: bool = False,
 ) -> None:
     """
-    Check a move against the quotas of the directories that it enters.
+    Check a move against the quotas of the directories that it enters, and against a child quota that it gets.
 
     :param source: the old ancestors, root first. ``destination`` holds the new ones.
+    :param is_returning: whether the entry is restored to its former place, where it already had that child quota.
     """
     old_ids = {ancestor.id for ancestor in source}
-    entered = [(part, quota) for part, quota in quotas_along(destination) if part[-1].id not in old_ids]
-    if not entered:
+    along = quotas_along(destination, command.destination)
+    entered = [(part, quota) for part, quota in along if part[-1].id not in old_ids]
+    inherited = NO_QUOTA if is_returning else _inherited_limits(command, inode, destination[-1])
+    if not entered and inherited == NO_QUOTA:
         return
     usage = command.usage or {}
     trees = {each.id: "" for each in (inode, replaced) if each is not None and each.is_directory}
     require_usage(usage, trees | {part[-1].id: part[-1].path for part, _ in entered})
     growth = _totals_of(inode, usage) + -_totals_of(replaced, usage)
-    check_demands(command.principal, [Demand(part[-1].id, quota, growth, part) for part, quota in entered], usage)
+    demands = [Demand(part[-1].id, quota, growth, part) for part, quota in entered]
+    if inherited != NO_QUOTA:
+        arrived = (*destination, replace(inode, path=command.destination))
+        demands.append(Demand(NEW_DIRECTORY, inherited, _totals_of(inode, usage), arrived))
+    check_demands(command.principal, demands, usage)
+
+
+def _inherited_limits(command: Move, inode: Inode, ancestor: Inode) -> Quota:
+    """Return the limits that a directory gets if the move makes it a child of the deepest existing ancestor."""
+    if (
+        not inode.is_directory
+        or ancestor.id == inode.parent_id
+        or ancestor.path != paths.parent(command.destination)
+    ):
+        return NO_QUOTA
+    return replace(child_quota(ancestor), **dict.fromkeys(limits_of(own_quota(inode))))
 
 
 def charged_after_move(command: Move, old: Inode, moved: Inode) -> Inode:
@@ -120,7 +175,7 @@ def check_demands(principal: Principal, demands: Sequence[Demand], usage: Usage)
     growing = [each for each in demands if each.growth.files > 0 or each.growth.bytes > 0]
     require_usage(usage, {each.account: each.chain[-1].path if each.chain else "" for each in growing})
     for demand in growing:
-        if (used := usage[demand.account]) is None:
+        if (used := used_by(demand.account, usage)) is None:
             continue
         for unit in Totals.__struct_fields__:
             limit, total, growth = (getattr(each, unit) for each in (demand.quota, used, demand.growth))
@@ -143,8 +198,14 @@ def _exceeded(principal: Principal, demand: Demand, figures: str) -> QuotaExceed
 
 def require_usage(usage: Usage, accounts: Mapping[str, str]) -> None:
     """Reject a command that lacks the totals of some accounts; see :data:`NEEDED_ACCOUNTS`."""
-    if not accounts.keys() <= usage.keys():
-        raise Conflict("the usage of a quota has not been read", **{NEEDED_ACCOUNTS: dict(accounts)})
+    needed = {account: path for account, path in accounts.items() if account != NEW_DIRECTORY}
+    if not needed.keys() <= usage.keys():
+        raise Conflict("the usage of a quota has not been read", **{NEEDED_ACCOUNTS: needed})
+
+
+def used_by(account: str, usage: Usage) -> Totals | None:
+    """Return the totals of an account. A directory that does not exist yet needs no entry in ``usage``."""
+    return usage.get(account, NOTHING) if account == NEW_DIRECTORY else usage[account]
 
 
 def _totals_of(inode: Inode | None, usage: Usage) -> Totals:

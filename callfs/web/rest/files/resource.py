@@ -354,9 +354,10 @@ class FileResource:
             preconditions=await self._preconditions(request),
             permanent=parse_boolean("permanent", request.query("permanent")),
         )
-        return Response(
-            status=204, headers=retention_headers(item, request.principal, self._filesystem.history.is_protected)
-        )
+        if item is None:
+            return Response(status=204)
+        shortages = await self._filesystem.history.shortages(request.principal, item)
+        return Response(status=204, headers=retention_headers(item, shortages))
 
     async def _preconditions(self, request: Request) -> Preconditions:
         given = write_options.with_readable(request.headers, conditional.write_preconditions(request.headers))

@@ -17,12 +17,16 @@ const hrefTo = (path) => hrefOf(path, {}, "admin/policies");
 const link = (path, text = path) => html`<a href=${hrefTo(path)}>${text}</a>`;
 
 /** Return a row `{setting, value, source}` for each value of a part that is in effect. */
-function effectiveRows({ effective }, part) {
+function effectiveRows(policy, part) {
+  const { path, effective } = policy;
   return PARTS[part].settings.flatMap((setting) => {
+    const unlimited = { setting: { ...setting, none: "No limit" }, value: null, source: null };
+    if (part === "child_quota") return setting.name in policy.child_quota ? { setting, value: policy.child_quota[setting.name], source: path } : unlimited;
     if (part !== "quota") return { setting, value: null, source: null, ...(effective[part]?.[setting.name] ?? effective[part]) };
     const quotas = effective.quotas.filter((quota) => quota[setting.name] !== null);
-    const rows = quotas.map((quota) => ({ setting, value: quota[setting.name], source: quota.source }));
-    return rows.length ? rows : { setting: { ...setting, none: "No limit" }, value: null, source: null };
+    const isInherited = ({ source }) => source === path && !(setting.name in policy.quota);
+    const rows = quotas.map((quota) => ({ setting, value: quota[setting.name], source: quota.source, isInherited: isInherited(quota) }));
+    return rows.length ? rows : unlimited;
   });
 }
 
@@ -47,7 +51,10 @@ function Part({ policy, part, onChanged }) {
     notify(`Saved the policy of ${policy.path}.`);
     onChanged();
   }
-  const source = (row) => (row.source === null ? "Default" : row.source === policy.path ? "This folder" : link(row.source));
+  function source(row) {
+    if (row.isInherited) return html`${link(parentOf(policy.path))}, for each subfolder`;
+    return row.source === null ? "Default" : row.source === policy.path ? "This folder" : link(row.source);
+  }
   const columns = [["Setting", (row) => row.setting.label], ["Value", valueText], ["Set by", source]];
   return html`
     <section class="admin-part">
@@ -68,7 +75,7 @@ function hasStoragePolicy({ effective }) {
 /** The parts of a policy. Without a second disk, storage comes last, and is folded unless it has been set. */
 function Parts({ policy, hasSeveralDisks, onChanged }) {
   const isBucket = policy.path !== "/" && parentOf(policy.path) === "/";
-  const parts = Object.keys(PARTS).filter((part) => isBucket || !PARTS[part].isForBuckets);
+  const parts = Object.keys(PARTS).filter((part) => (isBucket || !PARTS[part].isForBuckets) && (part !== "child_quota" || part in policy));
   const view = (part) => html`<${Part} key=${part} policy=${policy} part=${part} onChanged=${onChanged} />`;
   const [startsOpen] = useState(() => hasStoragePolicy(policy));
   if (hasSeveralDisks) return parts.map(view);

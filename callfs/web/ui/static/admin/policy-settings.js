@@ -15,6 +15,11 @@ const SHARING_NOTE =
   "Explicit sharing is recommended: saving or uploading a file never changes who can read it, and only managers can move other people's files out of a share. " +
   "The price is that local modes and SFTP's chmod no longer make anything private. Switching changes no existing readers.";
 
+const QUOTA_HINTS = {
+  quota: "The quotas of the folders above also apply.",
+  child_quota: "Each subfolder gets the limits that it does not set itself. Its deleted files and old versions must also fit into them, or the oldest are purged.",
+};
+
 /** The settings of each part. `none` describes a value of 0 or null. `isForBuckets` limits a part to top-level folders. */
 export const PARTS = {
   history: {
@@ -36,6 +41,7 @@ export const PARTS = {
     ],
   },
   quota: { title: "Quota", settings: QUOTA_SETTINGS },
+  child_quota: { title: "Quota of each subfolder", settings: QUOTA_SETTINGS },
   sharing: { title: "Sharing", note: SHARING_NOTE, settings: [{ name: "sharing", label: "Sharing policy", kind: SHARING, hint: SHARING_NOTE }] },
   others_may_create: {
     title: "Access",
@@ -96,6 +102,19 @@ function confirmHistory(policy, changes, submit) {
   return submit();
 }
 
+/** Confirm a new or lower quota of the subfolders, which can destroy their history. */
+function confirmChildQuota(own, changes, submit) {
+  if (!Object.entries(changes).some(([name, limit]) => limit !== null && limit < (own[name] ?? Infinity))) return submit();
+  const text = "Deleted files and old versions that do not fit into a subfolder's quota are purged within minutes, unless they are protected.";
+  return confirm("Limit each subfolder?", text, "Apply", submit);
+}
+
+/** Return whether a folder gets a limit from the quota of its parent's subfolders. */
+function inheritsQuota({ path, quota, effective }, part) {
+  const limits = part === "quota" && effective.quotas.find((each) => each.source === path);
+  return Boolean(limits) && QUOTA_SETTINGS.some(({ name }) => limits[name] !== null && !(name in quota));
+}
+
 /** Show the form for one part of a policy. Resolve to a true value if it was saved. */
 export function editPart(policy, part) {
   const { title, settings } = PARTS[part];
@@ -103,8 +122,8 @@ export function editPart(policy, part) {
   const isSingleValue = settings[0].name === part;
   const own = isSingleValue ? { [part]: source === policy.path ? value : null } : policy[part];
   const fields = html`
-    ${!PARTS[part].isForBuckets && html`<p class="hint">${part === "quota" ? "The quotas of the folders above also apply." : "An empty field inherits its value."}</p>`}
-    <${Settings} settings=${settings} values=${own} placeholder=${part === "quota" ? "No limit" : "Inherit"} />
+    ${!PARTS[part].isForBuckets && html`<p class="hint">${QUOTA_HINTS[part] ?? "An empty field inherits its value."}</p>`}
+    <${Settings} settings=${settings} values=${own} placeholder=${part in QUOTA_HINTS && !inheritsQuota(policy, part) ? "No limit" : "Inherit"} />
   `;
   async function submit(values) {
     const changes = changedSettings(settings, own, values);
@@ -112,6 +131,7 @@ export function editPart(policy, part) {
     const apply = () => call("PATCH", urlOf(policy.path, {}, "policy"), isSingleValue ? changes : { [part]: changes });
     if (part === "storage") return (await confirmStorage(policy.path, changes, apply)) ?? notApplied();
     if (part === "history") return (await confirmHistory(policy, changes, apply)) ?? notApplied();
+    if (part === "child_quota") return (await confirmChildQuota(own, changes, apply)) ?? notApplied();
     return apply();
   }
   return showForm(`${title} in ${policy.path}`, fields, { label: part === "storage" ? "Estimate…" : "Save", submit });
