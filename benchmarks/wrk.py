@@ -52,12 +52,12 @@ function request()
   return requests[math.random(#requests)]
 end
 """
-_GET_EACH = """
+_SEND_EACH = """
 local requests, number = {}, 0
 function init()
   for target, bearer in string.gmatch("REQUESTS", "(%S+) (%S*) ") do
     local headers = bearer == "" and {} or {Authorization = "Bearer " .. bearer}
-    requests[#requests + 1] = wrk.format("GET", target, headers)
+    requests[#requests + 1] = wrk.format("METHOD", target, headers, BODY)
   end
 end
 function request()
@@ -137,8 +137,16 @@ class LoadGenerator:
 
     def get_each(self, requests: Sequence[tuple[str, str]], seconds: int) -> Run:
         """Send GET requests that cycle through pairs of a target and a bearer credential, which may be empty."""
+        return self._send_each("GET", "nil", requests, seconds)
+
+    def put_each(self, requests: Sequence[tuple[str, str]], seconds: int) -> Run:
+        """Like :meth:`get_each`, for PUT requests."""
+        return self._send_each("PUT", f'string.rep("x", {len(_CONTENT)})', requests, seconds)
+
+    def _send_each(self, method: str, body: str, requests: Sequence[tuple[str, str]], seconds: int) -> Run:
+        script = _SEND_EACH.replace("METHOD", method).replace("BODY", body)
         pairs = "".join(f"{target} {bearer} " for target, bearer in requests)
-        return self._run(_GET_EACH.replace("REQUESTS", pairs), seconds, CONNECTIONS)
+        return self._run(script.replace("REQUESTS", pairs), seconds, CONNECTIONS)
 
     def _store(self, number: int) -> None:
         send_request(server_of(self.node), "PUT", f"/v1/files/read/{number:04}", _CONTENT)

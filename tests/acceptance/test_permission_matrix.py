@@ -245,6 +245,8 @@ MANAGE_DIRECTORY = {
 ADMINISTER = {
     "publish": http("PATCH", "/v1/grants{path}", {"grants": {"anyone": "read"}}),
     "set a quota": http("PATCH", "/v1/policy{path}", {"quota": {"files": 5}}),
+    "set a child quota": http("PATCH", "/v1/policy{path}", {"child_quota": {"files": 5}}),
+    "list the usage of children": http("GET", "/v1/child-usage{path}"),
     "set firm": http("PATCH", "/v1/policy{path}", {"history": {"keep": 1, "firm": True}}),
     "chown": http("PATCH", FILES, {"owner": "bob"}),
     "SFTP chown": sftp("chown", "{path}", 12345, 12345),

@@ -36,7 +36,7 @@ def test_choosing_a_folder(blank, daemon, admin, home):
     blank.get_by_role("link", name="<i>a b #?%/").click()
     expect(blank.get_by_role("heading", level=1)).to_have_text(f"Policy of {odd}")
     expect(row(blank, "Erasure-code files from")).to_contain_text(f"5 KB{home}")
-    expect(row(blank, "Maximum number of files")).to_contain_text(f"9{home}")
+    expect(row(quota_table(blank), "Maximum number of files")).to_contain_text(f"9{home}")
     expect(row(blank, "Move to S3 after")).to_contain_text("NeverDefault")
     assert_accessible_at_both_widths(blank)
     blank.get_by_role("link", name="Parent folder").click()
@@ -65,7 +65,7 @@ def test_a_storage_change_is_estimated_first(blank, start_daemon, request):
         alice.stored(f"{home}/small/{number}", bytes(10))
     sign_in(blank, daemon.origin, daemon.keys["carol"], f"admin/policies{home}")
     expect(blank.locator(".admin-part h2:visible")).to_have_text(
-        ["History", "Quota", "Sharing", "Access", "Publishing"]
+        ["History", "Quota", "Quota of each subfolder", "Sharing", "Access", "Publishing"]
     )
     assert "zone" not in blank.locator("main").inner_text().lower()
     blank.get_by_text("Storage on more nodes").click()
@@ -104,8 +104,28 @@ def test_several_disks_show_the_storage_policy(blank, daemon):
     blank.route("**/v1/nodes", lambda route: route.fulfill(json={"nodes": [{"zone": "a"}, {"zone": "a"}]}))
     sign_in(blank, daemon.origin, daemon.keys["carol"], "admin/policies")
     expect(blank.locator(".admin-part h2:visible")).to_have_text(
-        ["History", "Storage", "Quota", "Sharing", "Access"]
+        ["History", "Storage", "Quota", "Quota of each subfolder", "Sharing", "Access"]
     )
+
+
+def quota_table(page, name="Quota"):
+    return page.get_by_role("table", name=name, exact=True)
+
+
+def test_a_quota_for_each_subfolder(blank, daemon, admin, home):
+    admin.mkdir(f"{home}/eve")
+    sign_in(blank, daemon.origin, daemon.keys["carol"], f"admin/policies{home}")
+    button(blank, "Edit quota of each subfolder").click()
+    dialog(blank).get_by_label("Maximum size").fill("500 MB")
+    button(dialog(blank), "Save").click()
+    expect(dialog(blank)).to_contain_text("are purged within minutes")
+    assert admin.policy(home).child_quota == {}
+    button(blank, "Apply").click()
+    expect(row(quota_table(blank, "Quota of each subfolder"), "Maximum size")).to_contain_text("500 MBThis folder")
+    expect(row(quota_table(blank), "Maximum size")).to_contain_text("No limit")
+    assert admin.policy(home).child_quota == {"bytes": 500_000_000}
+    blank.get_by_role("link", name="eve/", exact=True).click()
+    expect(row(quota_table(blank), "Maximum size")).to_contain_text(f"500 MB{home}, for each subfolder")
 
 
 def test_history_quota_and_access(blank, start_daemon):
@@ -135,10 +155,10 @@ def test_history_quota_and_access(blank, start_daemon):
         button(blank, "Apply").click()
         expect(blank.get_by_text("Firm retention of 30 days applies until")).to_be_visible()
 
-        button(blank, "Edit quota").click()
+        blank.get_by_role("button", name="Edit quota", exact=True).click()
         dialog(blank).get_by_label("Maximum size").fill("2 GB")
         submit(blank, "Save")
-        expect(row(blank, "Maximum size")).to_contain_text("2 GBThis folder")
+        expect(row(quota_table(blank), "Maximum size")).to_contain_text("2 GBThis folder")
         assert admin.policy("/backups").effective_quotas == {"/backups": {"bytes": 2 * 10**9, "files": None}}
 
         for choice, shown, status in (("No", "NoThis folder", 403), ("Inherit", "YesDefault", 201)):

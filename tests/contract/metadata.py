@@ -11,6 +11,7 @@ where ``MyBinding`` has ``open_store`` and ``open_other`` of :class:`tests.contr
 from __future__ import annotations
 
 from tests.contract.metadata_accounts import AccountContract
+from tests.contract.metadata_child_quotas import ChildQuotaContract
 from tests.contract.metadata_copies import RelocationContract, ReplicationContract
 from tests.contract.metadata_copying import CopyContract
 from tests.contract.metadata_depth import DepthContract
@@ -80,6 +81,7 @@ class MetadataContract(
     Format3RulesContract,
     StorageContract,
     UsageContract,
+    ChildQuotaContract,
     GrantContract,
     MemberContract,
     HistoryContract,

@@ -23,6 +23,7 @@ GROUPS = {
     (KEPT, 4, 3, 3): ":arrived :encryption :kept-since :lineage :published",
     (KEPT, 5, 3, 3): ":resumable :sharing :unfinished :withdrawn",
     (KEPT, 6, 3, 3): ":moved :reader-periods",
+    (KEPT, 7, 3, 3): ":quota-of-children",
     (DROPPED, 3, 3, 3): ":restored :retention :version",
     (DROPPED, 4, 4, 3): ":public",
     (DROPPED, 6, 6, 3): ":discarded :edits :supplanted",

@@ -352,6 +352,28 @@ def upload_beyond_a_directory_quota(office):
     assert used <= LARGE, f"rule 10: {path} has {used} bytes with a quota of {LARGE * 3 // 2}"
 
 
+def churn_under_a_child_quota(office):
+    """One customer uploads and deletes far more than their quota. That must not cost the other one anything."""
+    local, top, quota = office.folder / office.new_name(), f"/{office.group}-{office.new_name()}", LARGE * 3 // 2
+    local.mkdir()
+    for number in range(4):
+        (local / str(number)).write_bytes(bytes(LARGE))
+    office.cli(ADMIN, "mkdir", top)
+    office.cli(ADMIN, "policy", "set", top, "--child-quota", quota, "--keep", "30d")
+    for customer in ("bob", "eve", "eve", "eve"):
+        path = f"{top}/{customer}"
+        assert office.cli(ADMIN, "put", local, path, check=False).exit_code, "rule 5: put reports no refusal"
+        assert office.get(ADMIN, f"/v1/usage{path}").json()["bytes"] == LARGE, f"rule 12: the share of {customer}"
+        office.cli(ADMIN, "rm", "-r", path)
+    office.run_purge()
+    kept = office.get(ADMIN, f"/v1/usage{top}").json()["history"]["bytes"]
+    assert kept == (4 if office.is_current else 2) * LARGE, "rules 4 and 12: only protected history may exceed it"
+    office.cli(ADMIN, "trash", "restore", f"{top}/bob")
+    assert office.get(ADMIN, f"/v1/usage{top}/bob").json()["bytes"] == LARGE, "rule 12: bob has lost his trash"
+    office.cli(ADMIN, "rm", "-r", "--permanent", top)
+    office.cli(ADMIN, "trash", "empty", top, "--yes")
+
+
 STEPS = {
     restore_a_version: 2,
     restore_from_the_trash: 2,
@@ -367,4 +389,5 @@ STEPS = {
     suffer_ransomware: 0.3,
     restore_beyond_the_quota: 0.1,
     upload_beyond_a_directory_quota: 0.1,
+    churn_under_a_child_quota: 0.1,
 }
